@@ -34,6 +34,7 @@ export class Authentication {
   readonly #tenant: PositionSource;
   readonly #ownLogouts: Logout[] = [];
   #start: Promise<bigint> | undefined;
+  #earlierStart: bigint | undefined;
 
   constructor(tenant: PositionSource) {
     this.#tenant = tenant;
@@ -42,6 +43,13 @@ export class Authentication {
   /** Uses the position of a read by this request as the start, unless there is an earlier start. */
   beginAt(position: bigint): void {
     this.#start ??= Promise.resolve(position);
+  }
+
+  /** Continues an authentication that an earlier request began, as a second factor does. */
+  continueFrom(position: bigint): void {
+    if (position < (this.#earlierStart ?? Infinity)) {
+      this.#earlierStart = position;
+    }
   }
 
   /**
@@ -68,6 +76,9 @@ export class Authentication {
   async positionFor(subject: string): Promise<bigint> {
     this.#start ??= this.#tenant.position();
     let position = await this.#start;
+    if (this.#earlierStart !== undefined && this.#earlierStart < position) {
+      position = this.#earlierStart;
+    }
     for (const logout of this.#ownLogouts) {
       if (logout.position > position && (logout.subject ?? subject) === subject) {
         position = logout.position;

@@ -14,6 +14,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import type { Adapter, AdapterSession, VerificationToken } from "@auth/core/adapters";
 
 import { Authentication } from "../authentication.js";
+import { now, sleep } from "../clock.js";
 import { accepted, acceptedOr } from "../refusal.js";
 import { Owners, type OwnerOptions } from "../storage/owners.js";
 import {
@@ -45,6 +46,10 @@ export interface SessionsOptions extends SecretOptions, OwnerOptions<AdapterSess
 /** The adapter methods with which Auth.js begins a sign-in: by OAuth, passkey and email. */
 const SIGN_IN_METHODS = ["getUserByAccount", "getAuthenticator", "useVerificationToken"] as const;
 
+const SIGN_OUT_RETRY_TIMEOUT_MS = 600_000;
+const SIGN_OUT_RETRY_INTERVAL_MS = 1_000;
+const PENDING_SIGN_OUTS_MAX = 1_000;
+
 /** The current request's sign-in. Its authentication is removed when the session is created. */
 const signIns = new AsyncLocalStorage<{ authentication?: Authentication | undefined }>();
 Authentication.locateWith(() => signIns.getStore()?.authentication);
@@ -64,6 +69,35 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
     owners,
     lifetimeOf: (text) => lifetimeUntil(parseSession(text).expires),
   });
+
+  const endSession = async (sessionToken: string): Promise<AdapterSession | undefined> => {
+    const found = await records.findToEnd(sessionToken);
+    const old = found?.text ? undefined : await users.getSessionAndUser?.(sessionToken);
+    await records.end(sessionToken);
+    if (old) {
+      await users.deleteSession?.(sessionToken);
+    }
+    // Auth.js passes the returned session to its `signOut` event.
+    return found?.text === undefined ? old?.session : parseSession(found.text);
+  };
+
+  const pendingSignOuts = new Set<string>();
+  const retrySignOut = async (sessionToken: string): Promise<void> => {
+    if (pendingSignOuts.has(sessionToken) || pendingSignOuts.size >= PENDING_SIGN_OUTS_MAX) {
+      return;
+    }
+    pendingSignOuts.add(sessionToken);
+    const deadline = now() + SIGN_OUT_RETRY_TIMEOUT_MS;
+    let hasEnded = false;
+    while (!hasEnded && now() < deadline) {
+      await sleep(SIGN_OUT_RETRY_INTERVAL_MS, { background: true });
+      hasEnded = await endSession(sessionToken).then(
+        () => true,
+        () => false,
+      );
+    }
+    pendingSignOuts.delete(sessionToken);
+  };
 
   const adapter: Adapter = {
     ...users,
@@ -87,7 +121,7 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
         // After an error, Auth.js also reports no session, but doesn't delete the cookie.
         throw new Error("the session is suspended");
       }
-      if (text === undefined) {
+      if (text === undefined || pendingSignOuts.has(sessionToken)) {
         return null;
       }
       const session = parseSession(text);
@@ -105,14 +139,13 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
       return isStored ? session : null;
     },
     deleteSession: async (sessionToken) => {
-      const found = await records.findToEnd(sessionToken);
-      const old = found === undefined ? await users.getSessionAndUser?.(sessionToken) : undefined;
-      await records.end(sessionToken);
-      if (old) {
-        await users.deleteSession?.(sessionToken);
+      try {
+        return await endSession(sessionToken);
+      } catch (error) {
+        // Auth.js only logs the error, and deletes the cookie, so the user can't try again.
+        void retrySignOut(sessionToken);
+        throw error;
       }
-      // Auth.js passes the returned session to its `signOut` event.
-      return found?.text === undefined ? old?.session : parseSession(found.text);
     },
     createVerificationToken: async (token) => {
       const text = JSON.stringify(token);

@@ -44,6 +44,24 @@ export class LoginRefusedError extends Error {
   readonly body = { code: "FAILED_TO_CREATE_SESSION", message: this.message };
 }
 
+/** An error that better-auth treats as its own `APIError`, and sends with status 503. */
+class SignOutFailedError extends Error {
+  override readonly name = "APIError";
+  override readonly message = "The session could not be ended. Please try again";
+  readonly status = "SERVICE_UNAVAILABLE";
+  readonly statusCode = 503;
+  readonly headers = {};
+  readonly body = { code: "FAILED_TO_SIGN_OUT", message: this.message };
+}
+
+/** What the plugin needs from its storage. */
+interface StorageHooks {
+  readonly init: (context: object) => void;
+  readonly afterUserUpdate: UserHook;
+  /** Returns whether a session is active or suspended, or `undefined` if that is unknown. */
+  readonly exists: (token: string) => Promise<boolean | undefined>;
+}
+
 /** The field of a call's `context` that holds its authentication. */
 const AUTHENTICATION_FIELD = "jetonAuthentication";
 
@@ -60,60 +78,77 @@ export function currentAuthentication(): Authentication | undefined {
     Authentication | undefined;
 }
 
-/** The calls whose cookie belongs to a suspended session. */
-const suspendedCalls = new WeakSet<Authentication>();
+/** What a call knows about a session. `"requested"` means that it has at least begun a read. */
+type SessionState = "requested" | "suspended" | "deleted";
 
-/** Records whether a session is suspended, if the current call has that session's cookie. */
-export function noteSuspension(token: string, isSuspended: boolean): void {
+/** For each call, the sessions whose tokens the caller has presented. */
+const presentedSessions = new WeakMap<Authentication, Map<string, SessionState>>();
+
+/** Records the state of a session, if the current call has that session's cookie. */
+export function noteSession(token: string, state: SessionState): void {
   const call = currentAuthentication();
   if (call === undefined || !currentEndpoint()?.headers?.get("cookie")?.includes(token)) {
     return;
   }
-  if (isSuspended) {
-    suspendedCalls.add(call);
-  } else {
-    suspendedCalls.delete(call);
+  const sessions = presentedSessions.get(call) ?? new Map<string, SessionState>();
+  presentedSessions.set(call, sessions);
+  if (sessions.get(token) !== "deleted") {
+    sessions.set(token, state);
   }
 }
 
-/** Removes the headers with which better-auth would delete the cookies of a suspended session. */
-function keepSuspendedCookies(endpoint: object): Promise<object> {
+/**
+ * Removes the headers with which better-auth would delete the cookie of a suspended session, or
+ * renew the cookie of an ended one. The renewal could replace the cookie of a newer login.
+ *
+ * @throws SignOutFailedError if a sign-out has not ended its session. better-auth only logs that.
+ */
+async function correctResponse(endpoint: object, storage: StorageHooks): Promise<object> {
   const call = currentAuthentication();
+  const sessions = call && presentedSessions.get(call);
+  if (sessions === undefined) {
+    return {};
+  }
+
+  const states = new Set(sessions.values());
+  if (valueAt(endpoint, "path") === "/sign-out" && !states.has("deleted")) {
+    withholdCookies(endpoint);
+    throw new SignOutFailedError();
+  }
+
+  const token = valueAt(endpoint, "context.newSession.session.token") as string | undefined;
+  const keepsCookies =
+    token === undefined
+      ? states.has("suspended") && !states.has("deleted")
+      : sessions.has(token) && (await storage.exists(token)) === false;
+  if (keepsCookies) {
+    withholdCookies(endpoint);
+  }
+  return {};
+}
+
+/** Removes the response's changes to the cookies that identify a session. */
+function withholdCookies(endpoint: object): void {
   const headers = valueAt(endpoint, "context.responseHeaders") as Headers | undefined;
-  if (call && headers && suspendedCalls.has(call) && !valueAt(endpoint, "context.newSession")) {
-    const deletions = ["sessionToken", "dontRememberToken"].map(
-      (cookie) => `${String(valueAt(endpoint, `context.authCookies.${cookie}.name`))}=;`,
-    );
-    const cookies = headers.getSetCookie();
-    headers.delete("set-cookie");
-    for (const cookie of cookies) {
-      if (!deletions.some((deletion) => cookie.startsWith(deletion))) {
-        headers.append("set-cookie", cookie);
-      }
+  const prefixes = ["sessionToken", "dontRememberToken"].map(
+    (cookie) => `${String(valueAt(endpoint, `context.authCookies.${cookie}.name`))}=`,
+  );
+  const cookies = headers?.getSetCookie() ?? [];
+  headers?.delete("set-cookie");
+  for (const cookie of cookies) {
+    if (!prefixes.some((prefix) => cookie.startsWith(prefix))) {
+      headers?.append("set-cookie", cookie);
     }
   }
-  return Promise.resolve({});
 }
 
 /** Creates the plugin of a storage. */
-export function createPlugin(
-  tenant: Tenant,
-  owners: Owners,
-  afterUserUpdate: UserHook,
-): JetonPlugin {
+export function createPlugin(tenant: Tenant, owners: Owners, storage: StorageHooks): JetonPlugin {
   Authentication.locateWith(currentAuthentication);
 
   const init: JetonPlugin["init"] = (context) => {
-    const readsDatabase =
-      valueAt(context, "options.session.storeSessionInDatabase") === true &&
-      valueAt(context, "options.session.preserveSessionInDatabase") !== true;
-    if (owners.areNamed && readsDatabase) {
-      owners.warnOnce(
-        "can't log users out, because better-auth reads ended sessions from its database. " +
-          "Remove session.storeSessionInDatabase, or also set session.preserveSessionInDatabase",
-      );
-    }
-    return { options: { databaseHooks: { user: { update: { after: afterUserUpdate } } } } };
+    storage.init(context);
+    return { options: { databaseHooks: { user: { update: { after: storage.afterUserUpdate } } } } };
   };
 
   const handler = async (endpoint: object): Promise<object> => {
@@ -130,7 +165,7 @@ export function createPlugin(
   const matcher = (): boolean => owners.areNamed;
   const hooks = {
     before: [{ matcher, handler }],
-    after: [{ matcher, handler: keepSuspendedCookies }],
+    after: [{ matcher, handler: (endpoint: object) => correctResponse(endpoint, storage) }],
   };
   return { id: "jeton", init, hooks };
 }

@@ -8,6 +8,7 @@
  */
 
 import { Authentication } from "../authentication.js";
+import { invalid } from "../error.js";
 import type { NewRecord } from "../operations/records.js";
 import { accepted, acceptedOr, RefusedError } from "../refusal.js";
 import { LIFETIME_MAX_MS, TIMEOUT_MS_MAX } from "../settings.js";
@@ -22,12 +23,13 @@ import {
 import { SealedRecords, type StoredValue } from "../storage/sealed-records.js";
 import { WRITE_CONFLICT_CODES, type StorageSecrets } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
+import { checkDatabaseSessions, readsDatabase, type FoundSession } from "./database-sessions.js";
 import {
   createPlugin,
   currentAuthentication,
   currentEndpoint,
   LoginRefusedError,
-  noteSuspension,
+  noteSession,
   type JetonPlugin,
 } from "./endpoint.js";
 import {
@@ -64,6 +66,12 @@ const SESSION_TOKEN_PATTERN = /^[A-Za-z0-9]{32}$/u;
  * reject older sessions that are missing from the user's session list.
  */
 const LOGOUT_TIME_KEY_PREFIX = "revoked-sessions-before-";
+/**
+ * The prefix of a marker which shows that a session has been in Jeton. Without it, the database's
+ * copy of an ended session would look like a session from before Jeton. A marker has no owner, and
+ * whatever removes it early, such as a logout of all users, also refuses older sessions.
+ */
+const KNOWN_SESSION_KEY_PREFIX = "jeton-known-session-";
 
 /** The `secondaryStorage` of `better-auth`, which keeps its sessions, one-time values and counters in a cluster. */
 export class JetonStorage {
@@ -83,6 +91,7 @@ export class JetonStorage {
    */
   readonly #nextBatches = new Map<string, Batch>();
   readonly #batchesInFlight = new Map<string, Promise<unknown>>();
+  #checksDatabase = false;
 
   /** @internal */
   constructor(
@@ -92,10 +101,22 @@ export class JetonStorage {
     previous: PreviousStorage | undefined,
     owners: Owners,
   ) {
-    this.trackLogins = createPlugin(tenant, owners, async (user) => {
-      if (user) {
-        await this.#endSuspendedSessions(user.id);
-      }
+    this.trackLogins = createPlugin(tenant, owners, {
+      init: (context) => {
+        if (readsDatabase(context)) {
+          this.#checksDatabase = true;
+          checkDatabaseSessions(context, {
+            admit: (found) => this.#admit(found),
+            hasEnded: (token) => this.#hasEnded(token),
+          });
+        }
+      },
+      afterUserUpdate: async (user) => {
+        if (user) {
+          await this.#endSuspendedSessions(user.id);
+        }
+      },
+      exists: (token) => this.#sessions.exists(token),
     });
     this.#tenant = tenant.strict();
     this.#owners = owners;
@@ -125,15 +146,11 @@ export class JetonStorage {
       return reading.text ?? null;
     }
 
-    const isToken = SESSION_TOKEN_PATTERN.test(key);
-    const { text, suspendedText, position } = isToken
-      ? await this.#sessions.readEvenIfSuspended(key)
+    const current = SESSION_TOKEN_PATTERN.test(key)
+      ? await this.#readSession(key)
       : await this.#sessions.readValue(key);
-    if (isToken) {
-      noteSuspension(key, suspendedText !== undefined);
-    }
-    currentAuthentication()?.beginAt(position);
-    return text ?? null;
+    noteRead(key, current);
+    return current.text ?? null;
   };
 
   /**
@@ -152,7 +169,10 @@ export class JetonStorage {
     } else if (key.startsWith(LOGOUT_TIME_KEY_PREFIX)) {
       await this.#writeCutoff(key, value, ttl);
     } else {
-      accepted(await this.#records.put(key, value, lifetimeFromTtl(ttl)));
+      // A sign-in that waits for a second factor passes its start on to the next request.
+      const signIn = isVerificationAt("/sign-in/", key) ? currentAuthentication() : undefined;
+      const authenticatedAt = await signIn?.positionFor("");
+      accepted(await this.#records.put(key, value, { ...lifetimeFromTtl(ttl), authenticatedAt }));
       await this.#previous?.delete(key);
     }
   };
@@ -172,7 +192,7 @@ export class JetonStorage {
     await this.#previous?.delete(key);
     if (SESSION_TOKEN_PATTERN.test(key)) {
       await this.#records.end(key);
-      noteSuspension(key, false);
+      noteSession(key, "deleted");
       return;
     }
 
@@ -191,7 +211,7 @@ export class JetonStorage {
   readonly getAndDelete = async (key: string): Promise<string | null> => {
     for (;;) {
       const current = await this.#sessions.readValue(key);
-      currentAuthentication()?.beginAt(current.position);
+      noteRead(key, current);
       if (current.text === undefined) {
         return null;
       }
@@ -215,7 +235,65 @@ export class JetonStorage {
     return (await batch.before) + offset;
   };
 
+  async #readSession(token: string): Promise<CurrentValue> {
+    const context = valueAt(currentEndpoint(), "context");
+    if (this.#owners.areNamed && !this.#checksDatabase && readsDatabase(context)) {
+      const problem =
+        "lacks storage.trackLogins, so session.storeSessionInDatabase would undo logouts: add it";
+      throw invalid({ field: "plugins", problem });
+    }
+
+    noteSession(token, "requested");
+    const current = await this.#sessions.readEvenIfSuspended(token);
+    if (current.suspendedText !== undefined) {
+      noteSession(token, "suspended");
+    }
+    return current;
+  }
+
+  /** Returns whether a session is active. Copies it to Jeton if only the database has ever had it. */
+  async #admit(found: FoundSession): Promise<boolean> {
+    const { token, userId, expiresAt } = found.session;
+    const current = await this.#readSession(token);
+    if (current.text ?? current.found ?? current.suspendedText) {
+      return current.text !== undefined;
+    }
+
+    if (!(await this.#isKnown(token))) {
+      if ((await this.#sessions.migrate(token, JSON.stringify(found))) === "suspended") {
+        noteSession(token, "suspended");
+        return false;
+      }
+      const listKey = sessionListKey(userId);
+      const listed = entriesOf((await this.get(listKey)) ?? undefined).values();
+      const entry = { token, expiresAt: new Date(expiresAt).getTime() };
+      await this.#merge(listKey, JSON.stringify([...listed, entry]));
+      await this.#markKnown(token, lifetimeUntil(expiresAt));
+    }
+    // Read again in either case, because a concurrent request may have copied the session.
+    return (await this.#readSession(token)).text !== undefined;
+  }
+
+  async #hasEnded(token: string): Promise<boolean> {
+    return (await this.#isKnown(token)) && (await this.#sessions.exists(token)) === false;
+  }
+
+  async #isKnown(token: string): Promise<boolean> {
+    return (await this.#records.findToEnd(KNOWN_SESSION_KEY_PREFIX + token)) !== undefined;
+  }
+
+  async #markKnown(token: string, session: Lifetime): Promise<void> {
+    // A request that is running at the logout can extend the database's copy once more.
+    const lifetimeMs = Math.min(2 * (session.lifetimeMs ?? Infinity), LIFETIME_MAX_MS);
+    const key = KNOWN_SESSION_KEY_PREFIX + token;
+    acceptedOr(await this.#records.put(key, undefined, { lifetimeMs }), "SUSPENDED");
+  }
+
   async #saveSession(token: string, text: string, lifetime: Lifetime): Promise<void> {
+    if (this.#checksDatabase) {
+      await this.#markKnown(token, lifetime);
+    }
+
     const isNewLogin =
       this.#sessions.lastRead(token) === undefined && this.#sessions.subjectOf(text) !== undefined;
     if (!isNewLogin) {
@@ -375,6 +453,21 @@ export class JetonStorage {
         : await this.#records.replace(key, text, found, writeOptions);
     return acceptedOr(response, ...WRITE_CONFLICT_CODES) !== undefined;
   }
+}
+
+/** Derives the start of the current call's authentication from a read. */
+function noteRead(key: string, { text, found, position }: CurrentValue): void {
+  currentAuthentication()?.beginAt(position);
+  if (isVerificationAt("/two-factor/verify-", key) && text !== undefined && found !== undefined) {
+    currentAuthentication()?.continueFrom(found.record.originPosition);
+  }
+}
+
+/** Returns whether a key holds a one-time value of a `POST` to an endpoint under `pathPrefix`. */
+function isVerificationAt(pathPrefix: string, key: string): boolean {
+  const endpoint = currentEndpoint();
+  const isAtPath = String(valueAt(endpoint, "path")).startsWith(pathPrefix);
+  return isAtPath && valueAt(endpoint, "body") !== undefined && key.startsWith("verification:");
 }
 
 /** Returns whether a value is a session. An application may store other values under similar keys. */

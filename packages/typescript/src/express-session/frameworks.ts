@@ -28,6 +28,9 @@ export interface FastifyReply {
 /** The field in which `@fastify/session` 11.2 and later stores a session's generation. */
 export const FASTIFY_METADATA = "__fastifySessionMetadata";
 
+/** The text with which `@fastify/session` 11.2 and later marks its cookies. */
+const FASTIFY_COOKIE_MARKER = "@fastify/session:";
+
 /** Returns the request that a session belongs to. Fastify keeps it under a symbol. */
 export function requestOf(session: SessionData): SessionRequest | undefined {
   const symbols = Object.getOwnPropertySymbols(session);
@@ -58,10 +61,29 @@ export function generationOf(session: unknown, id: string): unknown {
  */
 export function preventCookieDeletion(request: SessionRequest, reply: FastifyReply): void {
   const endedCookie = String(valueAt(request.session, "encryptedSessionId"));
+  keepCookies(request, reply, (value) => value.endsWith(endedCookie));
+}
+
+/**
+ * Prevents Fastify from deleting a cookie whose session had ended before the request. The user may
+ * log in again while the request runs. Does nothing for a request of Express.
+ */
+export function preventStaleCookieDeletion(request: SessionRequest, reply: unknown): void {
+  const session = request.session as { isPersisted?: () => boolean } | null | undefined;
+  if (typeof session?.isPersisted === "function" && !session.isPersisted()) {
+    keepCookies(request, reply as FastifyReply, (value) => value.includes(FASTIFY_COOKIE_MARKER));
+  }
+}
+
+function keepCookies(
+  request: SessionRequest,
+  reply: FastifyReply,
+  isKept: (value: string) => boolean,
+): void {
   const cookies = valueAt(request, "cookies") as Readonly<Record<string, string>> | undefined;
   const clearCookie = reply.clearCookie.bind(reply);
   reply.clearCookie = (name, options) =>
-    cookies?.[name]?.endsWith(endedCookie) ? reply : clearCookie(name, options);
+    isKept(cookies?.[name] ?? "") ? reply : clearCookie(name, options);
 }
 
 /**

@@ -26,15 +26,18 @@ import {
   LOGIN_REFUSED_CODES,
   ReadSessions,
   type PreviousStorage,
+  type SessionRead,
 } from "../storage/read-sessions.js";
 import { SealedRecords, type StoredValue, type WriteOptions } from "../storage/sealed-records.js";
 import { StorageSecrets, WRITE_CONFLICT_CODES, type SecretOptions } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
+import { guardCookie } from "./cookie-guard.js";
 import {
   changeId,
   FASTIFY_METADATA,
   generationOf,
   preventCookieDeletion,
+  preventStaleCookieDeletion,
   requestOf,
   storeIdOf,
   type FastifyReply,
@@ -87,6 +90,8 @@ export class JetonStore extends Store {
   readonly #previous: PreviousStorage | undefined;
   readonly #authentications = new WeakMap<SessionRequest, Authentication>();
   readonly #responses = new WeakMap<SessionRequest, unknown>();
+  /** The session that each request has read or stored. A request may last for hours. */
+  readonly #reads = new WeakMap<object, { id: string; read: SessionRead | undefined }>();
   /** The session objects whose cookie was generated in their own request, and so can't be planted. */
   readonly #freshSessions = new WeakSet<SessionData>();
 
@@ -117,6 +122,8 @@ export class JetonStore extends Store {
    */
   readonly trackLogins = (request: SessionRequest, response: unknown, next: () => void): void => {
     this.#responses.set(request, response);
+    preventStaleCookieDeletion(request, response);
+    this.#rememberRead(request, String(storeIdOf(request)));
     if (!this.#owners.areNamed) {
       next();
       return;
@@ -144,9 +151,30 @@ export class JetonStore extends Store {
     }, callback);
   }
 
+  /**
+   * Attaches a stored session to a request of Express. The response renews the cookie only if the
+   * session still exists, because the browser may by then have the cookie of a newer login.
+   */
+  override createSession(
+    ...[request, data]: Parameters<Store["createSession"]>
+  ): ReturnType<Store["createSession"]> {
+    const id = request.sessionID;
+    if (this.#reads.get(request)?.id !== id) {
+      guardCookie(request, id, async () => (await this.#sessions.exists(id)) ?? false);
+    }
+    this.#rememberRead(request, id);
+    return super.createSession(request, data);
+  }
+
   /** Stores a session, unless it has ended. The callback receives any error. */
   override set(id: string, session: SessionData, callback: Callback = ignore): void {
-    settleCallback(this.#save(id, session), callback);
+    this.#renewRead(id, session);
+    const saving = this.#save(id, session);
+    const request = requestOf(session);
+    if (request !== undefined) {
+      this.#trackNewSession(request, saving);
+    }
+    settleCallback(saving, callback);
   }
 
   /**
@@ -166,6 +194,7 @@ export class JetonStore extends Store {
       callback(null);
       return;
     }
+    this.#renewRead(id, session);
     const writeOptions = { ...this.#lifetimeOf(session), when: "absent" } as const;
     settleCallback(this.#sessions.save(id, JSON.stringify(session), writeOptions), callback);
   }
@@ -173,6 +202,41 @@ export class JetonStore extends Store {
   /** Ends a session permanently. The callback receives any error. */
   override destroy(id: string, callback: Callback = ignore): void {
     settleCallback(this.#end(id), callback);
+  }
+
+  #rememberRead(request: object, id: string): void {
+    this.#reads.set(request, { id, read: this.#sessions.lastRead(id) });
+  }
+
+  #renewRead(id: string, session: SessionData): void {
+    const remembered = this.#reads.get(requestOf(session) ?? {});
+    if (remembered?.id === id && remembered.read !== undefined) {
+      this.#sessions.renewRead(id, remembered.read);
+    }
+  }
+
+  /**
+   * Sends a new session's cookie only once the session is stored. A browser follows a redirect as
+   * soon as it has the headers, and a refused login must not replace the cookie of another login.
+   */
+  #trackNewSession(request: SessionRequest, saving: Promise<void>): void {
+    const id = String(storeIdOf(request));
+    const remembered = this.#reads.get(request);
+    if (remembered?.id === id && remembered.read !== undefined) {
+      return;
+    }
+
+    const saved = saving.then(() => {
+      this.#rememberRead(request, id);
+    });
+    saved.catch(ignore);
+    guardCookie(request, id, () =>
+      saved.then(
+        async () => (await this.#sessions.exists(id)) ?? true,
+        // The write may have happened nevertheless.
+        () => true,
+      ),
+    );
   }
 
   async #end(id: string): Promise<void> {
@@ -466,5 +530,5 @@ function settleCallback(work: Promise<unknown>, callback: Callback): void {
 }
 
 function ignore(): void {
-  // The caller passed no callback.
+  // The result is not needed, or is reported elsewhere.
 }

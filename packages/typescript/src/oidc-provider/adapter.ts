@@ -121,6 +121,11 @@ export class JetonAdapter {
       return;
     }
 
+    if (model === "Session" && (await this.#continuesEndedSession(payload))) {
+      noteRefusedSession();
+      return;
+    }
+
     const { grantId }: PayloadFields = SOURCE_MODELS.has(model) ? payload : {};
     const stored =
       model === "Interaction" ? await logins.withPosition(id, payload, owners) : payload;
@@ -133,6 +138,17 @@ export class JetonAdapter {
       }
     };
     await write(model, () => Promise.all([put(), grants.hint(grantId, id)]));
+  }
+
+  /**
+   * Returns whether a session only gives a new id to a login that has ended during this request.
+   * If a concurrent request has changed the id first, the login still exists under its `uid`.
+   */
+  async #continuesEndedSession(payload: Payload): Promise<boolean> {
+    if (!requests.getStore()?.hasDeletedEndedSession || originOf(payload) === undefined) {
+      return false;
+    }
+    return (await this.findByUid(String(payload["uid"]))) === undefined;
   }
 
   /** Adds to an owned payload's options when its authentication began, and where a login came from. */
@@ -250,6 +266,10 @@ export class JetonAdapter {
   ): Promise<void> {
     const { model } = this.#config;
     const { code } = refused.refusal;
+    if (model === "Session") {
+      noteRefusedSession();
+    }
+
     // The cluster refuses to store a token if its grant was revoked after this request consumed the
     // code, for example because the code was reused. Don't report that refusal as an error: the
     // client gets an invalid token, just as if the revocation had come a moment later.
@@ -456,7 +476,11 @@ export class JetonAdapter {
       if (model === "RefreshToken") {
         await this.#endFamily(id);
       }
-      await this.#records[model === "Session" ? "end" : "delete"](id);
+      if (model !== "Session") {
+        await this.#records.delete(id);
+      } else if (!(await this.#records.end(id)) && request !== undefined) {
+        request.hasDeletedEndedSession = true;
+      }
     });
   }
 
@@ -677,6 +701,13 @@ export class JetonAdapter {
           ? new ProtocolError("invalid_grant", "the grant has ended", cause)
           : cause;
     }
+  }
+}
+
+function noteRefusedSession(): void {
+  const request = requests.getStore();
+  if (request !== undefined) {
+    request.isSessionRefused = true;
   }
 }
 

@@ -84,10 +84,15 @@ async function finish(request: ProviderRequest): Promise<void> {
   if (hasFailed(context)) {
     // The provider builds its redirect, which may contain an ID token, before it saves the session.
     context.remove?.("location");
+  }
+  if (hasFailed(context) || context.res?.destroyed) {
     request.reportUndelivered?.();
   }
 
-  if (request.hasSuspendedSession) {
+  // A new login needs its cookie, as does a form whose CSRF token is in the session's state.
+  const session = context.oidc?.session;
+  const isEmpty = session?.accountId === undefined && session?.state === undefined;
+  if (request.isSessionRefused || (request.hasSuspendedSession && isEmpty)) {
     keepSessionCookie(context);
   }
 
@@ -104,13 +109,11 @@ async function finish(request: ProviderRequest): Promise<void> {
   request.startGrace?.();
 }
 
-/** Withholds the cookie of the empty session with which the provider replaces a suspended one. */
+/** Withholds the session's cookie, which would replace that of a suspended or newer login. */
 function keepSessionCookie({ oidc, res }: ProviderContext): void {
   const name = oidc?.provider?.cookieName?.("session");
   const cookies = res?.getHeader("set-cookie");
-  // A new login needs its cookie, as does a form whose CSRF token is in the session's state.
-  const isEmpty = oidc?.session?.accountId === undefined && oidc?.session?.state === undefined;
-  if (name !== undefined && isEmpty && Array.isArray(cookies) && res?.headersSent === false) {
+  if (name !== undefined && Array.isArray(cookies) && res?.headersSent === false) {
     const others = cookies.filter(
       (cookie) => !cookie.startsWith(`${name}=`) && !cookie.startsWith(`${name}.`),
     );

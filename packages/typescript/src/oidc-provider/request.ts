@@ -51,6 +51,10 @@ export interface ProviderRequest {
   grant?: StoredRecord | undefined;
   /** Whether the browser's cookie belongs to a suspended session. */
   hasSuspendedSession?: boolean;
+  /** Whether the session that this request has deleted, as for a new id, had already ended. */
+  hasDeletedEndedSession?: boolean;
+  /** Whether the session in the response's cookie could not be stored. */
+  isSessionRefused?: boolean;
   /** The refresh token that was presented, as it is stored. */
   presented?: StoredValue;
   /** The family of the presented refresh token. */

@@ -58,7 +58,7 @@ export interface NewLogin {
 }
 
 /** The latest read of a session, or the creation of a login. */
-interface SessionRead {
+export interface SessionRead {
   readonly origin: bigint;
   /** The record's creation position. Unset if the session was in the previous store. */
   readonly created: bigint | undefined;
@@ -78,6 +78,8 @@ const REQUEST_MS_MAX = 300_000;
  * older than `REQUEST_MS_MAX` are kept.
  */
 const CACHED_READS_MIN = 50_000;
+/** The longest that an outage delays a response whose cookie is being checked. */
+const COOKIE_CHECK_TIMEOUT_MS = 2_000;
 
 /**
  * Remembers the origin position of each session that this process reads, and saves the session with
@@ -144,7 +146,7 @@ export class ReadSessions {
       const ownership = this.#withOwner({}, subject, {});
       const outcome =
         found === undefined
-          ? await this.#migrate(id, text, subject)
+          ? await this.migrate(id, text)
           : await this.#records.adopt(id, found, ownership);
       if (outcome === "suspended") {
         return { text: undefined, suspendedText: text, position };
@@ -166,6 +168,18 @@ export class ReadSessions {
   /** Returns this process's latest read of a session, or `undefined` if the session is new. */
   lastRead(id: string): SessionRead | undefined {
     return this.#newer.get(id) ?? this.#older.get(id);
+  }
+
+  /** Makes a read count for the next `save`, however long ago its request has made it. */
+  renewRead(id: string, read: SessionRead): void {
+    this.#recordRead(id, { ...(this.lastRead(id) ?? read), readAt: now() });
+  }
+
+  /** Returns whether a session is active or suspended, or `undefined` if the read fails. */
+  async exists(id: string): Promise<boolean | undefined> {
+    const options = { includeSuspended: true, timeoutMs: COOKIE_CHECK_TIMEOUT_MS };
+    const current = await this.readValue(id, options).catch(() => undefined);
+    return current && current.text !== undefined;
   }
 
   /** Returns the owner of a session, or `undefined` if it has none or owners are turned off. */
@@ -256,9 +270,9 @@ export class ReadSessions {
   }
 
   /** Moves a login from the previous store to Jeton, unless its owner was ever logged out. */
-  async #migrate(id: string, text: string, subject: string): Promise<"changed" | "suspended"> {
+  async migrate(id: string, text: string): Promise<"changed" | "suspended"> {
     const put = await this.#records.put(id, text, {
-      ...this.#withOwner(this.#format.lifetimeOf(text), subject, {}),
+      ...this.#withOwner(this.#format.lifetimeOf(text), this.subjectOf(text), {}),
       when: "absent",
       authenticatedAt: BEFORE_ALL_LOGOUTS,
     });

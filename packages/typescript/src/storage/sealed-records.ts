@@ -274,10 +274,11 @@ export class SealedRecords {
 
   /**
    * Deletes a value, and marks its record as consumed, so that a request that is still running
-   * can't write the value back.
+   * can't write the value back. Returns whether this call has consumed a value.
    */
-  async end(key: string): Promise<void> {
+  async end(key: string): Promise<boolean> {
     await this.#secrets.check();
+    let hasConsumed = false;
     for (const pepper of this.#secrets.peppers) {
       const record = { kind: this.kind, key: pepper.digest(key) };
       const response = await this.#tenant.records.consume(record);
@@ -299,10 +300,11 @@ export class SealedRecords {
         if ((await this.#tenant.transact({ steps })).outcome !== "done") {
           await this.delete(key);
         }
-      } else {
-        acceptedOr(response, "ALREADY");
+      } else if (acceptedOr(response, "ALREADY") !== undefined) {
+        hasConsumed = true;
       }
     }
+    return hasConsumed;
   }
 
   /** Deletes a value. If its record was consumed, the cluster still remembers the consumption. */

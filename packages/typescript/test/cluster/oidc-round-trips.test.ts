@@ -119,6 +119,26 @@ test("a login takes 8 round trips, a code exchange 3, and a refresh 2", async ()
   assert(await isActive(third));
 });
 
+test("a slow request neither renames an ended session nor sets its cookie", async (t) => {
+  const browser = new Browser();
+  await codeFrom(issuer, browser);
+  let uid = "";
+  let slowResponse: ServerResponse | undefined;
+  // The provider calls this method just before it stores the session under its new id.
+  const sessions = provider.Session.adapter;
+  const destroy = sessions.destroy.bind(sessions);
+  t.mock.method(sessions, "destroy", async (id: string) => {
+    uid = Provider.ctx?.oidc.session?.uid ?? "";
+    slowResponse = Provider.ctx?.res;
+    await destroy(id); // A concurrent logout.
+    await destroy(id);
+  });
+  await codeFrom(issuer, browser);
+  assert(slowResponse);
+  assert.equal(await provider.Session.findByUid(uid), undefined);
+  assert.doesNotMatch(String(slowResponse.getHeader("set-cookie")), /_session=/u);
+});
+
 test("after another replica rewrites a grant, only one refresh needs an extra round trip", async () => {
   const first = await redeem(await codeFrom(issuer));
   const grant = await other("Grant").find(grantId);

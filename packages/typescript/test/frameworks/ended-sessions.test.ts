@@ -1,0 +1,273 @@
+/** Tests that an ended session neither returns nor replaces the cookie of a newer login. */
+
+import assert from "node:assert/strict";
+import { randomBytes, randomUUID } from "node:crypto";
+import { once } from "node:events";
+import type { AddressInfo } from "node:net";
+import { Readable } from "node:stream";
+import { after, before, test } from "node:test";
+import { promisify } from "node:util";
+
+import fastifyCookie from "@fastify/cookie";
+import fastifySession from "@fastify/session";
+import { betterAuth, type BetterAuthOptions } from "better-auth";
+import { memoryAdapter } from "better-auth/adapters/memory";
+import { twoFactor } from "better-auth/plugins/two-factor";
+import express from "express";
+import session from "express-session";
+import fastify from "fastify";
+
+import { jetonSessions } from "../../src/auth-js/index.js";
+import { jetonStorage } from "../../src/better-auth/index.js";
+import { now } from "../../src/clock.js";
+import { JetonStore } from "../../src/express-session/index.js";
+import type { Tenant } from "../../src/index.js";
+import { Cluster } from "../support/nodes.js";
+import { until } from "../support/until.js";
+
+const secret = randomBytes(32).toString("base64");
+let cluster: Cluster;
+let tenant: Tenant;
+
+before(async () => {
+  cluster = await Cluster.start(1);
+  const client = await cluster.client({ timeoutMs: 60_000 });
+  tenant = client.tenant(await cluster.tenant("ended")).strict();
+});
+
+after(async () => {
+  await cluster[Symbol.asyncDispose]();
+});
+
+function cookiesOf({ headers }: { headers: Headers }): string {
+  return headers
+    .getSetCookie()
+    .map((line) => line.split(";")[0])
+    .join("; ");
+}
+
+function outage(): Promise<never> {
+  return Promise.reject(new Error("the cluster is unreachable"));
+}
+
+for (const subject of [true, false]) {
+  test(`Express, subject ${String(subject)}: only a stored session gets a cookie`, async (t) => {
+    const store = new JetonStore(tenant, { secret, subject });
+    const options = { store, secret, resave: false, saveUninitialized: false, rolling: true };
+    const app = express().use(session({ ...options, cookie: { maxAge: 60_000 } }));
+    if (subject) {
+      app.use(store.trackLogins);
+    }
+    const chunks = Array.from({ length: 100 }, () => "x".repeat(5_000));
+    app.get("/in", (request, response) => {
+      request.session.user = "alice";
+      response.end();
+    });
+    app.get("/:kind", async (request, response) => {
+      if ("ended" in request.query) {
+        await promisify(store.destroy.bind(store))(request.sessionID);
+      }
+      response.cookie("user", request.session.user);
+      if (request.params.kind === "change") {
+        request.session.seen = Math.random();
+      }
+      if (request.params.kind === "stream") {
+        Readable.from(chunks).pipe(response);
+      } else {
+        response.send(chunks.join(""));
+      }
+    });
+    const server = app.listen(0, "127.0.0.1");
+    await once(server, "listening");
+    t.after(() => {
+      server.close().closeAllConnections();
+    });
+
+    const url = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}/`;
+    for (const kind of ["change", "read", "stream"]) {
+      const cookie = cookiesOf(await fetch(`${url}in`));
+      for (const query of ["", "?ended"]) {
+        const response = await fetch(url + kind + query, { headers: { cookie } });
+        assert.equal(cookiesOf(response), query ? "user=alice" : `user=alice; ${cookie}`);
+        assert.equal(await response.text(), chunks.join(""));
+      }
+    }
+  });
+}
+
+test("Express: a request that lasts an hour doesn't restore an expired session", async (t) => {
+  const store = new JetonStore(tenant, { secret, subject: true, kind: "lasting" });
+  const save = promisify(store.set.bind(store));
+  const reads = t.mock.method(tenant.records, "get");
+  await save("id", { cookie: new session.Cookie(), user: "alice", seen: 0 });
+  const loaded = (await promisify(store.load.bind(store))("id")) ?? assert.fail();
+  const [kind, key] = reads.mock.calls.at(-1)?.arguments ?? assert.fail();
+  await tenant.records.delete(kind, key);
+
+  // The client's clock keeps a forward jump of the system's time.
+  const later = Date.now() + 3_600_000;
+  t.mock.method(Date, "now", () => later, { times: 1 });
+  now();
+  await save("id", loaded);
+  assert.equal(await promisify(store.get.bind(store))("id"), null);
+});
+
+test("Fastify: a request with an ended session doesn't delete the browser's cookie", async () => {
+  const store = new JetonStore(tenant, { secret, subject: true });
+  const app = fastify();
+  await app.register(fastifyCookie);
+  const options = { store, secret, saveUninitialized: false, cookie: { secure: false } };
+  await app.register(fastifySession, options);
+  app.addHook("onRequest", store.trackLogins);
+  app.get("/in", (request) => (request.session.user = "bob"));
+  app.get("/", () => "a page");
+  const { name, value } = (await app.inject("/in")).cookies[0] ?? assert.fail();
+  await tenant.logOut("bob");
+  assert.deepEqual((await app.inject({ url: "/", cookies: { [name]: value } })).cookies, []);
+});
+
+const account = { name: "Carol", email: "carol@example.com", password: "correct horse" };
+
+/** Returns options for better-auth, with a new database and without slow password hashes. */
+function baseOptions(): BetterAuthOptions {
+  const password = { hash: () => Promise.resolve("hash"), verify: () => Promise.resolve(true) };
+  return {
+    baseURL: "http://127.0.0.1:3000",
+    secret,
+    database: memoryAdapter({
+      user: [],
+      account: [],
+      session: [],
+      verification: [],
+      twoFactor: [],
+    }),
+    emailAndPassword: { enabled: true, password },
+    logger: { disabled: true },
+  };
+}
+
+test("better-auth: the database's copy of a session undoes no logout", async () => {
+  const ends: Record<string, (subject: string, device: string) => Promise<unknown>> = {
+    logout: (subject) => tenant.logOut(subject),
+    device: (_, device) => tenant.revocations.revoke({ where: { device } }),
+    reauthentication: (subject) => tenant.revocations.requireReauthentication(subject),
+  };
+  for (const [name, end] of Object.entries(ends)) {
+    const device = randomUUID();
+    const storage = jetonStorage(tenant, { secret, subject: true, origin: () => ({ device }) });
+    const options = { ...baseOptions(), session: { storeSessionInDatabase: true } };
+    const former = betterAuth(options).api;
+    const { user, token: older } = await former.signUpEmail({ body: account });
+    const { token: unread } = await former.signInEmail({ body: account });
+    const auth = betterAuth({
+      ...options,
+      secondaryStorage: storage,
+      plugins: [storage.trackLogins],
+    });
+    const { internalAdapter } = await auth.$context;
+    const login = await auth.api.signInEmail({ body: account, returnHeaders: true });
+    const headers = { cookie: cookiesOf(login) };
+    const tokens = [login.response.token, older ?? ""];
+
+    await tenant.revocations.suspend({ subject: user.id });
+    assert.deepEqual(await internalAdapter.findSessions(tokens), []);
+    assert.equal(await auth.api.getSession({ headers }), null);
+    await tenant.revocations.resume({ subject: user.id });
+    for (const found of await Promise.all(
+      [1, 2, 3].map(() => internalAdapter.findSessions(tokens)),
+    )) {
+      assert.equal(found.length, 2);
+    }
+
+    await end(user.id, device);
+    assert.equal(await auth.api.getSession({ headers }), null, name);
+    const remaining = name === "device" ? 2 : 0;
+    assert.equal((await internalAdapter.findSessions([...tokens, unread])).length, remaining, name);
+    assert.equal((await internalAdapter.listSessions(user.id)).length, remaining, name);
+
+    const secondaryStorage = jetonStorage(tenant, { secret, subject: true });
+    await assert.rejects(betterAuth({ ...options, secondaryStorage }).api.getSession({ headers }));
+  }
+});
+
+test("better-auth: the database's copy doesn't undo a logout of all users", async () => {
+  const own = (await cluster.client()).tenant(await cluster.tenant("everybody"));
+  for (const subject of [true, false]) {
+    const storage = jetonStorage(own, { secret, subject });
+    const { api } = betterAuth({
+      ...baseOptions(),
+      session: { storeSessionInDatabase: true },
+      secondaryStorage: storage,
+      plugins: [storage.trackLogins],
+    });
+    const headers = {
+      cookie: cookiesOf(await api.signUpEmail({ body: account, asResponse: true })),
+    };
+    assert(await api.getSession({ headers }));
+    await own.logOutAllUsers();
+    assert.equal(await api.getSession({ headers }), null);
+  }
+});
+
+test("better-auth: a failed sign-out and a slow request leave the cookie alone", async (t) => {
+  const storage = jetonStorage(tenant, { secret, subject: true });
+  const logOut = async ({ id }: { id: string }): Promise<void> => {
+    await tenant.logOut(id);
+  };
+  const { api } = betterAuth({
+    ...baseOptions(),
+    databaseHooks: { user: { update: { after: logOut } } },
+    secondaryStorage: storage,
+    plugins: [storage.trackLogins],
+  });
+  const cookie = cookiesOf(await api.signUpEmail({ body: account, asResponse: true }));
+  const call = { headers: { cookie }, asResponse: true } as const;
+
+  const reads = t.mock.method(tenant.records, "get", outage);
+  const failed = await api.signOut(call);
+  reads.mock.restore();
+  const slow = await api.updateUser({ ...call, body: { name: "Caroline" } });
+  assert.deepEqual([failed.status, slow.status], [503, 200]);
+  assert.doesNotMatch(cookiesOf(failed) + cookiesOf(slow), /session_token/u);
+  assert.match(cookiesOf(await api.signOut(call)), /session_token=;/u);
+});
+
+test("better-auth: a logout ends a sign-in that waits for its second factor", async () => {
+  const storage = jetonStorage(tenant, { secret, subject: true });
+  const { api } = betterAuth({
+    ...baseOptions(),
+    secondaryStorage: storage,
+    plugins: [storage.trackLogins, twoFactor({ skipVerificationOnEnable: true })],
+  });
+  const signUp = await api.signUpEmail({ body: account, returnHeaders: true });
+  const enabled = await api.enableTwoFactor({
+    body: account,
+    headers: { cookie: cookiesOf(signUp) },
+  });
+  assert("backupCodes" in enabled);
+
+  for (const isLoggedOut of [true, false]) {
+    const cookie = cookiesOf(await api.signInEmail({ body: account, asResponse: true }));
+    if (isLoggedOut) {
+      await tenant.logOut(signUp.response.user.id);
+    }
+    const body: { code: string } = { code: enabled.backupCodes.pop() ?? "" };
+    const { status } = await api.verifyBackupCode({ body, headers: { cookie }, asResponse: true });
+    assert.equal(status, isLoggedOut ? 401 : 200);
+  }
+});
+
+test("Auth.js: a sign-out during an outage takes effect afterwards", async (t) => {
+  const user = { id: "dave", email: "dave@example.com", emailVerified: null };
+  const options = { secret, subject: true, users: { getUser: () => user } };
+  const one = jetonSessions(tenant, options);
+  const other = jetonSessions(tenant, options);
+  const expires = new Date(Date.now() + 600_000);
+  await one.createSession?.({ sessionToken: "token", userId: user.id, expires });
+  assert(await other.getSessionAndUser?.("token"));
+
+  t.mock.method(tenant.records, "get", outage, { times: 1 });
+  await assert.rejects(async () => await one.deleteSession?.("token"));
+  assert.equal(await one.getSessionAndUser?.("token"), null);
+  await until("the session has ended", async () => !(await other.getSessionAndUser?.("token")));
+});
