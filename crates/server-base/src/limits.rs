@@ -34,6 +34,8 @@ use share::{LimitKind, LimitWarning, Share};
 
 /// The minimum delay before a rate-limited caller receives its refusal.
 pub(crate) const REFUSAL_DELAY: Duration = Duration::from_millis(100);
+/// Revocations are accepted up to this multiple of each limit.
+const REVOCATION_MULTIPLIER: u32 = 2;
 
 /// A caller's id for fair scheduling, together with its limits and current usage.
 #[derive(Default)]
@@ -128,8 +130,8 @@ impl ActiveLimits {
 }
 
 impl Limits {
-    /// Creates the limits from their settings. Refused operations are counted in `refused`, and
-    /// operations that are accepted above 80 % of a limit in `near_limit`.
+    /// Creates the limits from their settings. Refused operations are counted in `refusal_counts`,
+    /// and operations that are accepted above 80 % of a limit in `near_limit`.
     pub fn new(entries: &[Limit], refusal_counts: Arc<Tally>, near_limit: Arc<Tally>) -> Self {
         let active_limits = ArcSwap::from_pointee(ActiveLimits::new(entries));
         Self { active_limits, id_hasher: RandomState::new(), refusal_counts, near_limit }
@@ -171,28 +173,42 @@ impl Limits {
         }
 
         let now = Instant::now();
-        let multiplier = if is_revocation { 2 } else { 1 };
-        let mut connection_guard = None;
-        if let Some(share) = &caller_share.share
-            && !try_use_connection(share, connection)
-        {
-            // Count an excess connection only during the revocation. Otherwise one logout would
-            // admit the connection for all other operations.
-            if is_revocation && let Some(max) = share.limit.connections {
-                let max = max.saturating_mul(multiplier) as usize;
-                connection_guard = share.account.try_acquire_one(Resource::Connections, max);
-            }
-            if connection_guard.is_none() {
-                return Err(self.refuse(share, LimitKind::Connections, now));
-            }
-        }
+        let connection_guard = match &caller_share.share {
+            Some(share) => self.count_connection(share, connection, is_revocation, now)?,
+            None => None,
+        };
 
+        let multiplier = if is_revocation { REVOCATION_MULTIPLIER } else { 1 };
         let identity_guard =
             self.count_operation(caller_share.share.as_deref(), multiplier, now)?;
         let tenant_guard = self.count_operation(tenant.as_deref(), multiplier, now)?;
         Ok(Some(Arc::new(InFlightGuard {
             _guards: [connection_guard, identity_guard, tenant_guard],
         })))
+    }
+
+    /// Counts the caller's connection against its identity's limit, or refuses the operation.
+    ///
+    /// A revocation may use an excess connection, which counts only while the returned guard
+    /// exists. Otherwise one logout would admit the connection for all other operations.
+    fn count_connection(
+        &self,
+        share: &Share,
+        connection: &Mutex<Vec<UsageGuard>>,
+        is_revocation: bool,
+        now: Instant,
+    ) -> Result<Option<UsageGuard>, Box<LimitRefusal>> {
+        if try_use_connection(share, connection) {
+            return Ok(None);
+        }
+
+        if is_revocation && let Some(max) = share.limit.connections {
+            let max = max.saturating_mul(REVOCATION_MULTIPLIER) as usize;
+            if let Some(guard) = share.account.try_acquire_one(Resource::Connections, max) {
+                return Ok(Some(guard));
+            }
+        }
+        Err(self.refuse(share, LimitKind::Connections, now))
     }
 
     /// Counts an operation against one share, or refuses it. Returns a guard if the share limits

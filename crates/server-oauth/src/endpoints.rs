@@ -231,20 +231,7 @@ async fn admit_request(
 async fn authenticate(incoming: UnauthenticatedRequest<'_>, form: &Form) -> AuthResult {
     let UnauthenticatedRequest { endpoints, tenant, request, deadline, .. } = incoming;
     if let Some(assertion_jwt) = form.get("client_assertion") {
-        let has_other_method = form.get("client_secret").is_some()
-            || request.headers.contains_key(AUTHORIZATION)
-            || form.get("client_assertion_type") != Some(assertion::ASSERTION_TYPE);
-        if has_other_method {
-            return Err(OAuthError::two_methods());
-        }
-
-        let client = assertion::verify(incoming, assertion_jwt, assertion::AssertionSource::InForm)
-            .await?
-            .client;
-        // A `client_id` in the form must name the same client as the assertion (RFC 7521 §4.2).
-        let is_other_client =
-            form.get("client_id").is_some_and(|id| !id.is_empty() && *id != *client.id);
-        return if is_other_client { Err(OAuthError::two_methods()) } else { Ok(client) };
+        return authenticate_by_assertion(incoming, form, assertion_jwt).await;
     }
 
     let node = &endpoints.dispatcher.services().node;
@@ -285,6 +272,28 @@ async fn authenticate(incoming: UnauthenticatedRequest<'_>, form: &Form) -> Auth
         }
         result => result,
     }
+}
+
+/// Authenticates a client by the JWT that it has signed (`private_key_jwt`, RFC 7523).
+async fn authenticate_by_assertion(
+    incoming: UnauthenticatedRequest<'_>,
+    form: &Form,
+    assertion_jwt: &str,
+) -> AuthResult {
+    let has_other_method = form.get("client_secret").is_some()
+        || incoming.request.headers.contains_key(AUTHORIZATION)
+        || form.get("client_assertion_type") != Some(assertion::ASSERTION_TYPE);
+    if has_other_method {
+        return Err(OAuthError::two_methods());
+    }
+
+    let client = assertion::verify(incoming, assertion_jwt, assertion::AssertionSource::InForm)
+        .await?
+        .client;
+    // A `client_id` in the form must name the same client as the assertion (RFC 7521 §4.2).
+    let is_other_client =
+        form.get("client_id").is_some_and(|id| !id.is_empty() && *id != *client.id);
+    if is_other_client { Err(OAuthError::two_methods()) } else { Ok(client) }
 }
 
 /// Records the outcome of authenticating a client, and returns `result` unchanged. An

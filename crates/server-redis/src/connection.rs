@@ -27,6 +27,7 @@ use jeton_core::command::{RedisCommandSpec, RedisError};
 use jeton_core::identity::{Grant, Role};
 use jeton_core::ids::TenantId;
 use jeton_core::reply::RedisAnswer;
+use jeton_raft::Node;
 use jeton_server_base::access::Caller;
 use jeton_server_base::admission::{Action, Permit};
 use jeton_server_base::calls::local_state::{catch_up, read_state};
@@ -156,34 +157,18 @@ impl RedisConnectionState {
         let mut shutdown_signal = pin!(closing.wait_for(|closing| *closing));
 
         while self.forward_messages(&mut out).await.is_ok() {
-            // Parse all complete requests that are already in the buffer.
             let mut batch = Vec::new();
-            let mut fatal_error = None;
-            while batch.len() < BATCH_REQUESTS_MAX {
-                match parser.next(&mut buffer) {
-                    Ok(Some(request)) => batch.push(request),
-                    Ok(None) => break,
-                    Err(error) => {
-                        fatal_error = Some(RedisError::new(&format!("ERR {error}")));
-                        break;
-                    }
-                }
-            }
+            let mut fatal_error = parse_requests(&mut parser, &mut buffer, &mut batch).err();
 
             let incomplete_bytes = buffer.len() + parser.buffered_bytes();
             if batch.is_empty() && incomplete_bytes > input_memory.bytes() {
-                fatal_error = fatal_error
-                    .or(input_memory.resize(self.tenant.as_ref(), incomplete_bytes).err());
+                let reserved = input_memory.resize(self.tenant.as_ref(), incomplete_bytes);
+                fatal_error = fatal_error.or(reserved.err());
             }
 
             // No request is complete: wait for more input, a Pub/Sub message, or shutdown.
             if batch.is_empty() && fatal_error.is_none() {
-                // Allocate a new read buffer only when the current one is nearly full. Parsed
-                // arguments are slices of their buffer, so each old buffer stays in memory as long
-                // as any of its arguments does.
-                if buffer.capacity() - buffer.len() < READ_BYTES / 4 {
-                    buffer.reserve(READ_BYTES);
-                }
+                reserve_read_space(&mut buffer);
                 let read_result = tokio::select! {
                     biased;
                     _ = &mut shutdown_signal => return,
@@ -202,17 +187,8 @@ impl RedisConnectionState {
                 fatal_error = Some(RedisError::new(TOO_MANY_CLIENTS));
             }
 
-            // Count the requests as in flight, so that a shutdown waits for their replies.
-            let _in_flight =
-                self.server.services.get().map(|services| services.track_operations(batch.len()));
-            let mut result = self.handle_requests(batch, &mut buffer, &mut out).await;
-            if let Some(error) = fatal_error {
-                result = result.and(self.send_reply(&mut out, error.into()).await);
-                self.should_close = true;
-            }
-            if result.is_err() || out.send().await.is_err() || self.should_close {
-                // Ignore an error: the client may already have disconnected.
-                let _ = out.connection.shutdown().await;
+            let stays_open = self.serve_batch(batch, fatal_error, &mut buffer, &mut out).await;
+            if !stays_open {
                 return;
             }
 
@@ -223,6 +199,33 @@ impl RedisConnectionState {
                 input_memory = self.server.pinned_memory.new_reservation(None);
             }
         }
+    }
+
+    /// Runs a batch of requests, and sends the replies. A `fatal_error` is sent last, and closes
+    /// the connection. Returns whether the connection stays open.
+    async fn serve_batch(
+        &mut self,
+        batch: Vec<Request>,
+        fatal_error: Option<RedisError>,
+        buffer: &mut BytesMut,
+        out: &mut Output,
+    ) -> bool {
+        // Count the requests as in flight, so that a shutdown waits for their replies.
+        let _in_flight =
+            self.server.services.get().map(|services| services.track_operations(batch.len()));
+        let mut result = self.handle_requests(batch, buffer, out).await;
+        if let Some(error) = fatal_error {
+            result = result.and(self.send_reply(out, error.into()).await);
+            self.should_close = true;
+        }
+
+        let is_sent = result.is_ok() && out.send().await.is_ok();
+        let stays_open = is_sent && !self.should_close;
+        if !stays_open {
+            // Ignore an error: the client may already have disconnected.
+            let _ = out.connection.shutdown().await;
+        }
+        stays_open
     }
 
     /// Returns whether this connection is within the node's connection limit, so that `requests`
@@ -375,33 +378,7 @@ impl RedisConnectionState {
         let started = Instant::now();
         let result = match self.connection_command(name, args).await {
             Some(result) => result,
-            None => match self.authorize().await {
-                Err(error) => {
-                    if name == "exec" {
-                        // Discard the transaction, or all following commands would be queued in it.
-                        self.transaction = None;
-                        self.watched_keys = WatchedKeys::default();
-                    }
-                    Err(error)
-                }
-                Ok(tenant) => match name {
-                    "exec" => self.exec(&tenant).await,
-                    "watch" => self.watch(&tenant, args).await,
-                    _ if EVAL_COMMANDS.contains(&name) => self.eval(&tenant, name, args).await,
-                    "scan" | "keys" | "dbsize" | "randomkey" => {
-                        self.scan(&tenant, name, args).await
-                    }
-                    "script" => self.script_command(&tenant, args).await,
-                    "info" => self.info(&tenant, args).await,
-                    "pubsub" => self.pubsub(&tenant, args).await,
-                    "jeton.owner" => self.key_owner(&tenant, args).await,
-                    "jeton.subjects" if args.is_empty() => {
-                        Ok(self.server.subjects.subjects_reply(&tenant))
-                    }
-                    "time" if args.is_empty() => self.time().await,
-                    other => self.server_command(other, args),
-                },
-            },
+            None => self.tenant_command(name, args).await,
         };
 
         if name == "watch" && self.transaction.is_none() && result.is_err() {
@@ -416,6 +393,31 @@ impl RedisConnectionState {
                 reply
             }
             Err(error) => error.into(),
+        }
+    }
+
+    /// Authorizes the client, and runs a non-key command that requires a login.
+    async fn tenant_command(&mut self, name: &str, args: &[Bytes]) -> CommandResult {
+        let authorization = self.authorize().await;
+        if authorization.is_err() && name == "exec" {
+            // Discard the transaction, or all following commands would be queued in it.
+            self.transaction = None;
+            self.watched_keys = WatchedKeys::default();
+        }
+        let tenant = authorization?;
+
+        match name {
+            "exec" => self.exec(&tenant).await,
+            "watch" => self.watch(&tenant, args).await,
+            _ if EVAL_COMMANDS.contains(&name) => self.eval(&tenant, name, args).await,
+            "scan" | "keys" | "dbsize" | "randomkey" => self.scan(&tenant, name, args).await,
+            "script" => self.script_command(&tenant, args).await,
+            "info" => self.info(&tenant, args).await,
+            "pubsub" => self.pubsub(&tenant, args).await,
+            "jeton.owner" => self.key_owner(&tenant, args).await,
+            "jeton.subjects" if args.is_empty() => Ok(self.server.subjects.subjects_reply(&tenant)),
+            "time" if args.is_empty() => self.time().await,
+            other => self.server_command(other, args),
         }
     }
 
@@ -457,10 +459,7 @@ impl RedisConnectionState {
         let deadline = Instant::now() + COMMAND_TIMEOUT;
         let node = self.server.services_if_serving()?.node.clone();
         let access = &self.server.access;
-        let requested_tenant =
-            std::str::from_utf8(user).ok().and_then(|user| TenantId::new(user).ok());
-        let requested_tenant =
-            requested_tenant.filter(|requested_tenant| requested_tenant.as_str() != DEFAULT_TENANT);
+        let requested_tenant = tenant_from_user_name(user);
 
         if !access.is_enabled() {
             if !password.is_empty() {
@@ -475,16 +474,9 @@ impl RedisConnectionState {
             // If the Redis user name is not the name of a tenant, use the default tenant. An app's
             // connection URL may still contain the user name of the Redis server that Jeton has
             // replaced.
-            let existing = read_state(&node, |rows, _| {
-                let Some(id) = requested_tenant else { return Ok(None) };
-                // Treat a deleted tenant as existing. Otherwise the apps that still log in with its
-                // name would silently use the default tenant's keys.
-                let was_deleted = jeton_core::read::was_deleted(rows, &id)?;
-                Ok((was_deleted || jeton_core::read::tenant(rows, &id)?.is_some()).then_some(id))
-            });
-            let existing = existing.map_err(failure_to_error)?;
-
-            if existing.is_none() && !user.is_empty() && user != DEFAULT_TENANT.as_bytes() {
+            let existing = find_tenant(&node, requested_tenant)?;
+            let has_custom_user = !user.is_empty() && user != DEFAULT_TENANT.as_bytes();
+            if existing.is_none() && has_custom_user {
                 self.server.services()?.metrics.report_unknown_redis_user(self.slot.remote.from);
             }
             let tenant = existing.unwrap_or_else(default_tenant);
@@ -514,6 +506,32 @@ impl RedisConnectionState {
     }
 }
 
+/// Moves complete requests from `buffer` to `batch`, up to [`BATCH_REQUESTS_MAX`]. After a protocol
+/// error, `batch` holds the requests that came before the error.
+fn parse_requests(
+    parser: &mut RequestParser,
+    buffer: &mut BytesMut,
+    batch: &mut Vec<Request>,
+) -> Result<(), RedisError> {
+    while batch.len() < BATCH_REQUESTS_MAX {
+        match parser.next(buffer) {
+            Ok(Some(request)) => batch.push(request),
+            Ok(None) => break,
+            Err(error) => return Err(RedisError::new(&format!("ERR {error}"))),
+        }
+    }
+    Ok(())
+}
+
+fn reserve_read_space(buffer: &mut BytesMut) {
+    // Allocate a new read buffer only when the current one is nearly full. Parsed
+    // arguments are slices of their buffer, so each old buffer stays in memory as long
+    // as any of its arguments does.
+    if buffer.capacity() - buffer.len() < READ_BYTES / 4 {
+        buffer.reserve(READ_BYTES);
+    }
+}
+
 /// Returns the error for an oversized request.
 fn too_large(words: usize, bytes: usize) -> RedisError {
     let limit_name =
@@ -523,6 +541,25 @@ fn too_large(words: usize, bytes: usize) -> RedisError {
          one {words} and {bytes}: name fewer keys at once, and keep pages and files elsewhere"
     );
     RedisError::over_limit(limit_name, &message)
+}
+
+/// Parses a Redis user name as a tenant. Redis' standard user `default` names no particular tenant.
+fn tenant_from_user_name(user: &[u8]) -> Option<TenantId> {
+    let name = std::str::from_utf8(user).ok()?;
+    let tenant = TenantId::new(name).ok()?;
+    if tenant.as_str() == DEFAULT_TENANT { None } else { Some(tenant) }
+}
+
+/// Returns the `requested` tenant if it exists. A deleted tenant counts as existing. Otherwise the
+/// apps that still log in with its name would silently use the default tenant's keys.
+fn find_tenant(node: &Node, requested: Option<TenantId>) -> Result<Option<TenantId>, RedisError> {
+    let lookup = read_state(node, |rows, _| {
+        let Some(id) = requested else { return Ok(None) };
+        let was_deleted = jeton_core::read::was_deleted(rows, &id)?;
+        let is_known = was_deleted || jeton_core::read::tenant(rows, &id)?.is_some();
+        Ok(is_known.then_some(id))
+    });
+    lookup.map_err(failure_to_error)
 }
 
 fn default_tenant() -> TenantId {

@@ -179,6 +179,35 @@ fn error_reply(text: &str) -> RedisAnswer {
     RedisError::new(&format!("ERR {line}")).into()
 }
 
+/// Runs the Redis command in the arguments of `redis.call` or `redis.pcall`.
+fn run_command(
+    budget: &ScriptBudget,
+    commands: &CommandCallback,
+    parts: MultiValue,
+) -> mlua::Result<RedisAnswer> {
+    budget.spend(COMMAND_STEPS)?;
+    let words = values::to_arguments(budget, &parts)?;
+    drop(parts);
+
+    let error_reply = |reason: &str| RedisError::new(&format!("ERR {reason}")).into();
+    let reply = match words.as_deref() {
+        None => error_reply("Lua redis lib command arguments must be strings or integers"),
+        Some([]) => error_reply("Please specify at least one argument for this redis.call() call"),
+        Some(words) => commands(words)?,
+    };
+    Ok(reply)
+}
+
+/// Formats the argument of `redis.error_reply` as one line that begins with an error code.
+fn to_error_line(text: &str) -> String {
+    let text = text.trim_start_matches('-');
+    // If the text has several words, its first word is the error code. A single word gets the
+    // code `ERR`.
+    let code = if text.contains(' ') { "" } else { "ERR " };
+    let line = format!("{code}{text}").replace(['\r', '\n'], " ");
+    line.trim_end().to_owned()
+}
+
 /// Builds the `redis` table that scripts call.
 fn create_redis_library(
     lua: &Lua,
@@ -186,26 +215,14 @@ fn create_redis_library(
     commands: &CommandCallback,
 ) -> mlua::Result<Table> {
     let redis = lua.create_table()?;
+    // `redis.call` raises a command's error, whereas `redis.pcall` returns it.
     for (name, raises) in [("call", true), ("pcall", false)] {
         let budget = Rc::clone(budget);
         let commands = Rc::clone(commands);
-        let call = move |lua: &Lua, parts: MultiValue| {
-            budget.spend(COMMAND_STEPS)?;
-            let words = values::to_arguments(&budget, &parts)?;
-            drop(parts);
-
-            let error_reply = |reason: &str| RedisError::new(&format!("ERR {reason}")).into();
-            let reply = match words.as_deref() {
-                None => error_reply("Lua redis lib command arguments must be strings or integers"),
-                Some([]) => {
-                    error_reply("Please specify at least one argument for this redis.call() call")
-                }
-                Some(words) => commands(words)?,
-            };
-            match reply {
-                RedisAnswer::Error(error) if raises => Err(mlua::Error::external(error)),
-                reply => values::to_lua(lua, &budget, &reply),
-            }
+        let call = move |lua: &Lua, parts: MultiValue| match run_command(&budget, &commands, parts)?
+        {
+            RedisAnswer::Error(error) if raises => Err(mlua::Error::external(error)),
+            reply => values::to_lua(lua, &budget, &reply),
         };
         redis.set(name, lua.create_function(call)?)?;
     }
@@ -218,13 +235,7 @@ fn create_redis_library(
     let error = move |lua: &Lua, text: LuaString| {
         // Each invalid UTF-8 byte becomes a three-byte replacement character.
         reply_budget.charge_copy(3 * text.as_bytes().len())?;
-        let text = text.to_string_lossy();
-        let text = text.trim_start_matches('-');
-        // If the text has several words, its first word is the error code. A single word gets the
-        // code `ERR`.
-        let code = if text.contains(' ') { "" } else { "ERR " };
-        let line = format!("{code}{text}").replace(['\r', '\n'], " ");
-        errors::error_table(lua, line.trim_end())
+        errors::error_table(lua, &to_error_line(&text.to_string_lossy()))
     };
     redis.set("error_reply", lua.create_function(error)?)?;
 

@@ -18,6 +18,7 @@
 //! - Scripts on a contended key [run at the leader](relay).
 
 mod batch;
+mod batch_state;
 mod cache;
 mod contended;
 mod key_worker;
@@ -58,18 +59,19 @@ const SCRIPT_WAIT_MAX: Duration = COMMAND_TIMEOUT;
 /// A command of a transaction.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Item {
-    Step {
+    /// An ordinary command on keys.
+    Command {
         command: RedisCommand,
         writes: bool,
     },
     Script(Script),
     /// A command whose reply was known when it was queued.
-    Answer(RedisAnswer),
+    KnownReply(RedisAnswer),
 }
 
 impl Item {
-    pub(crate) fn step(&self) -> Option<&RedisCommand> {
-        if let Self::Step { command, .. } = self { Some(command) } else { None }
+    pub(crate) fn command(&self) -> Option<&RedisCommand> {
+        if let Self::Command { command, .. } = self { Some(command) } else { None }
     }
 }
 

@@ -214,6 +214,11 @@ impl Backups {
             }
         }
 
+        self.create_backup(node).await
+    }
+
+    /// Creates a backup, and verifies what the storage returns for it.
+    async fn create_backup(&mut self, node: &Node) -> Result<BackupName, BackupError> {
         // A backup's name contains its start time in whole seconds. If that name is taken, wait for
         // the clock to advance.
         let mut name = BackupName::new(node.cluster(), SystemClock.wall());

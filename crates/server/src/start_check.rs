@@ -2,6 +2,8 @@
 //!
 //! The checks change no file, take no lock and don't occupy the node's ports, so they can run
 //! beside the node. They don't read the log or the state, which a running node verifies itself.
+//!
+//! `jeton config check` runs the checks once, and a running node repeats them periodically.
 
 use std::io;
 use std::net::SocketAddr;
@@ -39,9 +41,9 @@ pub enum KeyCommands {
 pub async fn find_errors(config: Config, key_commands: KeyCommands) -> Vec<StartError> {
     let mut errors = Vec::new();
     let mut keys = None;
-    if key_commands == KeyCommands::Run
-        || encryption_keys::can_reread(&config.encryption_keys).await
-    {
+    let should_read_keys = key_commands == KeyCommands::Run
+        || encryption_keys::can_reread(&config.encryption_keys).await;
+    if should_read_keys {
         match encryption_keys::read(&config.encryption_keys).await {
             Ok(read) => keys = Some(OperatorKeys { required: config.encryption_required, ..read }),
             Err(error) => errors.push(error.into()),
@@ -112,12 +114,16 @@ fn check_address(address: SocketAddr, key: &'static str) -> Result<(), StartErro
 
 fn check_backup_destination(config: &Config) -> Result<(), StartError> {
     let settings = config.backup_settings();
-    Backups::new(&settings, &config.data_dir, OperatorKeys::default(), &Arc::default()).map_err(
-        |(key, problem)| ConfigError::Invalid { faults: vec![InvalidSetting { key, problem }] },
-    )?;
+    let backups =
+        Backups::new(&settings, &config.data_dir, OperatorKeys::default(), &Arc::default());
+    if let Err((key, problem)) = backups {
+        return Err(ConfigError::Invalid { faults: vec![InvalidSetting { key, problem }] }.into());
+    }
     Ok(())
 }
 
+/// Checks that the data directory is writable and, if it exists, that a node could open it. Without
+/// `keys`, its encryption is left unchecked.
 fn check_data_dir(path: &Path, keys: Option<&OperatorKeys>) -> Result<(), NodeError> {
     if let Err(source) = check_writable(path) {
         let error = DataDirError::Io { operation: "write to", path: path.to_owned(), source };
@@ -133,6 +139,7 @@ fn check_data_dir(path: &Path, keys: Option<&OperatorKeys>) -> Result<(), NodeEr
         let message = format!("{} is an old copy: replace the node", path.display());
         return Err(NodeError::DataDir(message.into()));
     }
+
     if let Some(keys) = keys {
         match encryption::check(&dir, keys) {
             Ok(()) => {}
@@ -140,6 +147,7 @@ fn check_data_dir(path: &Path, keys: Option<&OperatorKeys>) -> Result<(), NodeEr
             Err(error) => return Err(NodeError::DataDir(error.into())),
         }
     }
+
     boot_history::read(&dir).map_err(|error| NodeError::DataDir(error.into()))?;
     let node_dirs = NodeDirs { dir: &dir, log: &path.join("log"), state: &path.join("state") };
     node_dirs.check_unopened().map_err(|error| NodeError::Ownership(error.into()))

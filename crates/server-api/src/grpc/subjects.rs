@@ -88,17 +88,18 @@ async fn export_subject(
         cursor = next;
 
         if cursor.is_none() || bytes >= PAGE_BYTES || Instant::now() >= deadline {
-            // The last page also contains the subject's events from the history of logins.
-            if cursor.is_none() {
-                let events =
-                    login_history::export_events(&call.services, &tenant, subject, call.deadline);
-                exported_rows.extend(events.await);
-            }
-            let next_page_token = encode_page_token(cursor.as_ref());
-            return Ok(v1::ExportSubjectResponse { rows: exported_rows, next_page_token });
+            break;
         }
         tokio::task::yield_now().await;
     }
+
+    // The last page also contains the subject's events from the history of logins.
+    if cursor.is_none() {
+        let events = login_history::export_events(&call.services, &tenant, subject, call.deadline);
+        exported_rows.extend(events.await);
+    }
+    let next_page_token = encode_page_token(cursor.as_ref());
+    Ok(v1::ExportSubjectResponse { rows: exported_rows, next_page_token })
 }
 
 async fn erase_subject(
@@ -111,7 +112,10 @@ async fn erase_subject(
         Ok((personal_data::is_suspended(rows, &tenant, &subject)?, level::in_force(rows)?))
     });
     let (still_suspended, level) = suspension_query.await?;
-    if still_suspended && level < Level::OF_LASTING_SUSPENSIONS && cursor.is_none() {
+    // The level is the feature version that all members support.
+    let would_lift_suspension = still_suspended && level < Level::OF_LASTING_SUSPENSIONS;
+    let is_first_call = cursor.is_none();
+    if would_lift_suspension && is_first_call {
         let message = "the subject is suspended, and older members would lift the suspension: \
                      upgrade all of them first, or resume the subject";
         return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message));

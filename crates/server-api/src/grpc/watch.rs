@@ -285,7 +285,7 @@ impl Watcher {
         let mut feed_updates = self.feed.subscribe();
         let mut pending_heartbeats = FuturesUnordered::new();
         let mut is_input_open = true;
-        self.catch_up(Position::default()).await?;
+        self.send_new_events(Position::default()).await?;
 
         loop {
             let services = self.services.clone();
@@ -294,7 +294,7 @@ impl Watcher {
                 () = channel.closed() => return Ok(()),
                 // `changed` fails only if its sender is dropped. That can't happen, because the
                 // revocation feed owns the sender, and this watcher holds the feed.
-                _ = feed_updates.changed() => self.catch_up(Position::default()).await?,
+                _ = feed_updates.changed() => self.send_new_events(Position::default()).await?,
                 message = incoming.message(), if is_input_open => match message {
                     Ok(Some(message)) => {
                         let nonce = probe_nonce(&message)?;
@@ -344,7 +344,7 @@ impl Watcher {
         let (incomplete, position) = read_state(&self.services.node, |tables, meta| {
             Ok((feed::is_incomplete(tables, &self.tenant)?, meta.position))
         })?;
-        self.catch_up(point.position.max(position)).await?;
+        self.send_new_events(point.position.max(position)).await?;
 
         let node = &self.services.node;
         // The API calls the start of the retained revocation history the "horizon".
@@ -365,26 +365,8 @@ impl Watcher {
     }
 
     /// Sends all events that this node has applied, at least up to `min_position`.
-    ///
-    /// Unlike the free function `catch_up`, this method waits for no read barrier.
-    async fn catch_up(&mut self, min_position: Position) -> Result<(), Failure> {
-        // The caller's permissions may have changed since the stream began.
-        self.caller.invalidate_identity();
-        let access = &self.services.access;
-        let permission = access.check(WATCH_PATH, &self.caller, Some(&self.tenant));
-
-        // Deleting a tenant also removes the caller's role in that tenant. So ignore a failed
-        // permission check if the tenant was deleted: the watcher should still receive the tenant's
-        // revocation as its last event.
-        let deletion_position = read_state(&self.services.node, |rows, meta| {
-            Ok(read::was_deleted(rows, &self.tenant)?.then_some(meta.position))
-        })?;
-        if deletion_position.is_none() {
-            permission.map_err(|denial| {
-                access.audit_refusal(WATCH_PATH, &self.caller, Some(&self.tenant), denial)
-            })?;
-        }
-
+    async fn send_new_events(&mut self, min_position: Position) -> Result<(), Failure> {
+        let deletion_position = self.reauthorize()?;
         let min_position = deletion_position.unwrap_or(min_position);
         loop {
             let feed_read_result = self.feed.next(
@@ -416,6 +398,28 @@ impl Watcher {
                 FeedReadOutcome::Compacted => return Err(compacted_failure()),
             }
         }
+    }
+
+    /// Checks the caller's permissions, which may have changed since the stream began. If the
+    /// tenant was deleted, returns the position up to which its last events must be sent.
+    fn reauthorize(&self) -> Result<Option<Position>, Failure> {
+        self.caller.invalidate_identity();
+        let access = &self.services.access;
+        let permission = access.check(WATCH_PATH, &self.caller, Some(&self.tenant));
+
+        // Deleting a tenant also removes the caller's role in that tenant. So ignore a failed
+        // permission check if the tenant was deleted: the watcher should still receive the tenant's
+        // revocation as its last event.
+        let deletion_position = read_state(&self.services.node, |rows, meta| {
+            Ok(read::was_deleted(rows, &self.tenant)?.then_some(meta.position))
+        })?;
+        if deletion_position.is_none() {
+            permission.map_err(|denial| {
+                access.audit_refusal(WATCH_PATH, &self.caller, Some(&self.tenant), denial)
+            })?;
+        }
+
+        Ok(deletion_position)
     }
 
     async fn send(&self, response: v1::watch_response::Response) -> Result<(), Failure> {

@@ -86,27 +86,27 @@ impl Action {
             _ => is_revocation,
         };
 
+        let method = match request {
+            Request::RevokeWhere(revocation) if revocation.subject.is_empty() => {
+                access::REVOKE_WITHOUT_SUBJECT
+            }
+            _ => kind.path(),
+        };
+        let limit_policy =
+            if is_revocation { LimitPolicy::AsRevocation } else { LimitPolicy::Always };
+        let method_name = || kind.path().rsplit('/').next().unwrap_or_default();
+        // A token is revoked by its own OAuth client, so the identity would add nothing.
+        let revokes_one_token =
+            matches!(kind, Kind::RevokeToken | Kind::RevokeAccessToken | Kind::DeleteRecord);
+        let lifts_suspension = matches!(kind, Kind::Resume);
+
         Self {
-            method: match request {
-                Request::RevokeWhere(revocation) if revocation.subject.is_empty() => {
-                    access::REVOKE_WITHOUT_SUBJECT
-                }
-                _ => kind.path(),
-            },
+            method,
             required_client_right: None,
-            limit_policy: if is_revocation {
-                LimitPolicy::AsRevocation
-            } else {
-                LimitPolicy::Always
-            },
-            audited_as: is_audited.then(|| kind.path().rsplit('/').next().unwrap_or_default()),
+            limit_policy,
+            audited_as: is_audited.then(method_name),
             is_served_while_draining: false,
-            // A token is revoked by its own OAuth client, so the identity would add nothing.
-            names_revoker: is_audited
-                && !matches!(
-                    kind,
-                    Kind::RevokeToken | Kind::RevokeAccessToken | Kind::DeleteRecord | Kind::Resume
-                ),
+            names_revoker: is_audited && !revokes_one_token && !lifts_suspension,
         }
     }
 

@@ -108,27 +108,13 @@ impl AuditFiles {
             disk.create_dir_all(dir)?;
         }
 
-        // Search the files, newest first, for the last line that the stored key authenticates.
-        let mut head = None;
-        if let Some(key) = read_key(key_disk, key_file)? {
-            for file in files(disk.as_ref(), path)?.into_iter().rev() {
-                head = last_authentic_line(&disk.open(&file)?.read_all()?, &key);
-                if head.is_some() {
-                    break;
-                }
-            }
-        }
-
-        let head = match head {
+        let existing_head = match read_key(key_disk, key_file)? {
+            Some(key) => find_chain_head(disk.as_ref(), path, &key)?,
+            None => None,
+        };
+        let head = match existing_head {
             Some(head) => head,
-            None => {
-                // No existing line can be verified with a stored key, so start a new MAC chain with
-                // a new key.
-                let mut key = [0; 32];
-                getrandom::fill(&mut key).map_err(io::Error::other)?;
-                disk::replace(key_disk, key_file, hex::encode(&key).as_bytes())?;
-                ChainHead { key: KeyMaterial(key), sequence: 0, mac: Mac([0; 16]) }
-            }
+            None => start_chain(key_disk, key_file)?,
         };
 
         let chain = ChainId::from_key(&head.key);
@@ -182,24 +168,7 @@ impl AuditFiles {
             (file, offset) = self.open_current()?;
         }
 
-        // Complete each line with its sequence number, the previous line's MAC and its own MAC.
-        let mut text = String::new();
-        let mut head = self.head.clone();
-        for line in lines {
-            let previous_mac = match head.sequence {
-                0 => String::new(),
-                _ => hex::encode(&head.mac.0),
-            };
-            head.sequence += 1;
-            let line = format!(
-                "{line},\"event.sequence\":{},\"jeton.chain\":\"{}\",\
-                 \"jeton.after\":\"{previous_mac}\"",
-                head.sequence, self.chain
-            );
-            head.mac = audit::line_mac(&head.key, &Sha256::digest(&line).into());
-            text += &format!("{line},\"jeton.code\":\"{}\"}}\n", hex::encode(&head.mac.0));
-        }
-
+        let (mut text, head) = self.chain_lines(lines);
         if self.limits.encrypt {
             text = sealed::seal(&text, &head.key)?;
         }
@@ -226,6 +195,29 @@ impl AuditFiles {
             self.has_rotation_failed = rotation_error.is_some();
         }
         Ok(())
+    }
+
+    /// Completes each line with its sequence number, the previous line's MAC and its own MAC.
+    /// Returns the text to append, and the head of the chain after that text.
+    fn chain_lines(&self, lines: &[String]) -> (String, ChainHead) {
+        let mut text = String::new();
+        let mut head = self.head.clone();
+        for line in lines {
+            let previous_mac = match head.sequence {
+                0 => String::new(),
+                _ => hex::encode(&head.mac.0),
+            };
+            head.sequence += 1;
+            let line = format!(
+                "{line},\"event.sequence\":{},\"jeton.chain\":\"{}\",\
+                 \"jeton.after\":\"{previous_mac}\"",
+                head.sequence, self.chain
+            );
+            head.mac = audit::line_mac(&head.key, &Sha256::digest(&line).into());
+            text += &format!("{line},\"jeton.code\":\"{}\"}}\n", hex::encode(&head.mac.0));
+        }
+
+        (text, head)
     }
 
     /// Returns the oldest audit file beyond the retention limit, and the last sequence number to
@@ -317,6 +309,29 @@ impl AuditFiles {
         self.needs_pruning = true;
         Ok(())
     }
+}
+
+/// Searches the log's files, newest first, for the last line that `key` authenticates.
+fn find_chain_head(
+    disk: &dyn Disk,
+    path: &Path,
+    key: &KeyMaterial,
+) -> io::Result<Option<ChainHead>> {
+    for file in files(disk, path)?.iter().rev() {
+        let content = disk.open(file)?.read_all()?;
+        if let Some(head) = last_authentic_line(&content, key) {
+            return Ok(Some(head));
+        }
+    }
+    Ok(None)
+}
+
+/// Generates and stores a new key, and returns the head of its empty MAC chain.
+fn start_chain(key_disk: &dyn Disk, key_file: &Path) -> io::Result<ChainHead> {
+    let mut key = [0; 32];
+    getrandom::fill(&mut key).map_err(io::Error::other)?;
+    disk::replace(key_disk, key_file, hex::encode(&key).as_bytes())?;
+    Ok(ChainHead { key: KeyMaterial(key), sequence: 0, mac: Mac([0; 16]) })
 }
 
 /// Returns the last line whose MAC verifies with `key`.

@@ -56,6 +56,7 @@ pub(super) struct AuditWriter {
     shared: Arc<WriterState>,
 }
 
+/// The state that the writer thread shares with its handle.
 struct WriterState {
     counters: Arc<AuditCounters>,
     failing: AtomicBool,
@@ -63,6 +64,15 @@ struct WriterState {
     chain: ChainId,
     /// Formats the audit lines about the audit log itself, such as a report of lost lines.
     format_event: Box<dyn Fn(WriterEvent) -> String + Send + Sync>,
+}
+
+impl WriterState {
+    /// Counts lost lines, and marks the log as failing. Returns whether it was working until now.
+    fn record_lost_lines(&self, count: u64) -> bool {
+        self.counters.lines_lost.fetch_add(count, Ordering::Relaxed);
+        let was_failing = self.failing.swap(true, Ordering::Relaxed);
+        !was_failing
+    }
 }
 
 impl AuditWriter {
@@ -126,9 +136,8 @@ impl AuditWriter {
     /// Queues a job without waiting for it.
     pub(super) fn send(&self, job: Job) {
         if let Err(TrySendError::Full(_)) = self.jobs.try_send(job) {
-            self.shared.counters.lines_lost.fetch_add(1, Ordering::Relaxed);
-            let was_failing = self.shared.failing.swap(true, Ordering::Relaxed);
-            if !was_failing {
+            let is_new_failure = self.shared.record_lost_lines(1);
+            if is_new_failure {
                 error!("the audit log can't keep up: some lines are missing");
             }
         }
@@ -156,29 +165,7 @@ impl AuditWriter {
 
 /// Runs the writer thread until all senders of jobs are dropped.
 fn run(mut log: AuditFiles, inbox: &Receiver<Job>, shared: &WriterState) {
-    // Buffer all jobs until `Job::Begin` arrives, because that job determines the sequence number
-    // of the next audit line.
-    let mut early_jobs = Vec::new();
-    loop {
-        match inbox.recv() {
-            Ok(Job::Begin(cluster_head)) => {
-                if let Some((sequence, mac)) = cluster_head {
-                    log.reconcile_with_cluster(sequence, mac);
-                }
-                break;
-            }
-            Ok(Job::Line(..)) if early_jobs.len() >= QUEUED_LINES_MAX => {
-                shared.counters.lines_lost.fetch_add(1, Ordering::Relaxed);
-                let was_failing = shared.failing.swap(true, Ordering::Relaxed);
-                if !was_failing {
-                    error!("the audit log waits for the cluster: some lines are missing");
-                }
-            }
-            Ok(Job::Retry) => {}
-            Ok(job) => early_jobs.push(job),
-            Err(_) => return,
-        }
-    }
+    let Some(early_jobs) = wait_for_begin(&mut log, inbox, shared) else { return };
 
     // Write in batches, beginning with the buffered jobs.
     let mut early_jobs = early_jobs.into_iter();
@@ -189,6 +176,35 @@ fn run(mut log: AuditFiles, inbox: &Receiver<Job>, shared: &WriterState) {
         write_batch(&mut log, jobs, shared, &mut recorded_losses);
         if let Err(error) = prune_files(&mut log, shared) {
             warn!(%error, "an old file of the audit log can't be removed");
+        }
+    }
+}
+
+/// Waits for [`Job::Begin`], which determines the sequence number of the next audit line. Returns
+/// the jobs that arrived before it, or `None` if all senders were dropped.
+fn wait_for_begin(
+    log: &mut AuditFiles,
+    inbox: &Receiver<Job>,
+    shared: &WriterState,
+) -> Option<Vec<Job>> {
+    let mut early_jobs = Vec::new();
+    loop {
+        match inbox.recv() {
+            Ok(Job::Begin(cluster_head)) => {
+                if let Some((sequence, mac)) = cluster_head {
+                    log.reconcile_with_cluster(sequence, mac);
+                }
+                return Some(early_jobs);
+            }
+            Ok(Job::Line(..)) if early_jobs.len() >= QUEUED_LINES_MAX => {
+                let is_new_failure = shared.record_lost_lines(1);
+                if is_new_failure {
+                    error!("the audit log waits for the cluster: some lines are missing");
+                }
+            }
+            Ok(Job::Retry) => {}
+            Ok(job) => early_jobs.push(job),
+            Err(_) => return None,
         }
     }
 }
@@ -251,9 +267,8 @@ fn write_batch(
             }
         }
         Err(error) => {
-            shared.counters.lines_lost.fetch_add(line_count, Ordering::Relaxed);
-            let was_failing = shared.failing.swap(true, Ordering::Relaxed);
-            if !was_failing {
+            let is_new_failure = shared.record_lost_lines(line_count);
+            if is_new_failure {
                 error!(%error, "the audit log can't be written: lines are lost");
             }
         }

@@ -121,8 +121,8 @@ pub(crate) async fn take_header(stream: &mut TcpStream) -> io::Result<Option<Soc
     loop {
         let len = stream.peek(&mut buffer).await?;
         match parse_header(&buffer[..len]) {
-            ProxyHeaderParseResult::None => return Ok(None),
-            ProxyHeaderParseResult::Some { len, from } => {
+            ProxyHeaderParseResult::Absent => return Ok(None),
+            ProxyHeaderParseResult::Complete { len, from } => {
                 stream.read_exact(&mut buffer[..len]).await?;
                 return Ok(from);
             }
@@ -140,15 +140,15 @@ pub(crate) async fn take_header(stream: &mut TcpStream) -> io::Result<Option<Soc
 
 #[derive(Debug, PartialEq)]
 enum ProxyHeaderParseResult {
-    None,
+    Absent,
     Partial,
     Malformed,
-    Some { len: usize, from: Option<SocketAddr> },
+    Complete { len: usize, from: Option<SocketAddr> },
 }
 
 /// Whether a connection begins with a proxy's header.
 pub fn has_header(buffer: &[u8]) -> bool {
-    matches!(parse_header(buffer), ProxyHeaderParseResult::Some { .. })
+    matches!(parse_header(buffer), ProxyHeaderParseResult::Complete { .. })
 }
 
 fn parse_header(buffer: &[u8]) -> ProxyHeaderParseResult {
@@ -156,7 +156,7 @@ fn parse_header(buffer: &[u8]) -> ProxyHeaderParseResult {
     let matches_prefix =
         |prefix: &[u8]| prefix.iter().zip(buffer).all(|(left, right)| left == right);
     if !matches_prefix(b"PROXY ") && !matches_prefix(v2::PROTOCOL_PREFIX) {
-        return ProxyHeaderParseResult::None;
+        return ProxyHeaderParseResult::Absent;
     }
 
     // The `ppp` parser reports some incomplete version 1 lines as invalid, so wait for the line's
@@ -176,7 +176,7 @@ fn parse_header(buffer: &[u8]) -> ProxyHeaderParseResult {
                 }
                 v1::Addresses::Unknown => None,
             };
-            ProxyHeaderParseResult::Some { len: header.header.len(), from }
+            ProxyHeaderParseResult::Complete { len: header.header.len(), from }
         }
         HeaderResult::V2(Ok(header)) => {
             let from = match header.addresses {
@@ -189,7 +189,7 @@ fn parse_header(buffer: &[u8]) -> ProxyHeaderParseResult {
                 }
                 _ => None,
             };
-            ProxyHeaderParseResult::Some { len: header.len(), from }
+            ProxyHeaderParseResult::Complete { len: header.len(), from }
         }
         parsed if ppp::PartialResult::is_incomplete(&parsed) => ProxyHeaderParseResult::Partial,
         _ => ProxyHeaderParseResult::Malformed,
@@ -251,11 +251,11 @@ mod tests {
         let from = Some(caller);
         assert_eq!(
             parse_header(v1_header),
-            ProxyHeaderParseResult::Some { len: v1_header.len() - 5, from }
+            ProxyHeaderParseResult::Complete { len: v1_header.len() - 5, from }
         );
         assert_eq!(
             parse_header(b"PROXY UNKNOWN\r\n"),
-            ProxyHeaderParseResult::Some { len: 15, from: None }
+            ProxyHeaderParseResult::Complete { len: 15, from: None }
         );
 
         for len in 1..v1_header.len() - 5 {
@@ -274,7 +274,7 @@ mod tests {
         let v2_header = v2_header.build().unwrap();
         assert_eq!(
             parse_header(&v2_header),
-            ProxyHeaderParseResult::Some { len: v2_header.len(), from }
+            ProxyHeaderParseResult::Complete { len: v2_header.len(), from }
         );
         assert_eq!(parse_header(&v2_header[..9]), ProxyHeaderParseResult::Partial);
 
@@ -283,7 +283,7 @@ mod tests {
             ProxyHeaderParseResult::Malformed
         );
         for other in [b"PRI * HTTP/2.0\r\n".as_slice(), b"GET / HTTP/1.1\r\n", b"\x16\x03\x01"] {
-            assert_eq!(parse_header(other), ProxyHeaderParseResult::None);
+            assert_eq!(parse_header(other), ProxyHeaderParseResult::Absent);
         }
     }
 }

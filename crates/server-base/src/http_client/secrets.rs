@@ -72,18 +72,22 @@ fn collect_secrets_with_env<B>(
     let proxy = proxy_for(uri, env_var).ok().flatten();
 
     // Take the credentials from sensitive headers, without a scheme such as `Bearer`.
-    let headers = request.headers().iter();
-    let headers = headers.filter(|(name, value)| *name == AUTHORIZATION || value.is_sensitive());
-    let values =
-        headers.map(|(_, value)| value).chain(proxy.as_ref().and_then(|proxy| proxy.basic_auth()));
-    let credentials = values.filter_map(|value| value.to_str().ok()?.rsplit(' ').next());
-    let credentials: Vec<&str> = credentials.collect();
+    let mut sensitive_values = Vec::new();
+    for (name, value) in request.headers() {
+        if name == AUTHORIZATION || value.is_sensitive() {
+            sensitive_values.push(value);
+        }
+    }
+    if let Some(proxy) = &proxy {
+        sensitive_values.extend(proxy.basic_auth());
+    }
+    let credentials: Vec<&str> = sensitive_values
+        .into_iter()
+        .filter_map(|value| value.to_str().ok()?.rsplit(' ').next())
+        .collect();
 
     // A server may decode basic credentials, and quote the password.
-    let basic_passwords = credentials.iter().filter_map(|secret| {
-        let basic_credentials = String::from_utf8(STANDARD.decode(secret).ok()?).ok()?;
-        Some(basic_credentials.split_once(':')?.1.to_owned())
-    });
+    let basic_passwords = credentials.iter().copied().filter_map(decode_basic_password);
 
     // In a URL without a password, the user name may be the secret.
     let password =
@@ -101,6 +105,14 @@ fn collect_secrets_with_env<B>(
     secrets
 }
 
+/// Returns the password in base64-encoded `user:password` credentials.
+fn decode_basic_password(credentials: &str) -> Option<String> {
+    let bytes = STANDARD.decode(credentials).ok()?;
+    let text = String::from_utf8(bytes).ok()?;
+    let (_user, password) = text.split_once(':')?;
+    Some(password.to_owned())
+}
+
 /// Redacts tokens and `secrets` from a server's error text. Fragments are redacted, too, because
 /// the text may be truncated anywhere.
 pub fn redact_text(text: &str, secrets: &[String]) -> String {
@@ -111,11 +123,10 @@ pub fn redact_text(text: &str, secrets: &[String]) -> String {
     for part in text.split_inclusive(is_separator) {
         let word = part.trim_end_matches(is_separator);
         // A base64-encoded JSON object, such as a part of a JWT, begins with `eyJ`.
-        let is_hidden = word.len() >= TOKEN_PART_BYTES
-            || word.contains("eyJ")
-            || (word.len() >= SECRET_PART_BYTES
-                && secrets.iter().any(|secret| secret.contains(word)));
-        redacted.push_str(if is_hidden { "…" } else { word });
+        let looks_like_token = word.len() >= TOKEN_PART_BYTES || word.contains("eyJ");
+        let is_part_of_secret =
+            word.len() >= SECRET_PART_BYTES && secrets.iter().any(|secret| secret.contains(word));
+        redacted.push_str(if looks_like_token || is_part_of_secret { "…" } else { word });
         redacted.push_str(&part[word.len()..]);
     }
 

@@ -1,4 +1,5 @@
-//! The node's status as metrics.
+//! Writes the Raft node's status to the Prometheus page, on each scrape. The metrics' names and
+//! help texts are in [`list`].
 
 use std::collections::BTreeMap;
 
@@ -12,20 +13,7 @@ pub(super) fn render(page: &mut Page, status: &Status) {
     list::render(page, status);
     page.write_optional(&list::FAILURE_TOLERANCE, status.failure_tolerance);
 
-    // Only the leader reports metrics about the individual members.
-    let is_leader = status.leader == Some(status.node);
-    let reported_members = if is_leader { status.members.as_slice() } else { &[] };
-    let members = || reported_members.iter().map(|member| (member.id.to_string(), member));
-    let healthy = members().filter_map(|(id, member)| Some((id, u8::from(member.healthy?))));
-    page.write_labeled(&list::MEMBER_HEALTHY, healthy);
-    let lag_time = members().filter_map(|(id, member)| Some((id, member.lag()?.as_secs_f64())));
-    page.write_labeled(&list::LAG_TIME, lag_time);
-    let lag = members().filter_map(|(id, member)| Some((id, member.health.lag_entries?)));
-    page.write_labeled(&list::LAG, lag);
-    let reachable = members().filter_map(|(id, member)| Some((id, u8::from(member.reachable?))));
-    page.write_labeled(&list::REACHABLE, reachable);
-    let level = members().filter_map(|(id, member)| Some((id, member.health.level?)));
-    page.write_labeled(&list::MEMBER_LEVEL, level);
+    render_members(page, status);
 
     let ms_to_seconds = |ms: i64| ms as f64 / 1_000.0;
     page.write_optional(&list::CLOCK_SKEW, status.clock_skew_ms.map(ms_to_seconds));
@@ -43,6 +31,44 @@ pub(super) fn render(page: &mut Page, status: &Status) {
         backlogs.map(|(sweep, age)| (sweep.to_owned(), age.as_secs_f64())),
     );
 
+    render_local_checks(page, status);
+
+    page.write_header(&list::STAGE_TIME);
+    let StageLatencies { log, commit, read } = &status.stages;
+    for (stage, durations) in [("log", log), ("commit", commit), ("read", read)] {
+        page.write_histogram(&list::STAGE_TIME, &[stage], durations);
+    }
+
+    if let Some(free) = status.disk_free {
+        page.scalar(&list::DISK_FREE, free);
+    }
+}
+
+/// Writes the health and lag of each member. Only the leader reports values for these metrics.
+fn render_members(page: &mut Page, status: &Status) {
+    let is_leader = status.leader == Some(status.node);
+    let reported_members = if is_leader { status.members.as_slice() } else { &[] };
+    let members = || reported_members.iter().map(|member| (member.id.to_string(), member));
+
+    let healthy = members().filter_map(|(id, member)| Some((id, u8::from(member.healthy?))));
+    page.write_labeled(&list::MEMBER_HEALTHY, healthy);
+
+    let lag_time = members().filter_map(|(id, member)| Some((id, member.lag()?.as_secs_f64())));
+    page.write_labeled(&list::LAG_TIME, lag_time);
+
+    let lag = members().filter_map(|(id, member)| Some((id, member.health.lag_entries?)));
+    page.write_labeled(&list::LAG, lag);
+
+    let reachable = members().filter_map(|(id, member)| Some((id, u8::from(member.reachable?))));
+    page.write_labeled(&list::REACHABLE, reachable);
+
+    let level = members().filter_map(|(id, member)| Some((id, member.health.level?)));
+    page.write_labeled(&list::MEMBER_LEVEL, level);
+}
+
+/// Writes how many token checks needed no round trip to the leader, and how often and how long
+/// revocations waited for each member in return.
+fn render_local_checks(page: &mut Page, status: &Status) {
     let checks = &status.local_checks;
     page.write_labeled(
         &list::CHECKS,
@@ -54,16 +80,6 @@ pub(super) fn render(page: &mut Page, status: &Status) {
         &list::END_WAIT_TIME,
         waits().map(|(node, (_, time))| (node, time.as_secs_f64())),
     );
-
-    page.write_header(&list::STAGE_TIME);
-    let StageLatencies { log, commit, read } = &status.stages;
-    for (stage, durations) in [("log", log), ("commit", commit), ("read", read)] {
-        page.write_histogram(&list::STAGE_TIME, &[stage], durations);
-    }
-
-    if let Some(free) = status.disk_free {
-        page.scalar(&list::DISK_FREE, free);
-    }
 }
 
 /// Writes the number of problems by kind.

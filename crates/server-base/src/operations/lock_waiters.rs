@@ -232,7 +232,7 @@ impl WaiterTables {
 /// publish (single flight).
 #[derive(Default)]
 pub struct LockWaiters {
-    inner: Mutex<WaiterTables>,
+    tables: Mutex<WaiterTables>,
     wakeup: Notify,
     lock_refusal: OnceLock<LockRefusal>,
 }
@@ -241,12 +241,12 @@ impl LockWaiters {
     /// Locks the tables of waiters, so that `caller` can be added. If the node is shutting down,
     /// sends the caller a failure instead, and returns `None`.
     fn lock_unless_closed(&self, caller: &WaitingCaller) -> Option<MutexGuard<'_, WaiterTables>> {
-        let inner = self.inner.lock();
-        if !inner.closed {
-            return Some(inner);
+        let tables = self.tables.lock();
+        if !tables.closed {
+            return Some(tables);
         }
 
-        drop(inner);
+        drop(tables);
         caller.respond(Err(failures::shutting_down()));
         None
     }
@@ -254,10 +254,10 @@ impl LockWaiters {
     /// Registers a caller whose lock request was queued at the position `queued_at`. The caller
     /// gets its response when the lock is granted or refused.
     fn add_lock_waiter(&self, queued_at: Position, waiter: LockWaiter) {
-        let Some(mut inner) = self.lock_unless_closed(&waiter.caller) else { return };
-        inner.unchecked_acquire_positions.push(queued_at);
-        inner.acquire_waiters.entry(queued_at).or_default().push(waiter);
-        drop(inner);
+        let Some(mut tables) = self.lock_unless_closed(&waiter.caller) else { return };
+        tables.unchecked_acquire_positions.push(queued_at);
+        tables.acquire_waiters.entry(queued_at).or_default().push(waiter);
+        drop(tables);
         self.wakeup.notify_one();
     }
 
@@ -266,10 +266,10 @@ impl LockWaiters {
     /// registration.
     pub(crate) fn add_flight_waiter(&self, waiter: FlightWaiter) {
         let key = (waiter.tenant.clone(), waiter.query.lock.clone());
-        let Some(mut inner) = self.lock_unless_closed(&waiter.caller) else { return };
-        inner.changed_locks.insert(key.clone());
-        inner.single_flight_waiters.entry(key).or_default().push(waiter);
-        drop(inner);
+        let Some(mut tables) = self.lock_unless_closed(&waiter.caller) else { return };
+        tables.changed_locks.insert(key.clone());
+        tables.single_flight_waiters.entry(key).or_default().push(waiter);
+        drop(tables);
         self.wakeup.notify_one();
     }
 
@@ -278,11 +278,11 @@ impl LockWaiters {
         match notice {
             LeaseNotice::Settled { place, reply } => self.reply_to_waiters(place, &reply),
             LeaseNotice::Changed { tenant, lock } => {
-                let mut inner = self.inner.lock();
+                let mut tables = self.tables.lock();
                 let key = (tenant, lock);
-                if inner.single_flight_waiters.contains_key(&key) {
-                    inner.changed_locks.insert(key);
-                    drop(inner);
+                if tables.single_flight_waiters.contains_key(&key) {
+                    tables.changed_locks.insert(key);
+                    drop(tables);
                     self.wakeup.notify_one();
                 }
             }
@@ -292,15 +292,15 @@ impl LockWaiters {
     /// Schedules a lookup of every waiter's lock in the state. This is needed after a snapshot is
     /// installed, because a snapshot changes locks without notifying their waiters.
     pub(crate) fn recheck_all(&self) {
-        self.inner.lock().state_replaced = true;
+        self.tables.lock().state_replaced = true;
         self.wakeup.notify_one();
     }
 
     /// Sends the final reply to all callers that wait for the lock request that was queued at
     /// `queued_at`.
     fn reply_to_waiters(&self, queued_at: Position, reply: &Reply) {
-        let mut inner = self.inner.lock();
-        for waiter in inner.acquire_waiters.remove(&queued_at).unwrap_or_default() {
+        let mut tables = self.tables.lock();
+        for waiter in tables.acquire_waiters.remove(&queued_at).unwrap_or_default() {
             // An older cluster may grant the same lock, so refuse the caller and release the lock.
             if reply.outcome.is_ok()
                 && let Some(error) = self.lock_refusal.get().and_then(|refusal| refusal())
@@ -308,14 +308,14 @@ impl LockWaiters {
                 if let Some(queue) = waiter.caller.queue() {
                     queue.reply(waiter.caller.slot.0, Err(error));
                 }
-                inner.schedule_withdrawal(waiter);
+                tables.schedule_withdrawal(waiter);
                 continue;
             }
 
             match waiter.caller.queue() {
                 Some(queue) => queue.reply(waiter.caller.slot.0, Ok(reply.clone())),
                 // The lock was granted to a caller that has disconnected, so schedule its release.
-                None if reply.outcome.is_ok() => inner.schedule_withdrawal(waiter),
+                None if reply.outcome.is_ok() => tables.schedule_withdrawal(waiter),
                 None => {}
             }
         }
@@ -324,11 +324,11 @@ impl LockWaiters {
     /// Fails all waiters at shutdown, and refuses new ones. Their entries stay in the replicated
     /// queues, so that the callers keep their turn when they retry at another node.
     pub fn close(&self) {
-        let mut inner = self.inner.lock();
-        inner.closed = true;
-        let acquire_waiters = std::mem::take(&mut inner.acquire_waiters);
-        let single_flight_waiters = std::mem::take(&mut inner.single_flight_waiters);
-        drop(inner);
+        let mut tables = self.tables.lock();
+        tables.closed = true;
+        let acquire_waiters = std::mem::take(&mut tables.acquire_waiters);
+        let single_flight_waiters = std::mem::take(&mut tables.single_flight_waiters);
+        drop(tables);
 
         for waiter in acquire_waiters.into_values().flatten() {
             waiter.caller.respond(Err(failures::shutting_down()));
@@ -341,15 +341,15 @@ impl LockWaiters {
     /// Fails all callers that wait for a lock, so that they retry at another node. This node has
     /// lost contact with the cluster, and would not learn when a lock is granted.
     fn redirect_waiters(&self) {
-        let mut inner = self.inner.lock();
+        let mut tables = self.tables.lock();
         let drained_waiters: Vec<LockWaiter> =
-            inner.acquire_waiters.drain().flat_map(|(_, waiters)| waiters).collect();
+            tables.acquire_waiters.drain().flat_map(|(_, waiters)| waiters).collect();
         for waiter in drained_waiters {
             if let Some(queue) = waiter.caller.queue() {
                 let why = "this node has lost contact with the cluster";
                 queue.reply(waiter.caller.slot.0, Err(ProposeError::Unknown { why }));
             }
-            inner.schedule_withdrawal(waiter);
+            tables.schedule_withdrawal(waiter);
         }
     }
 
@@ -357,29 +357,29 @@ impl LockWaiters {
     /// locks' replicated queues once [`WITHDRAW_DELAY`] has passed.
     fn expire_waiters(&self, node: &Node) {
         let now = Instant::now();
-        let mut inner = self.inner.lock();
-        let inner = &mut *inner;
+        let mut tables = self.tables.lock();
+        let tables = &mut *tables;
 
         let has_stopped_waiting = |waiter: &mut LockWaiter| {
             waiter.caller.deadline <= now || waiter.caller.queue().is_none()
         };
-        let abandoned_waiters: Vec<_> = inner
+        let abandoned_waiters: Vec<_> = tables
             .acquire_waiters
             .values_mut()
             .flat_map(|waiters| waiters.extract_if(.., has_stopped_waiting))
             .collect();
-        inner.acquire_waiters.retain(|_, waiters| !waiters.is_empty());
+        tables.acquire_waiters.retain(|_, waiters| !waiters.is_empty());
         for waiter in abandoned_waiters {
             waiter.caller.respond(Err(failures::timed_out()));
-            inner.schedule_withdrawal(waiter);
+            tables.schedule_withdrawal(waiter);
         }
 
-        for waiters in inner.single_flight_waiters.values_mut() {
+        for waiters in tables.single_flight_waiters.values_mut() {
             waiters.retain(|waiter| waiter.caller.queue().is_some());
         }
-        inner.single_flight_waiters.retain(|_, waiters| !waiters.is_empty());
+        tables.single_flight_waiters.retain(|_, waiters| !waiters.is_empty());
 
-        let due = inner.pending_withdrawals.extract_if(.., |withdrawal| withdrawal.due_at <= now);
+        let due = tables.pending_withdrawals.extract_if(.., |withdrawal| withdrawal.due_at <= now);
         for PendingWithdrawal { tenant, withdraw, .. } in due {
             let operation = Operation::Withdraw(withdraw);
             let command = Command { tenant: Some(tenant), request: None, operation, caller: None };
@@ -391,7 +391,7 @@ impl LockWaiters {
     fn check_acquires(&self, node: &Node, queue_positions: Vec<Position>) {
         for queued_at in queue_positions {
             let key = self
-                .inner
+                .tables
                 .lock()
                 .acquire_waiters
                 .get(&queued_at)
@@ -417,7 +417,7 @@ impl LockWaiters {
     fn check_flights(&self, node: &Node, keys: impl IntoIterator<Item = (TenantId, LockName)>) {
         let now = Instant::now();
         for key in keys {
-            let waiters = self.inner.lock().single_flight_waiters.remove(&key).unwrap_or_default();
+            let waiters = self.tables.lock().single_flight_waiters.remove(&key).unwrap_or_default();
             let mut still_waiting = Vec::new();
             for waiter in waiters {
                 let has_disconnected = waiter.caller.queue().is_none();
@@ -431,7 +431,7 @@ impl LockWaiters {
             }
 
             if !still_waiting.is_empty() {
-                self.inner
+                self.tables
                     .lock()
                     .single_flight_waiters
                     .entry(key)
@@ -444,13 +444,13 @@ impl LockWaiters {
     /// Returns when the background task must wake up if no lock changes before then. Returns `None`
     /// if the task has nothing to wait for.
     fn next_wakeup(&self, next_scan_at: Instant) -> Option<Instant> {
-        let inner = self.inner.lock();
-        if inner.is_empty() {
+        let tables = self.tables.lock();
+        if tables.is_empty() {
             return None;
         }
 
         let mut wakeup_at = next_scan_at;
-        for waiter in inner.single_flight_waiters.values().flatten() {
+        for waiter in tables.single_flight_waiters.values().flatten() {
             wakeup_at = wakeup_at.min(waiter.caller.deadline);
         }
         Some(wakeup_at)
@@ -471,7 +471,7 @@ impl LockWaiters {
             }
 
             let now = Instant::now();
-            let due_checks = self.inner.lock().take_due_checks(now);
+            let due_checks = self.tables.lock().take_due_checks(now);
             self.check_acquires(&node, due_checks.acquire_positions);
             self.check_flights(&node, due_checks.locks);
 

@@ -92,21 +92,7 @@ impl ReadExecutor {
         let relay_futures: Vec<_> =
             reads_to_relay.map(|pending| self.relay(pending, queue)).collect();
 
-        // Group the remaining reads by consistency, so that each group needs only one barrier.
-        let mut groups = Vec::new();
-        while let Some(first) = reads.last() {
-            let consistency = first.read.consistency;
-            let (group, rest): (Vec<_>, Vec<_>) =
-                reads.into_iter().partition(|pending| pending.read.consistency == consistency);
-            reads = rest;
-            let consistency = match consistency {
-                decode::Consistency::Linearizable => Consistency::Linearizable,
-                decode::Consistency::AtLeast(position) => Consistency::AtLeast(position),
-                decode::Consistency::Bounded(age) => Consistency::Bounded(age),
-            };
-            groups.push((consistency, group));
-        }
-
+        let groups = group_by_consistency(reads);
         let group_futures =
             groups.iter().map(|(consistency, group)| self.serve_group(*consistency, group, queue));
         join(join_all(group_futures), join_all(relay_futures)).await;
@@ -169,22 +155,29 @@ impl ReadExecutor {
             }
 
             let postponed_reads = &group[started_count..];
-            let serve_postponed = async move {
-                if postponed_reads.is_empty() {
-                    return;
-                }
-
-                // Wait until the caller has received enough of its buffered responses. Then serve
-                // the postponed reads after a new read barrier, as if they had just arrived.
-                if queue.wait_for_memory(deadline).await {
-                    self.serve_group(consistency, postponed_reads, queue).await
-                } else {
-                    fail_all(postponed_reads, &failures::slow_consumer("answers"), queue)
-                }
-            };
-
+            let serve_postponed =
+                self.serve_postponed(consistency, postponed_reads, deadline, queue);
             join3(join_all(multi_step_reads), join_all(pages), serve_postponed).await;
         })
+    }
+
+    /// Waits until the caller has received enough of its buffered responses. Then serves `reads`
+    /// after a new read barrier, as if they had just arrived.
+    async fn serve_postponed(
+        &self,
+        consistency: Consistency,
+        reads: &[PendingRead],
+        deadline: Instant,
+        queue: &Arc<ResponseQueue>,
+    ) {
+        if reads.is_empty() {
+            return;
+        }
+        if queue.wait_for_memory(deadline).await {
+            self.serve_group(consistency, reads, queue).await;
+        } else {
+            fail_all(reads, &failures::slow_consumer("answers"), queue);
+        }
     }
 
     fn paced_reads<'a>(
@@ -287,6 +280,25 @@ impl ReadExecutor {
             }
         }
     }
+}
+
+/// Groups reads by their consistency, so that each group needs only one read barrier.
+fn group_by_consistency(mut reads: Vec<PendingRead>) -> Vec<(Consistency, Vec<PendingRead>)> {
+    let mut groups = Vec::new();
+    while let Some(first) = reads.last() {
+        let consistency = first.read.consistency;
+        let (group, rest): (Vec<_>, Vec<_>) =
+            reads.into_iter().partition(|pending| pending.read.consistency == consistency);
+        reads = rest;
+        let consistency = match consistency {
+            decode::Consistency::Linearizable => Consistency::Linearizable,
+            decode::Consistency::AtLeast(position) => Consistency::AtLeast(position),
+            decode::Consistency::Bounded(age) => Consistency::Bounded(age),
+        };
+        groups.push((consistency, group));
+    }
+
+    groups
 }
 
 fn fail_all(group: &[PendingRead], failure: &Failure, queue: &ResponseQueue) {

@@ -137,16 +137,17 @@ impl Clients {
         let candidates = parse_credentials(headers, form)?;
 
         // All clients are compared, so that the duration doesn't reveal which ids exist.
-        let is_match = |client: &&Arc<GatewayClient>| {
-            let matches_client =
-                |credentials: &ClientCredentials| credentials.matches_configured(client, names);
-            let is_valid = candidates
-                .iter()
-                .fold(false, |is_valid, credentials| is_valid | matches_client(credentials));
-            is_valid & tenant.is_none_or(|tenant| client.tenant == tenant)
-        };
-        let mut matching_clients: Vec<_> =
-            self.configured_clients.iter().filter(is_match).cloned().collect();
+        let mut matching_clients = Vec::new();
+        for client in &self.configured_clients {
+            let mut is_valid = false;
+            for credentials in &candidates {
+                is_valid |= credentials.matches_configured(client, names);
+            }
+            let is_in_tenant = tenant.is_none_or(|tenant| client.tenant == tenant);
+            if is_valid & is_in_tenant {
+                matching_clients.push(Arc::clone(client));
+            }
+        }
 
         // Look among the clients stored in the cluster only as long as no client has matched the
         // credentials.

@@ -101,22 +101,7 @@ pub(super) async fn handle_request(
         BodyError::TooLarge => Problem::too_large(BODY_BYTES_MAX),
         BodyError::Incomplete => Violation::new("body", "was cut off, or took too long").into(),
     })?;
-    let parsed: GlobalRevocation = serde_json::from_slice(&body).map_err(|_| {
-        let problem = "must name a user: write {\"format\":\"opaque\",\"id\":…}, or the formats \
-                       email and iss_sub (RFC 9493)";
-        Violation::new("sub_id", problem)
-    })?;
-
-    let subject = match parsed.sub_id {
-        Subject::Opaque { id: subject } | Subject::Email { email: subject } => subject,
-        Subject::IssSub { iss, sub } => {
-            provider.check_issuer(endpoints, &tenant, &iss)?;
-            sub
-        }
-    };
-    if subject.is_empty() {
-        return Err(Violation::new("sub_id", "must name a user: the name is empty").into());
-    }
+    let subject = parse_subject(&body, &provider, endpoints, &tenant)?;
 
     let revocation = v1::RevokeWhereRequest {
         tenant: tenant.to_string(),
@@ -138,6 +123,33 @@ pub(super) async fn handle_request(
             Err(unexecuted(Code::Unavailable, reason::NOT_PROPOSED, refusal.message).into())
         }
     }
+}
+
+/// Returns the user that the request's body names. Fails for a user of another identity provider.
+fn parse_subject(
+    body: &[u8],
+    provider: &GlobalRevocationCaller,
+    endpoints: &Endpoints,
+    tenant: &TenantId,
+) -> Result<String, Problem> {
+    let parsed: GlobalRevocation = serde_json::from_slice(body).map_err(|_| {
+        let problem = "must name a user: write {\"format\":\"opaque\",\"id\":…}, or the formats \
+                       email and iss_sub (RFC 9493)";
+        Violation::new("sub_id", problem)
+    })?;
+
+    let subject = match parsed.sub_id {
+        Subject::Opaque { id: subject } | Subject::Email { email: subject } => subject,
+        Subject::IssSub { iss, sub } => {
+            provider.check_issuer(endpoints, tenant, &iss)?;
+            sub
+        }
+    };
+    if subject.is_empty() {
+        return Err(Violation::new("sub_id", "must name a user: the name is empty").into());
+    }
+
+    Ok(subject)
 }
 
 /// Authenticates the caller as an identity with an API key, or as an OAuth client.

@@ -47,17 +47,18 @@ impl GlobalRevocationCaller {
         let configured_issuers =
             endpoints.subject_issuers.iter().filter(|entry| entry.tenant == tenant.as_str());
 
-        if tenant_issuer.is_some_and(|tenant_issuer| matches_issuer(&tenant_issuer.issuer.url))
-            || configured_issuers.clone().any(|entry| matches_issuer(&entry.issuer))
-        {
+        let is_own_issuer = tenant_issuer.is_some_and(|stored| matches_issuer(&stored.issuer.url));
+        let is_configured = configured_issuers.clone().any(|entry| matches_issuer(&entry.issuer));
+        if is_own_issuer || is_configured {
             return Ok(());
         }
 
         // Refuse if `subject_issuers` lists only other issuers for this tenant, or if the caller's
         // own assertion names a different issuer than the user's.
-        if configured_issuers.count() > 0
-            || self.issuer.as_deref().is_some_and(|caller_issuer| !matches_issuer(caller_issuer))
-        {
+        let lists_other_issuers = configured_issuers.count() > 0;
+        let caller_has_other_issuer =
+            self.issuer.as_deref().is_some_and(|url| !matches_issuer(url));
+        if lists_other_issuers || caller_has_other_issuer {
             return Err(not_found_failure(
                 "nobody was logged out: sub_id names a user of an issuer whose users are not this \
                  tenant's subjects; an operator can add it to subject_issuers",

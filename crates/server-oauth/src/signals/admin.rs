@@ -54,26 +54,10 @@ pub fn methods(table: MethodTable, transmitter: Arc<Transmitter>) -> MethodTable
     table.method(remove_stream).method_in_tenant(|request| Some(&request.tenant), list_streams)
 }
 
+/// Creates or updates a tenant's issuer, and adds a signing key if one is needed or requested.
 async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> MethodResult<pb::SetIssuerResponse> {
     let tenant = check::tenant(&call.request.tenant)?;
-    let publish_ahead = call.request.publish_ahead_ms.map_or(PUBLISH_AHEAD_DEFAULT, DurationMs);
-    if publish_ahead > PUBLISH_AHEAD_MAX {
-        let problem = format!("is {}: at most {} (7 days)", publish_ahead.0, PUBLISH_AHEAD_MAX.0);
-        return Err(Violation::new("publish_ahead_ms", problem).into());
-    }
-
-    if !call.request.key_id.trim().is_empty() && call.request.private_key.is_empty() {
-        let problem = "names a key that is missing: send private_key with it";
-        return Err(Violation::new("key_id", problem).into());
-    }
-
-    let algorithm = match call.request.algorithm.trim() {
-        "" => None,
-        name => Some(sign::parse_algorithm(name).ok_or_else(|| {
-            let problem = "must be RS256, PS256, ES256, ES384 or EdDSA";
-            Violation::new("algorithm", problem)
-        })?),
-    };
+    let KeyOptions { publish_ahead, algorithm } = parse_key_options(&call.request)?;
 
     let state_read = call.read_rows(|rows, meta| {
         Ok((issuer::load(rows, &tenant)?, read::tenant(rows, &tenant)?.is_some(), meta.clock))
@@ -101,27 +85,68 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> MethodResult<pb::SetIss
         return Err(Violation::new("algorithm", problem).into());
     }
 
-    // A field that is empty in the request keeps its previous value.
-    let or_previous = |requested: &str, previous: Option<&Arc<str>>| -> Option<Arc<str>> {
-        if requested.trim().is_empty() { previous.cloned() } else { Some(requested.trim().into()) }
-    };
     let previous_issuer = existing_issuer.as_ref().map(|stored| &stored.issuer);
-    let url = or_previous(&call.request.url, previous_issuer.map(|issuer| &issuer.url));
-    let url =
-        url.ok_or_else(|| Violation::new("url", "is missing: this tenant has no issuer yet"))?;
-    let endpoints =
-        or_previous(&call.request.endpoints, previous_issuer.map(|issuer| &issuer.endpoints));
-    // The issuer URL keeps a trailing slash, because receivers compare it literally. The endpoint
-    // URL is only a prefix for paths, so its trailing slash is removed.
-    let endpoints = endpoints.as_ref().unwrap_or(&url).trim_end_matches('/').into();
-    let issuer = Issuer { url, endpoints, keys };
-
+    let issuer = updated_issuer(&call.request, previous_issuer, keys)?;
     let set_command = SetIssuer { tenant: tenant.clone(), issuer: Some(issuer.clone()), version };
     let operation = Operation::SetIssuer(Box::new(set_command));
     let new_version = call.change(operation).await?;
 
     let issuer = wire::issuer_to_pb(&tenant, &StoredIssuer { issuer, version: new_version });
     Ok(pb::SetIssuerResponse { issuer: Some(issuer) })
+}
+
+/// How a `SetIssuer` request wants a new signing key to be set up.
+struct KeyOptions {
+    /// The time between publishing the key and signing with it.
+    publish_ahead: DurationMs,
+    algorithm: Option<Algorithm>,
+}
+
+fn parse_key_options(request: &pb::SetIssuerRequest) -> Result<KeyOptions, Failure> {
+    let publish_ahead = request.publish_ahead_ms.map_or(PUBLISH_AHEAD_DEFAULT, DurationMs);
+    if publish_ahead > PUBLISH_AHEAD_MAX {
+        let problem = format!("is {}: at most {} (7 days)", publish_ahead.0, PUBLISH_AHEAD_MAX.0);
+        return Err(Violation::new("publish_ahead_ms", problem).into());
+    }
+
+    if !request.key_id.trim().is_empty() && request.private_key.is_empty() {
+        let problem = "names a key that is missing: send private_key with it";
+        return Err(Violation::new("key_id", problem).into());
+    }
+
+    let algorithm = match request.algorithm.trim() {
+        "" => None,
+        name => Some(sign::parse_algorithm(name).ok_or_else(|| {
+            let problem = "must be RS256, PS256, ES256, ES384 or EdDSA";
+            Violation::new("algorithm", problem)
+        })?),
+    };
+
+    Ok(KeyOptions { publish_ahead, algorithm })
+}
+
+/// Builds the issuer to store. A URL that is empty in the request keeps its previous value.
+fn updated_issuer(
+    request: &pb::SetIssuerRequest,
+    previous: Option<&Issuer>,
+    keys: Vec<SigningKey>,
+) -> Result<Issuer, Violation> {
+    let url: &str = match (request.url.trim(), previous) {
+        ("", Some(previous)) => &previous.url,
+        ("", None) => {
+            return Err(Violation::new("url", "is missing: this tenant has no issuer yet"));
+        }
+        (requested, _) => requested,
+    };
+    let endpoints: &str = match (request.endpoints.trim(), previous) {
+        ("", Some(previous)) => &previous.endpoints,
+        ("", None) => url,
+        (requested, _) => requested,
+    };
+
+    // The issuer URL keeps a trailing slash, because receivers compare it literally. The endpoint
+    // URL is only a prefix for paths, so its trailing slash is removed.
+    Ok(Issuer { url: url.into(), endpoints: endpoints.trim_end_matches('/').into(), keys })
 }
 
 /// Adds `key` to an issuer's keys, and schedules the removal of the keys that it replaces. A
@@ -219,9 +244,10 @@ fn check_stream(
     let services = &transmitter.services;
     let reject_field = |field: &str, problem: &str| Err(Violation::new(field, problem).into());
     if previous_stream.is_none_or(|before| before.events != stream.events) {
-        stream.events = events::expand_type_names(&stream.events)
-            .and_then(|events| events::check_types(&events).map(|()| events))
-            .map_err(|problem| Violation::new("stream.events", problem))?;
+        let invalid_events = |problem: String| Violation::new("stream.events", problem);
+        let event_types = events::expand_type_names(&stream.events).map_err(invalid_events)?;
+        events::check_types(&event_types).map_err(invalid_events)?;
+        stream.events = event_types;
     }
 
     // Skip the remaining checks, so that an operator can always pause or disable a broken stream.
@@ -254,10 +280,9 @@ fn check_stream(
     }
 
     let is_new_owner = previous_stream.is_none_or(|before| before.owner != stream.owner);
-    if is_new_owner
-        && !stream.owner.is_empty()
-        && !stream.owner.starts_with(Stream::CLIENT_OWNER_PREFIX)
-    {
+    let names_identity =
+        !stream.owner.is_empty() && !stream.owner.starts_with(Stream::CLIENT_OWNER_PREFIX);
+    if is_new_owner && names_identity {
         let existing_identities = read_state(&services.node, |rows, _| identity::identities(rows))?;
         if existing_identities.iter().all(|(name, _)| name.as_str() != &*stream.owner) {
             return reject_field(

@@ -207,36 +207,14 @@ impl EventConverter<'_> {
     /// Returns the events of a feed entry, in order.
     pub(crate) fn events(&self, entry: &FeedEntry) -> Result<Vec<SecurityEvent>, TablesError> {
         let mut events = Vec::new();
-
-        // A security event can't express that a cutoff exempts some logins. So a cutoff with
-        // exceptions gets no event of its own if the feed entry lists every session and family that
-        // it revoked. Each listed login gets an event instead.
-        let has_event_per_login = |change: &Change| match change {
-            Change::Cutoff { except, .. } => {
-                let is_truncated_list =
-                    |change: &Change| matches!(change, Change::Ended(ended) if ended.more);
-                *except != Except::default() && !entry.changes.iter().any(is_truncated_list)
-            }
-            _ => false,
-        };
-
-        // Erasing a user adds a `Resumed` change to the feed, only so that watchers drop the user's
-        // name from their suspensions. That change must not become an `account-enabled` event.
-        let is_from_erasure = |change: &Change| {
-            let is_subject_cutoff = |other: &Change| {
-                matches!(other, Change::Cutoff { .. }) && other.subject() == change.subject()
-            };
-            matches!(change, Change::Resumed { .. }) && entry.changes.iter().any(is_subject_cutoff)
-        };
-
         let for_client = false;
         for change in new_changes(entry, for_client) {
-            if has_event_per_login(change) || is_from_erasure(change) {
+            if has_event_per_login(entry, change) || is_from_erasure(entry, change) {
                 continue;
             }
             for (discriminator, converted) in self.convert_change(entry.at, change)? {
-                events
-                    .push(SecurityEvent { part: event_part(change, &discriminator), ..converted });
+                let part = event_part(change, &discriminator);
+                events.push(SecurityEvent { part, ..converted });
             }
         }
         Ok(events)
@@ -455,6 +433,26 @@ impl EventConverter<'_> {
         }
         Ok(events)
     }
+}
+
+/// Returns whether `change` is a cutoff that is reported as one event for each revoked login.
+///
+/// A security event can't express that a cutoff exempts some logins. So a cutoff with exceptions
+/// gets no event of its own if the feed entry lists every session and family that it revoked.
+fn has_event_per_login(entry: &FeedEntry, change: &Change) -> bool {
+    let Change::Cutoff { except, .. } = change else { return false };
+    let has_exceptions = *except != Except::default();
+    let is_truncated_list = |other: &Change| matches!(other, Change::Ended(ended) if ended.more);
+    has_exceptions && !entry.changes.iter().any(is_truncated_list)
+}
+
+/// Returns whether `change` is the `Resumed` that erasing a user adds to the feed. It only makes
+/// watchers drop the user's name from their suspensions, and must not become `account-enabled`.
+fn is_from_erasure(entry: &FeedEntry, change: &Change) -> bool {
+    let is_cutoff_of_same_user = |other: &Change| {
+        matches!(other, Change::Cutoff { .. }) && other.subject() == change.subject()
+    };
+    matches!(change, Change::Resumed { .. }) && entry.changes.iter().any(is_cutoff_of_same_user)
 }
 
 /// Returns a human-readable reason for a family's revocation.

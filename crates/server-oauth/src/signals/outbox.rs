@@ -172,6 +172,35 @@ impl Outbox {
         limit: ReadLimit,
         cursor: Option<OutboxCursor>,
     ) -> Result<Option<Self>, TablesError> {
+        let Some(mut outbox) = Self::load(node, tenant, id, limit)? else { return Ok(None) };
+
+        // Restore what the previous scan found, and then continue where it stopped.
+        let cursor = cursor.unwrap_or_default();
+        let is_rescan_complete = outbox.rescan(node, &cursor.pending_positions)?;
+        if is_rescan_complete {
+            outbox.scanned_to = outbox.scanned_to.max(cursor.scanned_to);
+        }
+
+        while outbox.pending_events.len() < outbox.pending_max
+            && outbox.entries_read < limit.feed_entries_max
+        {
+            let has_more = outbox.scan_next(node)?;
+            if !has_more {
+                break;
+            }
+            // Let other tasks run, because the feed may hold a whole day of entries.
+            yield_now().await;
+        }
+        Ok(Some(outbox))
+    }
+
+    /// Creates the outbox from the stream's stored settings and progress, without reading the feed.
+    fn load(
+        node: &Node,
+        tenant: &TenantId,
+        id: &StreamId,
+        limit: ReadLimit,
+    ) -> Result<Option<Self>, TablesError> {
         let found = node.view(|rows, meta| {
             let mut stored_stream = stream::load(rows, tenant, id)?;
             if let Some((StoredStream { stream, .. }, _)) = &mut stored_stream
@@ -230,22 +259,6 @@ impl Outbox {
             });
         }
 
-        let cursor = cursor.unwrap_or_default();
-        let is_rescan_complete = outbox.rescan(node, &cursor.pending_positions)?;
-        if is_rescan_complete {
-            outbox.scanned_to = outbox.scanned_to.max(cursor.scanned_to);
-        }
-
-        while outbox.pending_events.len() < events_max
-            && outbox.entries_read < limit.feed_entries_max
-        {
-            let has_more = outbox.scan_next(node)?;
-            if !has_more {
-                break;
-            }
-            // Let other tasks run, because the feed may hold a whole day of entries.
-            yield_now().await;
-        }
         Ok(Some(outbox))
     }
 
@@ -442,9 +455,8 @@ impl Outbox {
         let is_enabled = self.stored.stream.status == Status::Enabled;
         let has_no_gap =
             is_enabled || feed::reaches_back_to(self.acknowledged.at, self.scanned_to.at);
-        (is_stored_position_old || self.skipped_entries > SKIPPED_ENTRIES_MAX)
-            && has_no_gap
-            && !self.has_missed_events
+        let is_worth_storing = is_stored_position_old || self.skipped_entries > SKIPPED_ENTRIES_MAX;
+        is_worth_storing && has_no_gap && !self.has_missed_events
     }
 
     /// Returns how many more acknowledgements the stream can store for events that follow its
@@ -487,7 +499,7 @@ impl Outbox {
 
     /// Returns the tenant, id and version of the stream, which identify its retry state.
     pub(crate) fn stream_key(&self) -> StreamKey {
-        (self.tenant.clone(), self.id.clone(), self.stored.version)
+        StreamKey { tenant: self.tenant.clone(), id: self.id.clone(), version: self.stored.version }
     }
 
     /// Returns the pending event at this position.
@@ -526,9 +538,9 @@ impl Outbox {
 
     /// Returns the position of the event with this `jti`.
     pub(crate) fn parse_jti(&self, jti: &str) -> Option<EventPosition> {
-        let mut numbers = jti.split('.').map(|hex| u64::from_str_radix(hex, 16).ok());
-        let position = numbers.next()??;
-        let part = numbers.next()??;
+        let mut segments = jti.split('.');
+        let position = u64::from_str_radix(segments.next()?, 16).ok()?;
+        let part = u64::from_str_radix(segments.next()?, 16).ok()?;
         let event = EventPosition { position: Position(position), part };
         (self.jti(event) == jti).then_some(event)
     }

@@ -15,12 +15,14 @@
 //! reads the stream's undelivered events (its `Outbox`) and sends them. A *call* is one HTTP
 //! request to the receiver. An event is *settled* once it was accepted or given up.
 
+mod call_limiter;
+
 use std::collections::{HashMap, HashSet};
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{StatusCode, Uri};
+use axum::http::StatusCode;
 use jeton_core::ids::{DurationMs, UnixMs};
 use jeton_core::issuer;
 use jeton_core::stream::{self, Delivery, EventPosition, Status};
@@ -29,12 +31,12 @@ use jeton_server_base::access::stream_owners::has_owner_lost_access;
 use jeton_server_base::admission::Permit;
 use jeton_server_base::calls::local_state::catch_up;
 use jeton_server_base::http_client::{HttpResponse, Message};
-use parking_lot::Mutex;
-use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::warn;
 
+use self::call_limiter::CallLimiter;
 use super::Transmitter;
 use super::outbox::{Outbox, OutboxCursor, PendingEvent, ReadLimit};
 use super::report_refusal::{RefusalCause, record_refusal};
@@ -42,16 +44,6 @@ use crate::signals::retry_schedule::StreamKey;
 
 /// Interval at which the node checks its leadership and the set of push streams.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum concurrent calls to healthy receivers.
-const HEALTHY_CALLS_MAX: usize = 64;
-/// The maximum number of concurrent calls to receivers that did not accept their last event. They
-/// have a separate limit, because calls to them may hang.
-const FAILING_CALLS_MAX: usize = 16;
-/// Maximum concurrent calls per host to healthy receivers.
-const HEALTHY_CALLS_PER_HOST_MAX: usize = 8;
-/// Maximum concurrent calls per host to failing receivers. Healthy receivers never wait for these
-/// calls.
-const FAILING_CALLS_PER_HOST_MAX: usize = 4;
 /// The cluster records a receiver's position after every `PROGRESS_BATCH_SIZE` delivered events, so
 /// a new leader may resend that many. For back-channel logouts, it is recorded after each event,
 /// because a receiver may treat a repeated logout as an attack.
@@ -72,9 +64,6 @@ const SLOW_CALL_THRESHOLD: Duration = Duration::from_millis(500);
 /// Replaces [`SLOW_CALL_THRESHOLD`] for a receiver that already has a slow call running in the
 /// background.
 const REPEATED_SLOW_CALL_THRESHOLD: Duration = Duration::from_millis(50);
-/// Maximum slow calls in the background, for all receivers together. At the limit, a slow call
-/// blocks its receiver's next event.
-const SLOW_CALLS_MAX: usize = 64;
 /// Maximum slow calls in the background for one receiver.
 const SLOW_CALLS_PER_RECEIVER_MAX: usize = 8;
 /// A receiver is considered down once events about this many different users have failed in a row.
@@ -96,63 +85,6 @@ const CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct PushDelivery {
     transmitter: Arc<Transmitter>,
     limiter: CallLimiter,
-}
-
-/// Limits concurrent calls, in total and per host.
-struct CallLimiter {
-    global_permits: CallPermits,
-    slow_call_permits: Arc<Semaphore>,
-    permits_by_host: Mutex<HashMap<String, Weak<CallPermits>>>,
-}
-
-/// Separate permit pools, so that failing receivers can't starve healthy ones.
-struct CallPermits {
-    healthy_receiver_permits: Semaphore,
-    failing_receiver_permits: Semaphore,
-}
-
-impl CallPermits {
-    fn new(healthy: usize, failing: usize) -> Self {
-        Self {
-            healthy_receiver_permits: Semaphore::new(healthy),
-            failing_receiver_permits: Semaphore::new(failing),
-        }
-    }
-
-    async fn acquire(&self, is_failing: bool) -> Option<SemaphorePermit<'_>> {
-        let pool = if is_failing {
-            &self.failing_receiver_permits
-        } else {
-            &self.healthy_receiver_permits
-        };
-        pool.acquire().await.ok()
-    }
-}
-
-impl CallLimiter {
-    fn new() -> Self {
-        let global_permits = CallPermits::new(HEALTHY_CALLS_MAX, FAILING_CALLS_MAX);
-        Self {
-            global_permits,
-            slow_call_permits: Arc::new(Semaphore::new(SLOW_CALLS_MAX)),
-            permits_by_host: Mutex::default(),
-        }
-    }
-
-    fn host_permits(&self, url: &str) -> Arc<CallPermits> {
-        let url: Option<Uri> = url.parse().ok();
-        let host = url.as_ref().and_then(Uri::host).unwrap_or_default();
-        let mut hosts = self.permits_by_host.lock();
-        if let Some(permits) = hosts.get(host).and_then(Weak::upgrade) {
-            return permits;
-        }
-
-        hosts.retain(|_, permits| permits.strong_count() > 0);
-        let permits =
-            Arc::new(CallPermits::new(HEALTHY_CALLS_PER_HOST_MAX, FAILING_CALLS_PER_HOST_MAX));
-        hosts.insert(host.to_owned(), Arc::downgrade(&permits));
-        permits
-    }
 }
 
 /// The delivery state that a worker keeps for its receiver: accepted events, recent failures and
@@ -220,6 +152,26 @@ struct DeliveryRoundResult {
     failure: Option<ReceiverWideFailure>,
     /// The stream is paused or disabled.
     is_paused: bool,
+}
+
+/// What follows from a receiver's response to one event.
+enum DeliveryOutcome {
+    /// The event was accepted, or given up after its last attempt.
+    Settled,
+    /// The event will be retried. Later events are sent meanwhile.
+    Postponed,
+    /// All deliveries to the receiver must back off.
+    ReceiverFailed(ReceiverWideFailure),
+}
+
+impl DeliveryRoundResult {
+    fn record(&mut self, outcome: DeliveryOutcome) {
+        match outcome {
+            DeliveryOutcome::Settled => self.settled_count += 1,
+            DeliveryOutcome::Postponed => {}
+            DeliveryOutcome::ReceiverFailed(failure) => self.failure = Some(failure),
+        }
+    }
 }
 
 /// A task that is aborted when this is dropped.
@@ -332,7 +284,7 @@ impl PushDelivery {
                 // Include paused and disabled streams, because their receivers still get
                 // `stream-updated`.
                 if stored.stream.delivery != Delivery::Poll {
-                    streams.push((tenant.clone(), id, stored.version));
+                    streams.push(StreamKey { tenant: tenant.clone(), id, version: stored.version });
                 }
             }
         }
@@ -342,7 +294,7 @@ impl PushDelivery {
     /// Runs the worker of one stream: sends the due events, then waits for a backoff, a retry or
     /// new events.
     async fn serve(&self, stream_key: &StreamKey) {
-        let (tenant, id, _) = stream_key;
+        let StreamKey { tenant, id, .. } = stream_key;
         let Ok(feed) = self.transmitter.services.feed(tenant) else { return };
         let mut feed_updates = feed.subscribe();
         let mut backoff = INITIAL_BACKOFF;
@@ -373,22 +325,25 @@ impl PushDelivery {
                 }
                 None if round.settled_count > 0 => continue,
                 None if round.is_paused => now + PAUSED_POLL_INTERVAL,
-                None => {
-                    let retry_at = self
-                        .transmitter
-                        .retry_schedules
-                        .with_receiver(stream_key, |refused| refused.next_retry());
-                    // Wait at least `INITIAL_BACKOFF` to avoid a busy loop. A retry may be overdue
-                    // and still unable to start, because a slow call about the same user is
-                    // running.
-                    match retry_at {
-                        Some(retry_at) => retry_at.max(now + INITIAL_BACKOFF),
-                        None => now + IDLE_POLL_INTERVAL,
-                    }
-                }
+                None => self.next_retry_or_poll(stream_key, now),
             };
 
             delivery_state.wait_for_work(deadline, &mut feed_updates, wake_early).await;
+        }
+    }
+
+    /// Returns when a worker with nothing to send must wake up if no new event arrives.
+    fn next_retry_or_poll(&self, stream_key: &StreamKey, now: Instant) -> Instant {
+        let retry_at = self
+            .transmitter
+            .retry_schedules
+            .with_receiver(stream_key, |refused| refused.next_retry());
+        // Wait at least `INITIAL_BACKOFF` to avoid a busy loop. A retry may be overdue
+        // and still unable to start, because a slow call about the same user is
+        // running.
+        match retry_at {
+            Some(retry_at) => retry_at.max(now + INITIAL_BACKOFF),
+            None => now + IDLE_POLL_INTERVAL,
         }
     }
 
@@ -398,8 +353,6 @@ impl PushDelivery {
         stream_key: &StreamKey,
         delivery_state: &mut ReceiverDeliveryState,
     ) -> Result<DeliveryRoundResult, String> {
-        let (tenant, id, version) = stream_key;
-        let retries = &self.transmitter.retry_schedules;
         let node = &self.transmitter.services.node;
 
         let barrier_result = catch_up(node, Instant::now() + CLUSTER_TIMEOUT).await;
@@ -408,56 +361,16 @@ impl PushDelivery {
         // Estimates the cluster's current time without another read barrier.
         let now = || barrier_time.plus(DurationMs(barrier_instant.elapsed().as_millis() as u64));
 
-        let refused_count = retries.with_receiver(stream_key, |refused| refused.count());
-        let limit = ReadLimit {
-            refused_events: refused_count + delivery_state.slow_calls.len(),
-            ..ReadLimit::items(EVENTS_PER_SCAN)
-        };
-        let outbox = Outbox::read(node, tenant, id, limit, delivery_state.cursor.take()).await;
         let mut round = DeliveryRoundResult::default();
-        let Some(outbox) = outbox.map_err(|error| error.to_string())? else { return Ok(round) };
-        if outbox.stored.version != *version {
-            // The stream has changed since this worker started. Either a new worker delivers its
-            // events, or its receiver now polls for them.
+        let Some(outbox) = self.read_outbox(stream_key, delivery_state).await? else {
             return Ok(round);
-        }
-
+        };
         round.is_paused = outbox.stored.stream.status != Status::Enabled;
-        delivery_state.cursor = Some(outbox.cursor());
-        delivery_state.accepted_events.retain(|event| outbox.find(*event).is_some());
-
-        // Forget the scheduled retries of events that no longer need delivery. Skip this if
-        // `is_full`: the outbox then lists only its oldest event, so the other events would wrongly
-        // appear delivered.
-        if !outbox.is_full() {
-            let due_events: HashSet<EventPosition> =
-                outbox.due_events().map(|item| item.position).collect();
-            retries.with_receiver(stream_key, |refused| {
-                refused.retain(|event| due_events.contains(&event))
-            });
-        }
-
         if outbox.needs_renewal() || !delivery_state.accepted_events.is_empty() {
             self.store_progress(&outbox, delivery_state).await?;
         }
 
-        // Handle the responses of slow calls that have completed in the background.
-        while let Some(late) = delivery_state.slow_call_tasks.try_join_next() {
-            delivery_state.late_responses.extend(late.ok());
-        }
-        for LateResponse { event, response } in std::mem::take(&mut delivery_state.late_responses) {
-            let slow_call = delivery_state.slow_calls.remove(&event);
-            let Some(item) = outbox.find(event) else { continue };
-            // If the receiver accepted other events during the call, a failure is specific to this
-            // event.
-            let fails_alone =
-                slow_call.is_some_and(|call| call.accepted_before < delivery_state.accepted_count);
-            match self.handle_response(&outbox, item, now(), response, fails_alone, delivery_state)
-            {
-                Ok(is_settled) => round.settled_count += usize::from(is_settled),
-                Err(failure) => round.failure = Some(failure),
-            }
-        }
+        self.handle_late_responses(&outbox, now, delivery_state, &mut round);
 
         let batch_size = match &outbox.stored.stream.delivery {
             Delivery::Logout { .. } => 1,
@@ -469,9 +382,8 @@ impl PushDelivery {
         // How many of this round's settled events the stored progress already covers.
         let mut stored_count = 0;
         for item in queue {
-            if round.failure.is_some()
-                || delivery_state.accepted_events.len() >= outbox.remaining_ack_capacity().max(1)
-            {
+            let ack_capacity = outbox.remaining_ack_capacity().max(1);
+            if round.failure.is_some() || delivery_state.accepted_events.len() >= ack_capacity {
                 // Stop if the receiver has failed, or if the stream has no space to record another
                 // accepted event. In the second case, the worker reads the pending events again at
                 // once.
@@ -489,11 +401,9 @@ impl PushDelivery {
             let response = self.send_event(&outbox, item, now(), delivery_state).await?;
             let Some(response) = response else { continue };
             let fails_alone = false;
-            match self.handle_response(&outbox, item, now(), response, fails_alone, delivery_state)
-            {
-                Ok(is_settled) => round.settled_count += usize::from(is_settled),
-                Err(failure) => round.failure = Some(failure),
-            }
+            let outcome =
+                self.handle_response(&outbox, item, now(), response, fails_alone, delivery_state);
+            round.record(outcome);
 
             if round.settled_count - stored_count >= batch_size {
                 self.store_progress(&outbox, delivery_state).await?;
@@ -505,6 +415,71 @@ impl PushDelivery {
             self.store_progress(&outbox, delivery_state).await?;
         }
         Ok(round)
+    }
+
+    /// Reads the stream's undelivered events, and drops the state of events that are no longer
+    /// pending. Returns `None` if the stream was removed or changed.
+    async fn read_outbox(
+        &self,
+        stream_key: &StreamKey,
+        delivery_state: &mut ReceiverDeliveryState,
+    ) -> Result<Option<Outbox>, String> {
+        let StreamKey { tenant, id, version } = stream_key;
+        let retries = &self.transmitter.retry_schedules;
+        let node = &self.transmitter.services.node;
+
+        let refused_count = retries.refused_count(stream_key);
+        let limit = ReadLimit {
+            refused_events: refused_count + delivery_state.slow_calls.len(),
+            ..ReadLimit::items(EVENTS_PER_SCAN)
+        };
+        let outbox = Outbox::read(node, tenant, id, limit, delivery_state.cursor.take()).await;
+        let Some(outbox) = outbox.map_err(|error| error.to_string())? else { return Ok(None) };
+        if outbox.stored.version != *version {
+            // The stream has changed since this worker started. Either a new worker delivers its
+            // events, or its receiver now polls for them.
+            return Ok(None);
+        }
+
+        delivery_state.cursor = Some(outbox.cursor());
+        delivery_state.accepted_events.retain(|event| outbox.find(*event).is_some());
+
+        // Forget the scheduled retries of events that no longer need delivery. Skip this if
+        // `is_full`: the outbox then lists only its oldest event, so the other events would wrongly
+        // appear delivered.
+        if !outbox.is_full() {
+            let due_events: HashSet<EventPosition> =
+                outbox.due_events().map(|item| item.position).collect();
+            retries.with_receiver(stream_key, |refused| {
+                refused.retain(|event| due_events.contains(&event))
+            });
+        }
+
+        Ok(Some(outbox))
+    }
+
+    /// Handles the responses of slow calls that have completed in the background.
+    fn handle_late_responses(
+        &self,
+        outbox: &Outbox,
+        now: impl Fn() -> UnixMs,
+        delivery_state: &mut ReceiverDeliveryState,
+        round: &mut DeliveryRoundResult,
+    ) {
+        while let Some(late) = delivery_state.slow_call_tasks.try_join_next() {
+            delivery_state.late_responses.extend(late.ok());
+        }
+        for LateResponse { event, response } in std::mem::take(&mut delivery_state.late_responses) {
+            let slow_call = delivery_state.slow_calls.remove(&event);
+            let Some(item) = outbox.find(event) else { continue };
+            // If the receiver accepted other events during the call, a failure is specific to this
+            // event.
+            let fails_alone =
+                slow_call.is_some_and(|call| call.accepted_before < delivery_state.accepted_count);
+            let outcome =
+                self.handle_response(outbox, item, now(), response, fails_alone, delivery_state);
+            round.record(outcome);
+        }
     }
 
     /// Returns the events to try in this round, in order. A receiver that is down gets at most one.
@@ -554,12 +529,12 @@ impl PushDelivery {
         delivery_state: &ReceiverDeliveryState,
     ) -> bool {
         let retries = &self.transmitter.retry_schedules;
-        let is_backing_off = retries
-            .with_receiver(&outbox.stream_key(), |refused| refused.is_backing_off(item.position));
+        let is_backing_off = retries.is_backing_off(&outbox.stream_key(), item.position);
         let user = item.subject_key();
-        !delivery_state.accepted_events.contains(&item.position)
-            && (!is_backing_off || outbox.is_full())
-            && delivery_state.slow_calls.values().all(|call| call.user != user)
+        let is_accepted = delivery_state.accepted_events.contains(&item.position);
+        let awaits_retry = is_backing_off && !outbox.is_full();
+        let awaits_slow_call = delivery_state.slow_calls.values().any(|call| call.user == user);
+        !is_accepted && !awaits_retry && !awaits_slow_call
     }
 
     /// Returns whether the stream is unchanged since `outbox` was read, and its owner may still
@@ -643,9 +618,31 @@ impl PushDelivery {
         Ok(None)
     }
 
-    /// Handles a receiver's response to an event. Returns `true` if the event was accepted or has
-    /// been given up, and `false` if only this event will be retried later. Returns an error if all
-    /// deliveries to the receiver must back off.
+    /// Records that the receiver has accepted an event, and so counts as healthy again.
+    fn record_acceptance(
+        &self,
+        outbox: &Outbox,
+        item: &PendingEvent,
+        delivery_state: &mut ReceiverDeliveryState,
+    ) {
+        self.transmitter.services.metrics.signals.add("told");
+        self.transmitter.retry_schedules.with_receiver(&outbox.stream_key(), |refused| {
+            refused.is_blocked = false;
+            refused.forget(item.position);
+            // Treat older events that this event makes obsolete as accepted, so that they
+            // are never sent after it.
+            for event in outbox.superseded_by(item) {
+                refused.forget(event);
+                delivery_state.accepted_events.insert(event);
+            }
+            if delivery_state.is_down() {
+                refused.retry_all_now();
+            }
+        });
+        delivery_state.accept(item.position);
+    }
+
+    /// Handles a receiver's response to an event.
     ///
     /// `fails_alone` means that the receiver accepted other events during this call, so a failure
     /// is specific to this event.
@@ -657,27 +654,13 @@ impl PushDelivery {
         response: Result<HttpResponse, String>,
         fails_alone: bool,
         delivery_state: &mut ReceiverDeliveryState,
-    ) -> Result<bool, ReceiverWideFailure> {
+    ) -> DeliveryOutcome {
         let stream_key = outbox.stream_key();
         let retries = &self.transmitter.retry_schedules;
         let (status, message, retry_after) = match response {
             Ok(HttpResponse { status, .. }) if status.is_success() => {
-                self.transmitter.services.metrics.signals.add("told");
-                retries.with_receiver(&stream_key, |refused| {
-                    refused.is_blocked = false;
-                    refused.forget(item.position);
-                    // Treat older events that this event makes obsolete as accepted, so that they
-                    // are never sent after it.
-                    for event in outbox.superseded_by(item) {
-                        refused.forget(event);
-                        delivery_state.accepted_events.insert(event);
-                    }
-                    if delivery_state.is_down() {
-                        refused.retry_all_now();
-                    }
-                });
-                delivery_state.accept(item.position);
-                return Ok(true);
+                self.record_acceptance(outbox, item, delivery_state);
+                return DeliveryOutcome::Settled;
             }
             Ok(HttpResponse { status, body_excerpt, retry_delay }) => {
                 (Some(status), format!("{status} {body_excerpt}"), retry_delay)
@@ -699,7 +682,10 @@ impl PushDelivery {
                 refused.is_blocked = true;
                 refused.record_failure(outbox.jti(item.position), item.short_type(), &message, now);
             });
-            return Err(ReceiverWideFailure { reason: message, retry_after });
+            return DeliveryOutcome::ReceiverFailed(ReceiverWideFailure {
+                reason: message,
+                retry_after,
+            });
         }
 
         // Postpone only this event, so that later events can be sent.
@@ -716,16 +702,16 @@ impl PushDelivery {
             // The event has failed its last attempt and is given up. Treat it as accepted, so that
             // the stream's position advances past it.
             delivery_state.accepted_events.insert(item.position);
-            return Ok(true);
+            return DeliveryOutcome::Settled;
         }
 
-        let all_wait = delivery_state.is_down();
-        retries.with_receiver(&stream_key, |refused| refused.is_blocked = all_wait);
-        if all_wait {
+        let is_blocked = delivery_state.is_down();
+        retries.with_receiver(&stream_key, |refused| refused.is_blocked = is_blocked);
+        if is_blocked {
             let reason = format!("it accepts no event, the last failed with {}", cause.message);
-            Err(ReceiverWideFailure { reason, retry_after })
+            DeliveryOutcome::ReceiverFailed(ReceiverWideFailure { reason, retry_after })
         } else {
-            Ok(false)
+            DeliveryOutcome::Postponed
         }
     }
 }

@@ -12,6 +12,7 @@ use axum::http::header::AUTHORIZATION;
 use jeton_core::ids::TenantId;
 use jeton_core::issuer;
 use jeton_core::stream::{self, Stream};
+use jeton_raft::Node;
 use jeton_server_base::access::{AuthenticatedClient, Caller, ClientRight};
 use jeton_server_base::admission::{Action, LimitPolicy, Permit};
 use jeton_server_base::calls::failures::unexecuted;
@@ -114,10 +115,8 @@ impl ReceiverCredentials {
 
         caller.invalidate_identity();
         let access_check = access.check(METHOD, caller, Some(tenant));
-        if access_check.is_err_and(|failure| failure.code == Code::PermissionDenied)
-            && !self.changes_streams
-            && owns_stream()?
-        {
+        let lacks_role = access_check.is_err_and(|failure| failure.code == Code::PermissionDenied);
+        if lacks_role && !self.changes_streams && owns_stream()? {
             // The ownership check above may have read stale state. `admit` catches up with the
             // leader if necessary, so check the ownership again afterwards.
             let permit = admit(OWNER_METHOD).await?;
@@ -137,10 +136,8 @@ async fn verify_access_token(
     ReceiverCredentials { caller, headers, .. }: &ReceiverCredentials,
     deadline: Instant,
 ) -> Result<Option<ReceiverIdentity>, Failure> {
-    let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-    let (scheme, token) = header.and_then(|text| text.split_once(' ')).unwrap_or_default();
-    let is_bearer_jwt = scheme.eq_ignore_ascii_case("bearer") && token.split('.').count() == 3;
-    if !is_bearer_jwt || !transmitter.services.access.is_enabled() {
+    let Some(token) = bearer_jwt(headers) else { return Ok(None) };
+    if !transmitter.services.access.is_enabled() {
         return Ok(None);
     }
 
@@ -166,45 +163,29 @@ async fn verify_access_token(
     };
 
     let is_current = claims.is_current_at(now) && claims.was_issued_by(now);
-    if !is_current || !matches!(claims.claim_seconds("exp"), Ok(Some(_))) {
+    let has_expiry = matches!(claims.claim_seconds("exp"), Ok(Some(_)));
+    if !is_current || !has_expiry {
         return Err(unauthenticated("the access token has expired, or is not valid yet"));
     }
 
-    // The token's audience must be the tenant's issuer or its endpoint URL.
-    let stored_issuer = read_state(node, |rows, _| issuer::load(rows, tenant))?;
-    let accepted_urls = stored_issuer
-        .map(|stored| [stored.issuer.url, stored.issuer.endpoints])
-        .unwrap_or_default();
-    let is_accepted_audience = |aud: &str| {
-        let aud = aud.trim_end_matches('/');
-        !aud.is_empty() && accepted_urls.iter().any(|url| url.trim_end_matches('/') == aud)
-    };
-    if !claims.audiences().any(is_accepted_audience) {
+    if !has_accepted_audience(node, tenant, &claims)? {
         return Err(unauthenticated(
             "the access token is for another server: its aud must be the issuer",
         ));
     }
 
-    let query = v1::CheckAccessRequest {
-        tenant: tenant.to_string(),
-        tokens: vec![access_claims],
-        consistency: None,
-    };
-
-    // The token's scopes determine the caller's rights.
-    let scopes = claims.text("scope").unwrap_or_default().split(' ');
-    let rights = scopes.flat_map(|scope| match scope {
-        "ssf.manage" => &[ClientRight::ReadStreams, ClientRight::ManageStreams][..],
-        "ssf.read" => &[ClientRight::ReadStreams],
-        _ => &[],
-    });
     let name = format!("{tenant}/{client}").into();
-    let rights = rights.copied().collect();
+    let rights = rights_from_scopes(claims.text("scope").unwrap_or_default());
     let is_revocation = false;
     let caller =
         caller.for_oauth_endpoint(Some(AuthenticatedClient { name, rights }), is_revocation);
 
     // Check that the token has not been revoked.
+    let query = v1::CheckAccessRequest {
+        tenant: tenant.to_string(),
+        tokens: vec![access_claims],
+        consistency: None,
+    };
     let response =
         unary::execute_for_caller(&transmitter.dispatcher, &caller, deadline, query).await?;
     let verdict = response.answers.into_iter().next().and_then(|access| access.verdict);
@@ -214,4 +195,38 @@ async fn verify_access_token(
 
     caller.remote.mark_identified();
     Ok(Some(ReceiverIdentity { caller, client: Some(client) }))
+}
+
+/// Returns the request's bearer token if it has the three parts of a JWT.
+fn bearer_jwt(headers: &HeaderMap) -> Option<&str> {
+    let header = headers.get(AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, token) = header.split_once(' ')?;
+    let is_bearer_jwt = scheme.eq_ignore_ascii_case("bearer") && token.split('.').count() == 3;
+    is_bearer_jwt.then_some(token)
+}
+
+/// Returns whether one of the token's audiences is the tenant's issuer or its endpoint URL.
+fn has_accepted_audience(node: &Node, tenant: &TenantId, claims: &Claims) -> Result<bool, Failure> {
+    let stored_issuer = read_state(node, |rows, _| issuer::load(rows, tenant))?;
+    let accepted_urls = stored_issuer
+        .map(|stored| [stored.issuer.url, stored.issuer.endpoints])
+        .unwrap_or_default();
+    let is_accepted_audience = |aud: &str| {
+        let aud = aud.trim_end_matches('/');
+        !aud.is_empty() && accepted_urls.iter().any(|url| url.trim_end_matches('/') == aud)
+    };
+    Ok(claims.audiences().any(is_accepted_audience))
+}
+
+/// Returns the rights that a space-separated list of OAuth scopes grants.
+fn rights_from_scopes(scopes: &str) -> Vec<ClientRight> {
+    let mut rights = Vec::new();
+    for scope in scopes.split(' ') {
+        match scope {
+            "ssf.manage" => rights.extend([ClientRight::ReadStreams, ClientRight::ManageStreams]),
+            "ssf.read" => rights.push(ClientRight::ReadStreams),
+            _ => {}
+        }
+    }
+    rights
 }

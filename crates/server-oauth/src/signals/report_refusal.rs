@@ -55,20 +55,8 @@ pub(crate) fn record_refusal(
     let stream_key = outbox.stream_key();
     let position = item.position;
 
-    // If the stream can store no more out-of-order acknowledgements (`is_full`), give up on the
-    // event only if the receiver actually refused it. Keep it if the receiver was merely
-    // unavailable.
-    let is_out_of_attempts =
-        outbox.is_last_attempt(item, now) && (cause.is_refused || !outbox.is_full());
-
-    // Limit how many refused events are kept for retry if the receiver polls. Otherwise a receiver
-    // that refuses everything would make a whole day of events accumulate in memory.
     let is_polled = outbox.stored.stream.delivery.url().is_none();
-    let refused_count =
-        transmitter.retry_schedules.with_receiver(&stream_key, |refused| refused.count());
-    let is_last_attempt =
-        is_out_of_attempts || (is_polled && refused_count >= ACKNOWLEDGED_AHEAD_MAX);
-
+    let is_last_attempt = should_give_up(transmitter, outbox, item, now, cause);
     let is_first_failure = transmitter.retry_schedules.with_receiver(&stream_key, |refused| {
         let is_first_failure = !refused.contains_event(position);
         refused.is_polled = is_polled;
@@ -81,7 +69,7 @@ pub(crate) fn record_refusal(
         is_first_failure
     });
 
-    let (tenant, stream, _) = &stream_key;
+    let Outbox { tenant, id: stream, .. } = outbox;
     let jti = outbox.jti(position);
     let event = item.short_type();
     let message = &*cause.message;
@@ -107,6 +95,27 @@ pub(crate) fn record_refusal(
     }
 
     !is_last_attempt
+}
+
+/// Returns whether an event that has just failed gets no further attempt.
+fn should_give_up(
+    transmitter: &Transmitter,
+    outbox: &Outbox,
+    item: &PendingEvent,
+    now: UnixMs,
+    cause: &RefusalCause,
+) -> bool {
+    // If the stream can store no more out-of-order acknowledgements (`is_full`), give up on the
+    // event only if the receiver actually refused it. Keep it if the receiver was merely
+    // unavailable.
+    let is_out_of_attempts =
+        outbox.is_last_attempt(item, now) && (cause.is_refused || !outbox.is_full());
+
+    // Limit how many refused events are kept for retry if the receiver polls. Otherwise a receiver
+    // that refuses everything would make a whole day of events accumulate in memory.
+    let is_polled = outbox.stored.stream.delivery.url().is_none();
+    let refused_count = transmitter.retry_schedules.refused_count(&outbox.stream_key());
+    is_out_of_attempts || (is_polled && refused_count >= ACKNOWLEDGED_AHEAD_MAX)
 }
 
 #[cfg(test)]

@@ -36,7 +36,12 @@ const REASON_BYTES_MAX: usize = 256;
 /// A stream's tenant, id and version, under which its retry state is kept. Changing a stream raises
 /// its version, so the old backoffs no longer apply, and all refused events are retried
 /// immediately.
-pub(crate) type StreamKey = (TenantId, StreamId, u64);
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct StreamKey {
+    pub(crate) tenant: TenantId,
+    pub(crate) id: StreamId,
+    pub(crate) version: u64,
+}
 
 /// The events that each receiver did not accept, and when they are sent again.
 #[derive(Default)]
@@ -178,6 +183,16 @@ impl RetrySchedules {
         result
     }
 
+    /// Returns how many of a stream's events await a retry.
+    pub(crate) fn refused_count(&self, stream_key: &StreamKey) -> usize {
+        self.with_receiver(stream_key, |refused| refused.count())
+    }
+
+    /// Returns whether the receiver did not accept `event`, and its retry is not due yet.
+    pub(crate) fn is_backing_off(&self, stream_key: &StreamKey, event: EventPosition) -> bool {
+        self.with_receiver(stream_key, |refused| refused.is_backing_off(event))
+    }
+
     /// Removes the retry state of push streams that are not in `push_streams`, and of events that
     /// polling receivers have acknowledged at other nodes.
     pub(crate) fn prune(&self, push_streams: &[StreamKey], node: &Node) {
@@ -191,7 +206,7 @@ impl RetrySchedules {
         };
 
         for stream_key in polled_streams {
-            let (tenant, id, version) = &stream_key;
+            let StreamKey { tenant, id, version } = &stream_key;
             let Ok(stored) = node.view(|rows, _| stream::load(rows, tenant, id)) else { continue };
             let stored = stored.filter(|(stored, _)| stored.version == *version);
             let is_pending = |position| {
@@ -204,10 +219,10 @@ impl RetrySchedules {
     /// Returns the delivery problems that this node reports to the other members.
     pub(crate) fn report(&self) -> DeliveryProblemReport {
         let by_stream = self.0.lock();
-        let receivers = by_stream.iter().filter_map(|((tenant, stream, _), refused)| {
+        let receivers = by_stream.iter().filter_map(|(stream_key, refused)| {
             let (problem, _) = refused.problem()?;
-            let tenant = tenant.to_string();
-            let stream = stream.to_string();
+            let tenant = stream_key.tenant.to_string();
+            let stream = stream_key.id.to_string();
             Some(ReceiverProblem { tenant, stream, problem: Some(problem) })
         });
         DeliveryProblemReport { receivers: receivers.take(REPORTED_RECEIVERS_MAX).collect() }
@@ -225,7 +240,7 @@ impl RetrySchedules {
             }
         }
         lasting_problems.sort_unstable_by_key(|(stream_key, _)| *stream_key);
-        let ((tenant, stream, _), problem) = lasting_problems.first()?;
+        let (StreamKey { tenant, id: stream, .. }, problem) = lasting_problems.first()?;
 
         let summary = match (problem.all_wait, problem.refused) {
             (true, _) => "gets no events".to_owned(),
@@ -294,7 +309,7 @@ mod tests {
         let position = EventPosition::last_in_command(Position(7));
         let make_stream_key = |stream| {
             let tenant = TenantId::new("acme").expect("a name");
-            (tenant, StreamId::new(stream).expect("a name"), 1)
+            StreamKey { tenant, id: StreamId::new(stream).expect("a name"), version: 1 }
         };
 
         for stream in ["siem", "mail"] {

@@ -203,6 +203,7 @@ fn cache_ttl_s(ttl_s: u64) -> u64 {
     ttl_s / 3
 }
 
+/// Updates the bits of a list, and signs it. Returns `None` if the tenant has no issuer.
 fn build_list(
     node: &Node,
     tenant: &TenantId,
@@ -219,7 +220,11 @@ fn build_list(
     let (list, signed) = previous_list.unzip();
     let mut list = list.unwrap_or_else(|| StatusList::new(list_number));
     // Update the bits in short steps, until the list is complete.
-    while !read_state(node, |rows, meta| list.update_step(rows, meta, tenant, TOKENS_PER_SCAN))? {}
+    let mut is_complete = false;
+    while !is_complete {
+        is_complete =
+            read_state(node, |rows, meta| list.update_step(rows, meta, tenant, TOKENS_PER_SCAN))?;
+    }
 
     // If the list is unchanged, reuse its signed JWT for half of the TTL. The ETag then stays the
     // same, so clients need not download the list again.
@@ -243,13 +248,17 @@ fn build_list(
     let token = sign::sign(&stored.issuer, now, "statuslist+jwt", &claims);
     let token: Bytes = token.map_err(|error| not_created(&error))?.into();
 
-    let mut gzip_encoder = GzEncoder::new(Vec::new(), Compression::fast());
-    // Writing to memory can't fail.
-    let _ = gzip_encoder.write_all(&token);
-    let gzipped_token = gzip_encoder.finish().unwrap_or_default().into();
+    let gzipped_token = gzip(&token);
     let change_count = list.changes();
     let issuer = stored.issuer;
     Ok(Some((list, SignedList { token, gzipped_token, issued_at: now, change_count, issuer })))
+}
+
+fn gzip(bytes: &[u8]) -> Bytes {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    // Writing to memory can't fail.
+    let _ = encoder.write_all(bytes);
+    encoder.finish().unwrap_or_default().into()
 }
 
 /// Compresses and encodes the bits for the `lst` claim (§4.1).

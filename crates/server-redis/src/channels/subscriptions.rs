@@ -1,4 +1,7 @@
 //! Matches messages against a tenant's subscriptions.
+//!
+//! A *topic* is a Pub/Sub channel or a pattern. Each subscribed connection has a *mailbox*, which
+//! queues its messages. `Work` counts computing effort, so that a `Budget` can limit it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -106,10 +109,9 @@ impl Subscriptions {
 
     pub(super) fn remove(&mut self, kind: TopicKind, name: &[u8], mailbox: &Mailbox) {
         let topics = &mut self.by_kind[kind as usize];
-        if let Some(listeners) = topics.get_mut(name)
-            && listeners.remove(&mailbox.connection_id).is_some()
-            && listeners.is_empty()
-        {
+        let Some(listeners) = topics.get_mut(name) else { return };
+        let was_subscribed = listeners.remove(&mailbox.connection_id).is_some();
+        if was_subscribed && listeners.is_empty() {
             topics.remove(name);
         }
     }
@@ -160,9 +162,10 @@ impl Subscriptions {
         for (pattern, listeners) in self.patterns(content) {
             // Each pattern gets an equal share of the remaining budget, so that an expensive
             // pattern can't starve the other patterns.
-            let budget = Budget::new(
-                Work((Work::STEP - spent_work).0 / remaining_patterns).max(PATTERN_WORK_MIN),
-            );
+            let remaining_work = Work::STEP - spent_work;
+            let equal_share = Work(remaining_work.0 / remaining_patterns);
+            let budget = Budget::new(equal_share.max(PATTERN_WORK_MIN));
+
             // Send keyspace events only to patterns that begin with `__key`. Unlike Redis, Jeton
             // always publishes these events, and a subscriber of `*` would not expect them.
             let is_wanted = !message.is_event || pattern.starts_with(b"__key");

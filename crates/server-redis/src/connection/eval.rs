@@ -37,6 +37,18 @@ fn digest_argument(name: &str, args: &[Bytes]) -> Option<String> {
     args.first().map(|digest| to_lowercase(digest))
 }
 
+/// Parses the `numkeys` argument of `EVAL`.
+fn parse_key_count(argument: &[u8]) -> Result<usize, RedisError> {
+    let text = std::str::from_utf8(argument).map_err(|_| RedisError::NotInteger)?;
+    let count: i64 = text.parse().map_err(|_| RedisError::NotInteger)?;
+    usize::try_from(count).map_err(|_| RedisError::new("ERR Number of keys can't be negative"))
+}
+
+/// Returns the reply of a job that consists of a single script.
+fn only_reply(replies: Vec<RedisAnswer>) -> RedisAnswer {
+    replies.into_iter().next().unwrap_or(RedisAnswer::Nil)
+}
+
 impl RedisConnectionState {
     /// Returns whether another pipelined script may share one log entry with the scripts in
     /// `commands`. Scripts are batched only if committing an entry takes this node a long round
@@ -89,9 +101,11 @@ impl RedisConnectionState {
 
             // Apply the rate limits, unless this script has a permit from the previous batch.
             if index == permits.len() {
-                permits.extend(self.admit(&tenant, LimitPolicy::Always, false).ok());
+                let flushes = false;
+                let Ok(permit) = self.admit(&tenant, LimitPolicy::Always, flushes) else { break };
+                permits.push(permit);
             }
-            let Some(permit) = permits.get(index).cloned() else { break };
+            let permit = permits[index].clone();
             let items = vec![Item::Script(script)];
             jobs.push(ScriptJob::new(items, Vec::new(), self.disconnect.clone(), permit));
         }
@@ -103,14 +117,18 @@ impl RedisConnectionState {
         }
         self.pending_permits = permits.split_off(results.len());
 
-        let to_reply = |(result, words): (GuardedResult, &Vec<Bytes>)| match result {
-            Ok(replies) => {
-                self.record_command(command_table::metric_label(&to_lowercase(&words[0])), started);
-                replies.into_iter().flatten().next().unwrap_or(RedisAnswer::Nil)
+        let mut replies = Vec::with_capacity(results.len());
+        for (result, words) in results.into_iter().zip(commands) {
+            match result {
+                Ok(job_replies) => {
+                    let label = command_table::metric_label(&to_lowercase(&words[0]));
+                    self.record_command(label, started);
+                    replies.push(only_reply(job_replies.unwrap_or_default()));
+                }
+                Err(error) => replies.push(error.into()),
             }
-            Err(error) => error.into(),
-        };
-        Some(results.into_iter().zip(commands).map(to_reply).collect())
+        }
+        Some(replies)
     }
 
     /// Runs a single script, or queues it if a transaction is open.
@@ -158,7 +176,7 @@ impl RedisConnectionState {
             }
         };
 
-        Ok(replies.into_iter().next().unwrap_or(RedisAnswer::Nil))
+        Ok(only_reply(replies))
     }
 
     /// Parses the arguments of `EVAL` or `EVALSHA`. `source` is the resolved text for `EVALSHA`.
@@ -172,11 +190,7 @@ impl RedisConnectionState {
         let [text, key_count, rest @ ..] = args else {
             return Err(RedisError::arity(name));
         };
-        let key_count =
-            std::str::from_utf8(key_count).ok().and_then(|key_count| key_count.parse::<i64>().ok());
-        let key_count = key_count.ok_or(RedisError::NotInteger)?;
-        let key_count = usize::try_from(key_count)
-            .map_err(|_| RedisError::new("ERR Number of keys can't be negative"))?;
+        let key_count = parse_key_count(key_count)?;
         let (keys, args) = rest.split_at_checked(key_count).ok_or_else(|| {
             RedisError::new("ERR Number of keys can't be greater than number of args")
         })?;

@@ -14,6 +14,8 @@ use crate::time::{time_reply, unique_micros};
 
 /// Maximum length of a client name, in bytes.
 const CLIENT_NAME_BYTES_MAX: usize = 1_024;
+/// The name of a client's library is truncated to this length.
+const LIBRARY_NAME_BYTES_MAX: usize = 64;
 
 pub(crate) fn text(text: impl Into<String>) -> RedisAnswer {
     RedisAnswer::Text(Bytes::from(text.into()))
@@ -33,24 +35,8 @@ impl RedisConnectionState {
         name: &str,
         args: &[Bytes],
     ) -> Option<CommandResult> {
-        // Inside `MULTI`, only a few non-key commands are allowed.
-        if let Some(transaction) = &mut self.transaction {
-            match (name, args) {
-                ("exec" | "discard" | "multi" | "watch" | "quit" | "reset", _)
-                | ("eval" | "evalsha" | "eval_ro" | "evalsha_ro", _) => {}
-                ("ping", []) => {
-                    return Some(Ok(transaction.push_reply(RedisAnswer::Word("PONG".into()))));
-                }
-                // Inside `MULTI`, `UNWATCH` has no effect, because `EXEC` checks the watched keys
-                // before it runs any queued command.
-                ("unwatch", _) => return Some(Ok(transaction.push_reply(RedisAnswer::Ok))),
-                ("ping" | "echo", [message]) => {
-                    return Some(Ok(
-                        transaction.push_reply(RedisAnswer::Text(Bytes::copy_from_slice(message)))
-                    ));
-                }
-                _ => return Some(Err(self.refuse_in_transaction(name, args))),
-            }
+        if let Some(result) = self.intercept_in_transaction(name, args) {
+            return Some(result);
         }
 
         Some(match (name, args) {
@@ -74,23 +60,7 @@ impl RedisConnectionState {
             ("multi", _) if self.transaction.is_some() => {
                 Err(RedisError::new("ERR MULTI calls can not be nested"))
             }
-            // `MULTI` requires that the client has logged in, because the commands that it queues
-            // take memory.
-            ("multi", _) => match self.authorize().await {
-                Ok(tenant) => {
-                    self.transaction = Some(Transaction::new(
-                        self.server.pinned_memory.new_reservation(Some(&tenant)),
-                    ));
-                    Ok(RedisAnswer::Ok)
-                }
-                Err(error) => {
-                    // Close the connection, so that the pipelined commands after `MULTI` don't run
-                    // outside a transaction. After `NOAUTH` this is unnecessary, because they will
-                    // be refused, too.
-                    self.should_close = !error.to_string().starts_with("NOAUTH");
-                    Err(error)
-                }
-            },
+            ("multi", _) => self.begin_transaction().await,
             ("discard", _) if self.transaction.is_none() => {
                 Err(RedisError::new("ERR DISCARD without MULTI"))
             }
@@ -108,6 +78,42 @@ impl RedisConnectionState {
             }
             _ => return None,
         })
+    }
+
+    /// Handles `MULTI`. The client must have logged in, because queued commands take memory.
+    async fn begin_transaction(&mut self) -> CommandResult {
+        match self.authorize().await {
+            Ok(tenant) => {
+                self.transaction = Some(Transaction::new(
+                    self.server.pinned_memory.new_reservation(Some(&tenant)),
+                ));
+                Ok(RedisAnswer::Ok)
+            }
+            Err(error) => {
+                // Close the connection, so that the pipelined commands after `MULTI` don't run
+                // outside a transaction. After `NOAUTH` this is unnecessary, because they will
+                // be refused, too.
+                self.should_close = !error.to_string().starts_with("NOAUTH");
+                Err(error)
+            }
+        }
+    }
+
+    /// Queues or refuses a non-key command inside `MULTI`. Returns `None` if no transaction is
+    /// open, or if the command's own handler deals with transactions.
+    fn intercept_in_transaction(&mut self, name: &str, args: &[Bytes]) -> Option<CommandResult> {
+        let transaction = self.transaction.as_mut()?;
+        let reply = match (name, args) {
+            ("exec" | "discard" | "multi" | "watch" | "quit" | "reset", _)
+            | ("eval" | "evalsha" | "eval_ro" | "evalsha_ro", _) => return None,
+            ("ping", []) => RedisAnswer::Word("PONG".into()),
+            ("ping" | "echo", [message]) => RedisAnswer::Text(Bytes::copy_from_slice(message)),
+            // Inside `MULTI`, `UNWATCH` has no effect, because `EXEC` checks the watched keys
+            // before it runs any queued command.
+            ("unwatch", _) => RedisAnswer::Ok,
+            _ => return Some(Err(self.refuse_in_transaction(name, args))),
+        };
+        Some(Ok(transaction.push_reply(reply)))
     }
 
     fn refuse_in_transaction(&mut self, name: &str, args: &[Bytes]) -> RedisError {
@@ -237,7 +243,8 @@ impl RedisConnectionState {
             ("id", []) => RedisAnswer::Int(self.connection_id as i64),
             ("setinfo", [attribute, value]) => {
                 if to_lowercase(attribute) == "lib-name" {
-                    let value = String::from_utf8_lossy(&value[..value.len().min(64)]);
+                    let value =
+                        String::from_utf8_lossy(&value[..value.len().min(LIBRARY_NAME_BYTES_MAX)]);
                     self.library = value.into_owned();
                 }
                 RedisAnswer::Ok

@@ -1,5 +1,8 @@
 //! Runs Redis commands on keys. Pipelined commands run together: as one linearizable read if none
 //! of them writes, and otherwise as one log entry.
+//!
+//! The connection passes each command to `add_to_group`, which parses it and applies the rate
+//! limits. `run_group` then executes the collected commands, and replies in request order.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -29,22 +32,25 @@ const GROUP_COMMANDS_MAX: usize = 1_000;
 /// is low enough that the group fits into one log entry even if its last command has the maximum
 /// size.
 const GROUP_BYTES_MAX: usize = 32 * 1024;
+/// What each argument counts towards [`GROUP_BYTES_MAX`] in addition to its length.
+const ARGUMENT_OVERHEAD_BYTES: usize = 8;
 
 /// Consecutive pipelined Redis commands that run together, as one read or as one log entry.
 #[derive(Default)]
 pub(crate) struct CommandGroup {
     /// One element per request, in order. `Some` holds a reply that is known without running a
     /// command, such as a syntax error. Each `None` is a placeholder for the reply of the next
-    /// command in `steps`.
+    /// command in `commands`.
     replies: Vec<Option<RedisAnswer>>,
     /// The parsed commands to run.
-    steps: Vec<RedisCommand>,
+    commands: Vec<RedisCommand>,
+    /// The name and properties of each command in `commands`.
     specs: Vec<&'static RedisCommandSpec>,
     has_writes: bool,
     bytes: usize,
     /// The result of checking the client's login, which is done once for a group.
     tenant: Option<Result<TenantId, RedisError>>,
-    /// One permit for each command in `steps`. A command counts towards the limit on requests in
+    /// One permit for each command in `commands`. A command counts towards the limit on requests in
     /// flight until its permit is dropped.
     permits: Vec<Permit>,
     /// The earliest time at which this group's rate-limit errors may be sent to the client.
@@ -54,6 +60,19 @@ pub(crate) struct CommandGroup {
     session_keys: BTreeSet<Bytes>,
 }
 
+/// Why a command was not admitted.
+pub(super) struct AdmissionError {
+    error: RedisError,
+    /// If the command is rate limited, the earliest time at which the client may get the error.
+    not_before: Option<Instant>,
+}
+
+impl From<RedisError> for AdmissionError {
+    fn from(error: RedisError) -> Self {
+        Self { error, not_before: None }
+    }
+}
+
 impl CommandGroup {
     /// Adds the reply to a request that needs no execution, such as a syntax error.
     pub(crate) fn push_reply(&mut self, reply: impl Into<RedisAnswer>) {
@@ -61,7 +80,7 @@ impl CommandGroup {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.steps.len() >= GROUP_COMMANDS_MAX || self.bytes >= GROUP_BYTES_MAX
+        self.commands.len() >= GROUP_COMMANDS_MAX || self.bytes >= GROUP_BYTES_MAX
     }
 }
 
@@ -75,8 +94,8 @@ impl RedisConnectionState {
         out: &mut Output,
     ) -> io::Result<()> {
         let parsed = spec.parse(&words[1..], random());
-        let step = match parsed.and_then(|command| self.require_level(command)) {
-            Ok(step) => step,
+        let command = match parsed.and_then(|command| self.require_level(command)) {
+            Ok(command) => command,
             Err(error) => {
                 group.push_reply(error);
                 return Ok(());
@@ -85,17 +104,18 @@ impl RedisConnectionState {
 
         // `FLUSHDB` and `FLUSHALL` get a log entry of their own, so that the audit log records
         // their individual outcome.
-        let is_flush = step.flushes();
+        let is_flush = command.flushes();
 
         // If this group has already written a web session's key, start a new group before saving
         // that key again. A logout is detected from the key's value at the end of a log entry, so a
         // later save in the same entry would hide the logout. Both writes can arrive together,
         // because an app's concurrent requests share one connection.
-        let may_close =
+        let is_written_session_key =
             |name: &&Bytes| spec.writes && self.server.subjects.matches_unique_name_rule(name);
-        let session_keys: Vec<Bytes> = spec.names(words).filter(may_close).cloned().collect();
+        let session_keys: Vec<Bytes> =
+            spec.names(words).filter(is_written_session_key).cloned().collect();
         let may_save = !matches!(
-            step,
+            command,
             RedisCommand::Any(AnyCommand::SetEnd { .. } | AnyCommand::Delete { .. })
         );
         let may_hide_logout =
@@ -113,19 +133,20 @@ impl RedisConnectionState {
         let limit_policy = if is_delete { LimitPolicy::AsRevocation } else { LimitPolicy::Always };
         let admission_result = match tenant {
             Ok(tenant) => self.admit(tenant, limit_policy, is_flush),
-            Err(error) => Err((error.clone(), None)),
+            Err(error) => Err(error.clone().into()),
         };
 
         match admission_result {
             Ok(permit) => {
                 group.has_writes |= spec.writes;
-                group.bytes += words.iter().map(|word| word.len() + 8).sum::<usize>();
+                group.bytes +=
+                    words.iter().map(|word| word.len() + ARGUMENT_OVERHEAD_BYTES).sum::<usize>();
                 group.replies.push(None);
                 group.specs.push(spec);
-                group.steps.push(step);
+                group.commands.push(command);
                 group.permits.push(permit);
             }
-            Err((error, not_before)) => {
+            Err(AdmissionError { error, not_before }) => {
                 group.delay_until = group.delay_until.max(not_before);
                 group.push_reply(error);
             }
@@ -136,27 +157,28 @@ impl RedisConnectionState {
 
     /// Fails if the cluster's level doesn't support the command yet. Each command is checked before
     /// it joins a group of pipelined commands, so that it can't make the whole group fail.
-    fn require_level(&self, step: RedisCommand) -> Result<RedisCommand, RedisError> {
-        check_level(&self.server.services()?.node, &step).map(|()| step)
+    fn require_level(&self, command: RedisCommand) -> Result<RedisCommand, RedisError> {
+        check_level(&self.server.services()?.node, &command).map(|()| command)
     }
 
     /// Applies the rate limits to one command of a client that is logged in, and returns a permit
-    /// to run it. If the command is rate limited, the error comes with the earliest time at which
-    /// it may be sent to the client.
+    /// to run it.
     pub(super) fn admit(
         &self,
         tenant: &TenantId,
         limit_policy: LimitPolicy,
         flushes: bool,
-    ) -> Result<Permit, (RedisError, Option<Instant>)> {
-        let admission = &self.server.services().map_err(|error| (error, None))?.admission;
+    ) -> Result<Permit, AdmissionError> {
+        let admission = &self.server.services()?.admission;
         let action = Action::method(METHOD).with_limit_policy(limit_policy);
         let action = action.audited_as(flushes.then_some("FlushKeys"));
         let requester = admission.requester(&self.caller);
         admission.admit(&requester, Some(tenant.as_str()), action).map_err(|denial| match *denial {
-            Denial::Limited(failure, not_before) => (failure_to_error(failure), Some(not_before)),
+            Denial::Limited(failure, not_before) => {
+                AdmissionError { error: failure_to_error(failure), not_before: Some(not_before) }
+            }
             Denial::Forbidden(failure) | Denial::Unavailable(failure) => {
-                (failure_to_error(failure), None)
+                failure_to_error(failure).into()
             }
         })
     }
@@ -178,7 +200,7 @@ impl RedisConnectionState {
     ) -> Result<Permit, RedisError> {
         match self.admit(tenant, limit_policy, flushes) {
             Ok(permit) => Ok(permit),
-            Err((error, not_before)) => {
+            Err(AdmissionError { error, not_before }) => {
                 if let Some(not_before) = not_before {
                     sleep_until(not_before).await;
                 }
@@ -195,7 +217,7 @@ impl RedisConnectionState {
     ) -> io::Result<()> {
         let CommandGroup {
             replies,
-            mut steps,
+            mut commands,
             specs,
             has_writes,
             tenant,
@@ -208,30 +230,17 @@ impl RedisConnectionState {
             sleep_until(not_before).await;
         }
 
-        // `run_steps` stops early once the replies reach their size limit, so call it until all
-        // commands have run.
+        // Large replies may not fit into one read or log entry, so repeat until all commands ran.
         let mut replies = replies.into_iter().peekable();
-        while !steps.is_empty()
+        while !commands.is_empty()
             && let Some(Ok(tenant)) = &tenant
             && let Some(permit) = permits.first()
         {
-            let mut results = self.run_steps(permit, tenant, &steps, has_writes).await;
-            // `steps` shrinks as commands run, but `specs` doesn't. Find the first remaining
-            // command.
-            let first_spec = specs[specs.len() - steps.len()];
-            if has_writes && !first_spec.writes && results.as_ref().is_ok_and(Vec::is_empty) {
-                // The first command only reads, and its reply exceeds the size limit for commands
-                // in a log entry. Run it alone as a read, for which the limit is higher.
-                results = self.run_steps(permit, tenant, &steps[..1], false).await;
-            }
-
-            let results = match results {
-                // Even the first reply alone exceeds the size limit.
-                Ok(results) if results.is_empty() => vec![RedisError::TooMuch.into()],
-                Ok(results) => results,
-                Err(error) => vec![RedisAnswer::Error(error); steps.len()],
-            };
-            steps.drain(..results.len());
+            // `commands` shrinks as they run, but `specs` doesn't.
+            let first_spec = specs[specs.len() - commands.len()];
+            let results =
+                self.run_leading_commands(permit, tenant, &commands, first_spec, has_writes).await;
+            commands.drain(..results.len());
 
             // Interleave the results with the replies that were already known, in request order.
             for reply in results {
@@ -242,7 +251,7 @@ impl RedisConnectionState {
                 replies.next();
                 self.send_reply(out, reply).await?;
             }
-            if !steps.is_empty() {
+            if !commands.is_empty() {
                 // Send the replies so far, because the remaining commands may be delayed by
                 // throttling.
                 out.send().await?;
@@ -258,6 +267,32 @@ impl RedisConnectionState {
             self.record_command(spec.name, started);
         }
         Ok(())
+    }
+
+    /// Runs as many of `commands` as the size limit for replies allows. Returns at least one reply.
+    /// If the read or log entry fails, every command gets that error as its reply.
+    async fn run_leading_commands(
+        &mut self,
+        permit: &Permit,
+        tenant: &TenantId,
+        commands: &[RedisCommand],
+        first_spec: &RedisCommandSpec,
+        has_writes: bool,
+    ) -> Vec<RedisAnswer> {
+        let mut results = self.run_commands(permit, tenant, commands, has_writes).await;
+
+        let is_first_reply_too_large = results.as_ref().is_ok_and(Vec::is_empty);
+        if is_first_reply_too_large && has_writes && !first_spec.writes {
+            // Run the first command alone as a read, which has a higher limit than a log entry.
+            results = self.run_commands(permit, tenant, &commands[..1], first_spec.writes).await;
+        }
+
+        match results {
+            // Even the first reply alone exceeds the size limit.
+            Ok(results) if results.is_empty() => vec![RedisError::TooMuch.into()],
+            Ok(results) => results,
+            Err(error) => vec![RedisAnswer::Error(error); commands.len()],
+        }
     }
 
     /// Writes a reply, and counts any size or cost refusals in it.
@@ -277,20 +312,20 @@ impl RedisConnectionState {
         out.write_reply(self.version, reply).await
     }
 
-    /// Runs the commands in `steps` in order, and stops early if their replies reach the size
+    /// Runs `commands` in order, and stops early if their replies reach the size
     /// limit. Returns one reply for each command that ran.
-    pub(super) async fn run_steps(
+    pub(super) async fn run_commands(
         &mut self,
         permit: &Permit,
         tenant: &TenantId,
-        steps: &[RedisCommand],
+        commands: &[RedisCommand],
         writes: bool,
     ) -> Result<Vec<RedisAnswer>, RedisError> {
         loop {
             let run = RunKeys {
                 db: self.db,
                 guards: self.watched_keys.absent_key_guards(self.db),
-                steps: steps.to_vec(),
+                steps: commands.to_vec(),
                 ..RunKeys::default()
             };
             match self.run_keys(permit, tenant, run, writes).await? {
@@ -315,8 +350,8 @@ impl RedisConnectionState {
         if writes {
             check_not_stalled(&services.node, self.received_at)?;
             // `PUBLISH` replies with the number of subscribers on this node.
-            for step in &mut run.steps {
-                if let RedisCommand::Any(AnyCommand::Publish { message, receivers }) = step {
+            for command in &mut run.steps {
+                if let RedisCommand::Any(AnyCommand::Publish { message, receivers }) = command {
                     *receivers = self.server.channels.count_receivers(tenant, message) as u32;
                     tokio::task::consume_budget().await;
                 }

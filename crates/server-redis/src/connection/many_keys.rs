@@ -5,10 +5,11 @@
 use std::io;
 
 use bytes::Bytes;
-use jeton_core::command::{RedisCommandSpec, RedisError};
+use jeton_core::command::{RedisCommand, RedisCommandSpec, RedisError};
+use jeton_core::ids::TenantId;
 use jeton_core::limits::KEY_NAME_BYTES_MAX;
 use jeton_core::reply::RedisAnswer;
-use jeton_server_base::admission::LimitPolicy;
+use jeton_server_base::admission::{LimitPolicy, Permit};
 use jeton_wire::resp::{MULTI_KEY_COMMANDS, REQUEST_BYTES_MAX, REQUEST_WORDS_MAX};
 use tokio::time::Instant;
 
@@ -42,6 +43,8 @@ impl RedisConnectionState {
         self.send_reply(out, reply.unwrap_or_else(RedisAnswer::Error)).await
     }
 
+    /// Runs a command part by part, and combines the replies: counts, as from `DEL`, are added up,
+    /// and lists, as from `MGET`, are concatenated.
     async fn run_in_parts(
         &mut self,
         spec: &'static RedisCommandSpec,
@@ -55,7 +58,8 @@ impl RedisConnectionState {
         let tenant = self.authorize().await?;
         let limit_policy =
             if spec.writes { LimitPolicy::AsRevocation } else { LimitPolicy::Always };
-        let permit = self.admit_or_delay(&tenant, limit_policy, false).await?;
+        let flushes = false;
+        let permit = self.admit_or_delay(&tenant, limit_policy, flushes).await?;
 
         // First try all keys in one command, if they fit into a request. Whenever a command turns
         // out too large, retry with fewer keys per command.
@@ -65,17 +69,8 @@ impl RedisConnectionState {
         let mut values = Vec::new();
         while done_count < keys.len() {
             let key_chunk = &keys[done_count..keys.len().min(done_count + part_size)];
-            let step = [spec.parse(key_chunk, 0)?];
-            // Authorize each part, because the client may lose its access in between.
-            let result = match self.authorize().await {
-                Err(error) => Err(error),
-                Ok(_) if fits_a_request(key_chunk) => {
-                    self.run_steps(&permit, &tenant, &step, spec.writes).await
-                }
-                Ok(_) => Err(RedisError::TooMuch),
-            };
-
-            match result.and_then(|mut result| result.pop().ok_or(RedisError::TooMuch)) {
+            let command = spec.parse(key_chunk, 0)?;
+            match self.run_part(&permit, &tenant, command, key_chunk, spec.writes).await {
                 Ok(RedisAnswer::Int(count)) => sum += count,
                 Ok(RedisAnswer::List(part_values)) => {
                     let bytes = part_values
@@ -85,22 +80,44 @@ impl RedisConnectionState {
                     memory.resize(Some(&tenant), memory.bytes() + bytes)?;
                     values.extend(part_values);
                 }
-                Ok(RedisAnswer::Error(error)) | Err(error) => match error {
-                    RedisError::TooMuch | RedisError::TooCostly if part_size > 1 => {
-                        part_size = KEYS_PER_PART_MAX.min(part_size / 2);
-                        continue;
-                    }
-                    error if done_count > 0 && spec.writes => {
-                        return Err(partial_delete_error(done_count, &error));
-                    }
-                    error => return Err(error),
-                },
+                Err(RedisError::TooMuch | RedisError::TooCostly) if part_size > 1 => {
+                    part_size = KEYS_PER_PART_MAX.min(part_size / 2);
+                    continue;
+                }
+                Err(error) if done_count > 0 && spec.writes => {
+                    return Err(partial_delete_error(done_count, &error));
+                }
+                Err(error) => return Err(error),
                 Ok(other) => return Ok(other),
             }
             done_count += key_chunk.len();
         }
 
         Ok(if values.is_empty() { RedisAnswer::Int(sum) } else { RedisAnswer::List(values) })
+    }
+
+    /// Runs `command`, which names `keys`. Fails with `TooMuch` if the request or its reply is too
+    /// large.
+    async fn run_part(
+        &mut self,
+        permit: &Permit,
+        tenant: &TenantId,
+        command: RedisCommand,
+        keys: &[Bytes],
+        writes: bool,
+    ) -> CommandResult {
+        // Authorize each part, because the client may lose its access in between.
+        self.authorize().await?;
+        if !fits_a_request(keys) {
+            return Err(RedisError::TooMuch);
+        }
+
+        let mut replies = self.run_commands(permit, tenant, &[command], writes).await?;
+        match replies.pop() {
+            None => Err(RedisError::TooMuch),
+            Some(RedisAnswer::Error(error)) => Err(error),
+            Some(reply) => Ok(reply),
+        }
     }
 }
 

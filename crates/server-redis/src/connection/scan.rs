@@ -15,6 +15,7 @@ use super::key_commands::KeyReader;
 use super::{CommandResult, RedisConnectionState};
 use crate::command_table::to_lowercase;
 use crate::errors::failure_to_error;
+use crate::pinned_memory::PinnedMemoryReservation;
 use crate::proposal::{COMMAND_TIMEOUT, random};
 
 /// Maximum rows per page. It is low because the node can't apply commands while it reads a page.
@@ -111,25 +112,32 @@ impl RedisConnectionState {
         match (name, args) {
             ("scan", [cursor, options @ ..]) => scan(&mut scanner, cursor, options).await,
             ("keys", [pattern]) => {
-                let filter = ScanOptions { pattern: Some(pattern), ..ScanOptions::default() };
-                let mut names = Vec::new();
-                let mut cursor = 0;
-                let mut memory = self.server.pinned_memory.new_reservation(Some(tenant));
-                loop {
-                    let (page, next) = scanner.next_page(cursor, PAGE_ROWS_MAX, &filter).await?;
-                    memory.add(
-                        page.iter().map(|key| size_of_val(key) + key.estimated_size()).sum(),
-                    )?;
-                    names.extend(page);
-                    cursor = next;
-                    if cursor == 0 {
-                        return Ok(RedisAnswer::List(names));
-                    }
-                }
+                let memory = self.server.pinned_memory.new_reservation(Some(tenant));
+                list_keys(&mut scanner, pattern, memory).await
             }
             ("dbsize", []) => count_keys(&mut scanner).await,
             ("randomkey", []) => random_key(&mut scanner).await,
             (name, _) => Err(RedisError::arity(name)),
+        }
+    }
+}
+
+/// Handles `KEYS`. The collected names count towards the memory limit through `memory`.
+async fn list_keys(
+    scanner: &mut KeyScanner<'_>,
+    pattern: &Bytes,
+    mut memory: PinnedMemoryReservation,
+) -> CommandResult {
+    let filter = ScanOptions { pattern: Some(pattern), ..ScanOptions::default() };
+    let mut names = Vec::new();
+    let mut cursor = 0;
+    loop {
+        let (page, next) = scanner.next_page(cursor, PAGE_ROWS_MAX, &filter).await?;
+        memory.add(page.iter().map(|key| size_of_val(key) + key.estimated_size()).sum())?;
+        names.extend(page);
+        cursor = next;
+        if cursor == 0 {
+            return Ok(RedisAnswer::List(names));
         }
     }
 }
@@ -152,6 +160,7 @@ async fn count_keys(scanner: &mut KeyScanner<'_>) -> CommandResult {
 /// Handles `RANDOMKEY`: takes the first key after a random cursor, wrapping around at the end.
 async fn random_key(scanner: &mut KeyScanner<'_>) -> CommandResult {
     let no_filter = ScanOptions::default();
+    // A cursor is the 48-bit hash of a key name.
     let random_cursor = random() >> 16;
     for mut cursor in [random_cursor, 0] {
         loop {

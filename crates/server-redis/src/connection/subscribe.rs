@@ -86,10 +86,10 @@ impl RedisConnectionState {
         self.forward_messages(out).await?;
 
         // Unsubscribing without arguments applies to all topics of this kind.
-        if topics.is_empty() {
-            topics.extend(
-                self.subscriber.iter().flat_map(|subscriber| subscriber.topics(kind)).cloned(),
-            );
+        if topics.is_empty()
+            && let Some(subscriber) = &self.subscriber
+        {
+            topics.extend(subscriber.topics(kind).iter().cloned());
         }
 
         // If there are no topics at all, send a single confirmation with a nil topic.

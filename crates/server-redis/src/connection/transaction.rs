@@ -53,8 +53,8 @@ impl Transaction {
         }
 
         let item = match spec.parse(&copy_arguments(&words[1..]), random()) {
-            Ok(command) => Item::Step { command, writes: spec.writes },
-            Err(error) => Item::Answer(error.into()),
+            Ok(command) => Item::Command { command, writes: spec.writes },
+            Err(error) => Item::KnownReply(error.into()),
         };
         self.add(item, words, 0)
     }
@@ -63,7 +63,7 @@ impl Transaction {
     pub(crate) fn push_reply(&mut self, reply: RedisAnswer) -> RedisAnswer {
         let bytes = reply.estimated_size();
         self.bytes += bytes;
-        self.add(Item::Answer(reply), &[], bytes)
+        self.add(Item::KnownReply(reply), &[], bytes)
     }
 
     pub(crate) fn push_script(&mut self, script: Script, args: &[Bytes]) -> RedisAnswer {
@@ -187,7 +187,8 @@ impl RedisConnectionState {
         }
 
         let guards = watched_keys.keys.into_iter().map(|(_, guard)| guard).collect();
-        let has_flush = transaction.items.iter().filter_map(Item::step).any(RedisCommand::flushes);
+        let has_flush =
+            transaction.items.iter().filter_map(Item::command).any(RedisCommand::flushes);
         let permit = self.admit_or_delay(tenant, LimitPolicy::Always, has_flush).await?;
 
         let replies = if transaction.items.iter().any(|item| matches!(item, Item::Script(_))) {
@@ -205,11 +206,11 @@ impl RedisConnectionState {
         transaction: Transaction,
         guards: Vec<RedisKeyGuard>,
     ) -> GuardedResult {
-        let steps: Vec<_> = transaction.items.iter().filter_map(Item::step).cloned().collect();
+        let steps: Vec<_> = transaction.items.iter().filter_map(Item::command).cloned().collect();
         let count = steps.len();
         let run = RunKeys { db: self.db, guards, steps, whole: true, ..RunKeys::default() };
         let has_writes =
-            transaction.items.iter().any(|item| matches!(item, Item::Step { writes: true, .. }));
+            transaction.items.iter().any(|item| matches!(item, Item::Command { writes: true, .. }));
         let Some(results) = self.run_keys(permit, tenant, run, has_writes).await? else {
             return Ok(None);
         };
@@ -224,8 +225,8 @@ impl RedisConnectionState {
 
         let mut results = results.into_iter();
         let replies = transaction.items.into_iter().map(|item| match item {
-            Item::Answer(reply) => reply,
-            Item::Step { .. } | Item::Script(_) => results.next().unwrap_or(RedisAnswer::Nil),
+            Item::KnownReply(reply) => reply,
+            Item::Command { .. } | Item::Script(_) => results.next().unwrap_or(RedisAnswer::Nil),
         });
         Ok(Some(replies.collect()))
     }

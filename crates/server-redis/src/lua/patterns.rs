@@ -88,7 +88,7 @@ impl Patterns {
         };
 
         if !is_find {
-            return pattern_match.values(&self.budget, pattern_match.captures.len().max(1));
+            return pattern_match.captures_or_whole(&self.budget);
         }
         let captures = pattern_match.values(&self.budget, pattern_match.captures.len())?;
         (pattern_match.range.start + 1, pattern_match.range.end, captures).into_lua_multi(lua)
@@ -111,9 +111,8 @@ impl Patterns {
             else {
                 return Ok(MultiValue::new());
             };
-            // After an empty match, advance by one byte to avoid an endless loop.
-            from.set(pattern_match.range.end + usize::from(pattern_match.range.is_empty()));
-            pattern_match.values(&budget, pattern_match.captures.len().max(1))
+            from.set(pattern_match.next_search_start());
+            pattern_match.captures_or_whole(&budget)
         };
 
         self.bind.call((lua.create_function(find_next_match)?, text, pattern))
@@ -151,7 +150,7 @@ impl Patterns {
             self.replace(&pattern_match, &replacement, &mut result)?;
             count += 1;
             copied_to = pattern_match.range.end;
-            from = copied_to + usize::from(pattern_match.range.is_empty());
+            from = pattern_match.next_search_start();
         }
 
         self.budget.append(&mut result, &text[copied_to..])?;
@@ -174,8 +173,7 @@ impl Patterns {
             Value::Table(_) => {
                 (&self.index, replacement, found.values(budget, 1)?).into_lua_multi(lua)
             }
-            _ => (replacement, found.values(budget, found.captures.len().max(1))?)
-                .into_lua_multi(lua),
+            _ => (replacement, found.captures_or_whole(budget)?).into_lua_multi(lua),
         };
 
         let value =
@@ -261,6 +259,17 @@ impl<'a> Match<'a> {
             None if index == 0 => Ok(CaptureValue::Text(&self.text[self.range.clone()])),
             None => Err(caller_error(self.lua, "invalid capture index")),
         }
+    }
+
+    /// Returns where the next search begins. It skips a byte after an empty match, to avoid an
+    /// endless loop.
+    fn next_search_start(&self) -> usize {
+        if self.range.is_empty() { self.range.end + 1 } else { self.range.end }
+    }
+
+    /// Returns all captures, or the whole match if the pattern has no capture groups.
+    fn captures_or_whole(&self, budget: &ScriptBudget) -> mlua::Result<MultiValue> {
+        self.values(budget, self.captures.len().max(1))
     }
 
     /// Returns the first `count` captures.

@@ -109,30 +109,33 @@ pub(super) fn to_reply(
             RedisAnswer::Text(Bytes::copy_from_slice(&text.as_bytes()))
         }
         Value::Boolean(true) => RedisAnswer::Int(1),
-        Value::Table(table) if depth < DEPTH_MAX => {
-            if let Some(text) = table.raw_get::<Option<LuaString>>("err")? {
-                return Ok(RedisError::new(&to_reply_line(budget, &text)?).into());
-            }
-            if let Some(text) = table.raw_get::<Option<LuaString>>("ok")? {
-                return Ok(RedisAnswer::Word(to_reply_line(budget, &text)?.into()));
-            }
-            if let Some(typed) = typed_reply(budget, table, depth + 1)? {
-                return Ok(typed);
-            }
-
-            let mut replies = Vec::new();
-            // As in Redis, the array ends at the first nil.
-            for index in 1.. {
-                match table.raw_get::<Value>(index)? {
-                    Value::Nil => break,
-                    value => replies.push(to_reply(budget, &value, depth + 1)?),
-                }
-            }
-            RedisAnswer::List(replies)
-        }
+        Value::Table(table) if depth < DEPTH_MAX => table_to_reply(budget, table, depth)?,
         Value::Table(_) => RedisError::new("ERR reached lua stack limit").into(),
         _ => RedisAnswer::Nil,
     })
+}
+
+/// Converts a table to an error (`{err = …}`), a status (`{ok = …}`), a RESP 3 type, or a list.
+fn table_to_reply(budget: &ScriptBudget, table: &Table, depth: usize) -> mlua::Result<RedisAnswer> {
+    if let Some(text) = table.raw_get::<Option<LuaString>>("err")? {
+        return Ok(RedisError::new(&to_reply_line(budget, &text)?).into());
+    }
+    if let Some(text) = table.raw_get::<Option<LuaString>>("ok")? {
+        return Ok(RedisAnswer::Word(to_reply_line(budget, &text)?.into()));
+    }
+    if let Some(typed) = typed_reply(budget, table, depth + 1)? {
+        return Ok(typed);
+    }
+
+    let mut replies = Vec::new();
+    // As in Redis, the array ends at the first nil.
+    for index in 1.. {
+        match table.raw_get::<Value>(index)? {
+            Value::Nil => break,
+            value => replies.push(to_reply(budget, &value, depth + 1)?),
+        }
+    }
+    Ok(RedisAnswer::List(replies))
 }
 
 /// Converts a table that names a RESP 3 type: `{double = …}`, `{map = …}` or `{set = …}`.

@@ -1,5 +1,9 @@
 //! Runs the queued scripts that declare the same first Redis key. They run in batches, and each
 //! batch's changes are written as one log entry.
+//!
+//! Concurrency control is optimistic: no key is locked while a *job* (one client's script or
+//! transaction) runs. Instead, the log entry has a *guard* for each key that was read, and is
+//! rejected if that key has changed. After such a *conflict*, the batch runs again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -44,8 +48,8 @@ struct LocalKeySource {
     db: u8,
     now: UnixMs,
     channels: Arc<Channels>,
-    /// See [`BatchOutcome::is_torn`].
-    is_torn: Arc<AtomicBool>,
+    /// See [`BatchOutcome::has_inconsistent_read`].
+    has_inconsistent_read: Arc<AtomicBool>,
 }
 
 impl KeySource for LocalKeySource {
@@ -63,7 +67,7 @@ impl KeySource for LocalKeySource {
             .node
             .view(|rows, _| redis::find_page(rows, &self.tenant, self.db, origin, number))?;
         if page.is_none() {
-            self.is_torn.store(true, Ordering::Relaxed);
+            self.has_inconsistent_read.store(true, Ordering::Relaxed);
             return Err(TablesError(Box::new(not_run_error())));
         }
         Ok(page)
@@ -93,6 +97,16 @@ enum WriteOutcome {
     Done,
     /// Nothing was written, because a key that the scripts read has changed since.
     Conflict,
+}
+
+/// How to continue after a conflict.
+enum ConflictAction {
+    /// Run the same batch again on this node.
+    Retry,
+    /// Return the jobs to their connections, which queue them again.
+    Reschedule,
+    /// Fail the first job, whose deadline has passed.
+    GiveUp,
 }
 
 impl KeyWorker {
@@ -181,23 +195,29 @@ impl KeyWorker {
 
             let now = now.plus(DurationMs(wait_started.elapsed().as_millis() as u64));
             let BatchOutcome {
-                replies, reply_bytes, guards, steps, caught_refusals, is_torn, ..
+                replies,
+                reply_bytes,
+                guards,
+                write_commands,
+                caught_refusals,
+                has_inconsistent_read,
+                ..
             } = self.run_on_thread(permit, now, Arc::clone(&jobs)).await?;
 
             // Without a read barrier, the scripts may have read stale keys. Applying their log
             // entry would detect that, because it checks every key that they read. If they wrote
             // nothing or a job failed, that check is missing, so run them again after a read
             // barrier.
-            let entry_validates_reads =
-                !steps.is_empty() && replies.iter().all(|result| matches!(result, Ok(Some(_))));
+            let entry_validates_reads = !write_commands.is_empty()
+                && replies.iter().all(|result| matches!(result, Ok(Some(_))));
             if !has_read_barrier && !entry_validates_reads {
                 continue;
             }
 
             let mut memory = self.scripts.pinned_memory.new_reservation(Some(tenant));
             let write_result = match memory.add(reply_bytes) {
-                Ok(()) if is_torn => Ok(WriteOutcome::Conflict),
-                Ok(()) => self.write(&first_job.permit, now, guards, steps).await,
+                Ok(()) if has_inconsistent_read => Ok(WriteOutcome::Conflict),
+                Ok(()) => self.write(&first_job.permit, now, guards, write_commands).await,
                 Err(error) => Err(error),
             };
 
@@ -208,38 +228,41 @@ impl KeyWorker {
                     }
                     return Ok(replies);
                 }
-                Ok(WriteOutcome::Conflict) if Instant::now() >= first_job.deadline => {
-                    let message = "TRYAGAIN other clients keep changing the keys of this script";
-                    return Ok(vec![Err(RedisError::new(message))]);
-                }
-                // The batch mixes first keys. Reschedule it, so that each job waits for its own
-                // key.
-                Ok(WriteOutcome::Conflict)
-                    if jobs.iter().any(|job| job.first_key() != self.queue_key.first_key) =>
-                {
-                    return Ok(Vec::new());
-                }
-                // Mark the key as contended, so that the rescheduled jobs go to the leader.
-                Ok(WriteOutcome::Conflict) if may_relay => {
-                    self.scripts.contended_keys.record(&self.queue_key);
-                    return Ok(Vec::new());
-                }
-                Ok(WriteOutcome::Conflict) => continue,
-                // One job caused this error, but the whole batch failed. Retry with half of the
-                // jobs, until the error reaches only the job that caused it.
-                Err(
-                    RedisError::OwnerSuspended
-                    | RedisError::OwnerRevoked
-                    | RedisError::TooCostly
-                    | RedisError::ValueTooLarge { .. },
-                ) if replies.len() > 1 => {
+                Ok(WriteOutcome::Conflict) => match self.handle_conflict(&jobs, may_relay) {
+                    ConflictAction::Retry => continue,
+                    ConflictAction::Reschedule => return Ok(Vec::new()),
+                    ConflictAction::GiveUp => return Ok(vec![Err(contention_error())]),
+                },
+                // Retry with half of the jobs, until the error reaches only the job that caused it.
+                Err(error) if is_caused_by_one_job(&error) && replies.len() > 1 => {
                     jobs = jobs[..replies.len() / 2].into();
                     continue;
                 }
                 Err(error) => error,
             };
+
+            // Nothing is known to be written. A job that had already failed keeps its own error.
             return Ok(replies.into_iter().map(|result| result.and(Err(error.clone()))).collect());
         }
+    }
+
+    fn handle_conflict(&self, jobs: &[Arc<ScriptJob>], may_relay: bool) -> ConflictAction {
+        if Instant::now() >= jobs[0].deadline {
+            return ConflictAction::GiveUp;
+        }
+
+        // Conflicts are less likely if each job waits in the queue of its own first key.
+        let mixes_first_keys = jobs.iter().any(|job| job.first_key() != self.queue_key.first_key);
+        if mixes_first_keys {
+            return ConflictAction::Reschedule;
+        }
+
+        if may_relay {
+            // Mark the key as contended, so that the rescheduled jobs go to the leader.
+            self.scripts.contended_keys.record(&self.queue_key);
+            return ConflictAction::Reschedule;
+        }
+        ConflictAction::Retry
     }
 
     /// Returns this node's estimate of the cluster's time, to save a long round trip. Returns
@@ -264,9 +287,15 @@ impl KeyWorker {
         let node = self.services.node.clone();
         let channels = Arc::clone(&self.scripts.channels);
         let level = cluster_level(&node);
-        let is_torn = Arc::default();
-        let keys =
-            LocalKeySource { node, tenant, db, now, channels, is_torn: Arc::clone(&is_torn) };
+        let has_inconsistent_read = Arc::default();
+        let keys = LocalKeySource {
+            node,
+            tenant,
+            db,
+            now,
+            channels,
+            has_inconsistent_read: Arc::clone(&has_inconsistent_read),
+        };
 
         let (sender, receiver) = oneshot::channel();
         let run = move || {
@@ -277,7 +306,10 @@ impl KeyWorker {
             );
             permit.release(batch.charged_cpu_time);
             // Ignore a send error: the worker may have timed out.
-            let _ = sender.send(BatchOutcome { is_torn: is_torn.load(Ordering::Relaxed), ..batch });
+            let _ = sender.send(BatchOutcome {
+                has_inconsistent_read: has_inconsistent_read.load(Ordering::Relaxed),
+                ..batch
+            });
         };
 
         background::start_with_stack("jeton-script", STACK_BYTES, run).map_err(|error| {
@@ -295,18 +327,18 @@ impl KeyWorker {
         thread_result.map_err(|_| not_run_error())
     }
 
-    /// Proposes the write commands in `steps`, on the condition that the keys in `guards` are
+    /// Proposes `write_commands`, on the condition that the keys in `guards` are
     /// unchanged. If there is nothing to write, only checks those keys in this node's state.
     async fn write(
         &self,
         permit: &Permit,
         now: UnixMs,
         guards: Vec<RedisKeyGuard>,
-        steps: Vec<RedisCommand>,
+        write_commands: Vec<RedisCommand>,
     ) -> Result<WriteOutcome, RedisError> {
         let node = &self.services.node;
         let QueueKey { tenant, db, .. } = &self.queue_key;
-        if steps.is_empty() {
+        if write_commands.is_empty() {
             let guards_hold = node.query(|rows, meta| {
                 redis::guards_hold(rows, now.max(meta.clock), tenant, *db, &guards)
             });
@@ -316,14 +348,30 @@ impl KeyWorker {
             return Ok(if guards_hold { WriteOutcome::Done } else { WriteOutcome::Conflict });
         }
 
-        let count = steps.len();
-        let run = RunKeys { db: *db, guards, steps, whole: true, ..RunKeys::default() };
+        let count = write_commands.len();
+        let run =
+            RunKeys { db: *db, guards, steps: write_commands, whole: true, ..RunKeys::default() };
         match propose(permit, &self.services, &self.scripts.subjects, tenant, run).await? {
             Some(results) if results.len() < count => Err(RedisError::TooMuch),
             Some(_) => Ok(WriteOutcome::Done),
             None => Ok(WriteOutcome::Conflict),
         }
     }
+}
+
+/// Returns whether a single job can cause this error, although it fails the whole log entry.
+fn is_caused_by_one_job(error: &RedisError) -> bool {
+    matches!(
+        error,
+        RedisError::OwnerSuspended
+            | RedisError::OwnerRevoked
+            | RedisError::TooCostly
+            | RedisError::ValueTooLarge { .. }
+    )
+}
+
+fn contention_error() -> RedisError {
+    RedisError::new("TRYAGAIN other clients keep changing the keys of this script")
 }
 
 fn queue_timeout_error() -> RedisError {

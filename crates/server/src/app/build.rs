@@ -1,5 +1,6 @@
 //! Validates the configuration, binds the ports, locks the data directory, and begins startup.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use jeton_raft::{Clock, Incoming, Node, Seams};
@@ -16,6 +17,7 @@ use jeton_server_base::traces::otlp::SpanExporter;
 use jeton_server_oauth::jwt::verify::TokenVerifier;
 use jeton_storage::disk::Disk;
 use jeton_tls::waiting::{Wait, run_detached};
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
@@ -28,7 +30,7 @@ use crate::start_error::StartError;
 
 impl App {
     /// Builds the server. In a simulation, `simulated` supplies the client connections, and no
-    /// ports are bound.
+    /// ports are bound. `seams` holds the clock, disk and network, which a simulation replaces.
     pub(super) async fn open(
         seams: Seams,
         simulated: Option<Incoming>,
@@ -51,25 +53,10 @@ impl App {
             }
         };
 
-        let client_error =
-            |error| StartError::from_listen_error(config.client_listen, "client_listen", error);
-        let peer_error =
-            |error| StartError::from_listen_error(config.peer_listen, "peer_listen", error);
         // Bind both ports first, so that a port conflict is reported before the data directory is
         // opened.
-        let mut client_addr = config.client_listen;
-        let mut peer_addr = config.peer_listen;
-        let mut socket = None;
-        let mut peer_listener = None;
-        if simulated.is_none() {
-            let bound_socket = accept::bind(client_addr).map_err(client_error)?;
-            client_addr = bound_socket.local_addr().map_err(client_error)?;
-            socket = Some(bound_socket);
-            let listener = accept::bind(peer_addr).and_then(accept::listen);
-            let listener = listener.map_err(peer_error)?;
-            peer_addr = listener.local_addr().map_err(peer_error)?;
-            peer_listener = Some(listener);
-        }
+        let Ports { client_addr, client_socket, peer_addr, peer_listener } =
+            if simulated.is_some() { Ports::unbound(&config) } else { Ports::bind(&config)? };
 
         let mut node_config = config.node_config(client_addr, peer_addr);
         if !config.encryption_keys.is_empty() {
@@ -87,21 +74,7 @@ impl App {
                 faults: vec![config::InvalidSetting { key, problem }],
             })?;
 
-        // Export these counters with the value 0 from startup on. Prometheus would miss the first
-        // increase of a counter that appears only when it is incremented.
-        metrics.events.register(&["integrity", "reuse"]);
-        let log = EventLog(metrics.events.clone());
-        // The login history needs a thread, which simulations don't have.
-        let days = config.login_history_days;
-        let history = if days > 0 && simulated.is_none() {
-            let clock = Arc::clone(&clock);
-            let lost_events_counter = Arc::clone(&metrics.login_events_lost);
-            Some(Arc::new(History::new(&config.data_dir, days, clock, lost_events_counter)))
-        } else {
-            None
-        };
-        let events = Arc::new(EventFanout { log, history, ..EventFanout::default() });
-
+        let events = build_event_fanout(&config, &metrics, &clock, simulated.is_some());
         let seams = Seams {
             events: Some(events.clone()),
             peer_listener,
@@ -128,8 +101,12 @@ impl App {
         let incoming = match simulated {
             Some(connections) => accept::Incoming::Simulated(connections),
             None => {
-                let socket = socket.expect("the socket is bound unless this is a simulation");
-                accept::Incoming::Tcp(accept::listen(socket).map_err(client_error)?)
+                let socket =
+                    client_socket.expect("the socket is bound unless this is a simulation");
+                let listener = accept::listen(socket).map_err(|error| {
+                    StartError::from_listen_error(config.client_listen, "client_listen", error)
+                })?;
+                accept::Incoming::Tcp(listener)
             }
         };
 
@@ -158,6 +135,70 @@ impl App {
         let not_ready_reason = watch::Sender::new(Some("this node starts".to_owned()));
         Ok(Self { components, starting_node, incoming, client_addr, not_ready_reason })
     }
+}
+
+/// The node's two ports. In a simulation they have addresses, but no sockets.
+struct Ports {
+    client_addr: SocketAddr,
+    /// Bound, but not listening yet.
+    client_socket: Option<TcpSocket>,
+    peer_addr: SocketAddr,
+    peer_listener: Option<TcpListener>,
+}
+
+impl Ports {
+    fn bind(config: &Config) -> Result<Self, StartError> {
+        let client_error =
+            |error| StartError::from_listen_error(config.client_listen, "client_listen", error);
+        let socket = accept::bind(config.client_listen).map_err(client_error)?;
+        let client_addr = socket.local_addr().map_err(client_error)?;
+
+        let peer_error =
+            |error| StartError::from_listen_error(config.peer_listen, "peer_listen", error);
+        let listener =
+            accept::bind(config.peer_listen).and_then(accept::listen).map_err(peer_error)?;
+        let peer_addr = listener.local_addr().map_err(peer_error)?;
+
+        Ok(Self {
+            client_addr,
+            client_socket: Some(socket),
+            peer_addr,
+            peer_listener: Some(listener),
+        })
+    }
+
+    fn unbound(config: &Config) -> Self {
+        Self {
+            client_addr: config.client_listen,
+            client_socket: None,
+            peer_addr: config.peer_listen,
+            peer_listener: None,
+        }
+    }
+}
+
+/// Sets up the consumers of the state machine's events, such as the log and the login history.
+fn build_event_fanout(
+    config: &Config,
+    metrics: &Metrics,
+    clock: &Arc<dyn Clock>,
+    is_simulated: bool,
+) -> Arc<EventFanout> {
+    // Export these counters with the value 0 from startup on. Prometheus would miss the first
+    // increase of a counter that appears only when it is incremented.
+    metrics.events.register(&["integrity", "reuse"]);
+    let log = EventLog(metrics.events.clone());
+
+    // The login history needs a thread, which simulations don't have.
+    let days = config.login_history_days;
+    let history = if days > 0 && !is_simulated {
+        let clock = Arc::clone(clock);
+        let lost_events_counter = Arc::clone(&metrics.login_events_lost);
+        Some(Arc::new(History::new(&config.data_dir, days, clock, lost_events_counter)))
+    } else {
+        None
+    };
+    Arc::new(EventFanout { log, history, ..EventFanout::default() })
 }
 
 /// Logs warnings about risky settings, and publishes the settings in the node's metrics.

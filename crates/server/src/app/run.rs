@@ -18,6 +18,7 @@ use jeton_server_base::http_client::HttpClient;
 use jeton_server_base::logins::counts::LoginCounts;
 use jeton_server_base::metrics::traffic::TrafficHistory;
 use jeton_server_base::operations::dispatcher::Dispatcher;
+use jeton_server_base::operations::event_fanout::EventFanout;
 use jeton_server_base::resources::accounts::Account;
 use jeton_server_base::resources::memory;
 use jeton_server_base::resources::threads::BlockingTaskRunner;
@@ -70,18 +71,7 @@ impl App {
         let progress = starting_node.progress();
         let disk = Arc::clone(starting_node.disk());
         let (_name, health_checks) = LocalService::named(health_service.clone());
-        let gate = Gate {
-            health: health_checks,
-            startup_service: grpc::before_start::service(starting_node.progress(), metrics.started),
-            progress: starting_node.progress(),
-            access: Arc::clone(access),
-            proxies: TrustedProxies::new(&config.trusted_proxies),
-            origin_policy: Arc::new(OriginPolicy::new(
-                &config.client_advertise,
-                &config.web_origins,
-            )),
-            routes: Arc::default(),
-        };
+        let gate = components.build_gate(health_checks, starting_node.progress());
         let routes_slot = Arc::clone(&gate.routes);
 
         // Accept connections before the node has started, so that callers can ask what the startup
@@ -101,6 +91,7 @@ impl App {
             }
         };
 
+        // Redis clients share the port with HTTP and gRPC.
         let subjects = &config.redis_subjects;
         let redis = RedisServer::new(
             starting_node.progress(),
@@ -146,6 +137,7 @@ impl App {
         let transmitter = components.open_port(&services, &routes_slot, &redis, health_service);
         redis.open(Arc::clone(&services));
 
+        // Start the health checks and the other background tasks.
         let mut node_health = services.node.health();
         tasks.spawn(health::monitor(
             Arc::clone(&services),
@@ -182,32 +174,33 @@ impl App {
             return Err(error);
         }
 
-        // Drain: refuse new requests, and let the outstanding ones finish.
-        info!("stopping: new requests are refused");
-        services.admission.drain();
-        events.lock_waiters.close();
-        let unfinished_calls = wait_for_drain(&services, drain_timeout).await;
-        if unfinished_calls > 0 {
-            warn!(
-                left = unfinished_calls,
-                "some requests did not finish in time: their outcome is unknown"
-            );
-        }
-
+        drain(&services, &events, drain_timeout).await;
         close_port(&closing_sender, &mut server_task).await;
-        services.access.audit.close(&services.node).await;
-        if let Some(history) = &services.history
-            && timeout(CLOSE_TIMEOUT, history.close()).await.is_err()
-        {
-            warn!("the newest events are missing in the history of logins");
-        }
-        services.node.shutdown().await;
+        shut_down(&services).await;
         info!("stopped");
         Ok(())
     }
 }
 
 impl Components {
+    /// Builds the entry point of all HTTP and gRPC requests. It has no routes until the node has
+    /// started.
+    fn build_gate(&self, health_checks: LocalService, progress: Arc<StartProgress>) -> Gate {
+        let Self { config, metrics, access, .. } = self;
+        Gate {
+            health: health_checks,
+            startup_service: grpc::before_start::service(Arc::clone(&progress), metrics.started),
+            progress,
+            access: Arc::clone(access),
+            proxies: TrustedProxies::new(&config.trusted_proxies),
+            origin_policy: Arc::new(OriginPolicy::new(
+                &config.client_advertise,
+                &config.web_origins,
+            )),
+            routes: Arc::default(),
+        }
+    }
+
     /// Builds the services that all protocols share.
     fn build_services(
         &self,
@@ -364,6 +357,31 @@ async fn wait_for_failure(health: &mut watch::Receiver<NodeHealth>) -> Arc<str> 
         // The channel closes only if the node is dropped, which can't happen while the server runs.
         _ => std::future::pending().await,
     }
+}
+
+/// Refuses new requests, and lets the outstanding ones finish within `drain_timeout`.
+async fn drain(services: &Services, events: &EventFanout, drain_timeout: Duration) {
+    info!("stopping: new requests are refused");
+    services.admission.drain();
+    events.lock_waiters.close();
+    let unfinished_calls = wait_for_drain(services, drain_timeout).await;
+    if unfinished_calls > 0 {
+        warn!(
+            left = unfinished_calls,
+            "some requests did not finish in time: their outcome is unknown"
+        );
+    }
+}
+
+/// Flushes the audit log and the login history, and then stops the node.
+async fn shut_down(services: &Services) {
+    services.access.audit.close(&services.node).await;
+    if let Some(history) = &services.history
+        && timeout(CLOSE_TIMEOUT, history.close()).await.is_err()
+    {
+        warn!("the newest events are missing in the history of logins");
+    }
+    services.node.shutdown().await;
 }
 
 /// Waits for outstanding operations, up to `drain_timeout`. Returns how many remain.

@@ -31,15 +31,18 @@ pub(crate) fn find_problems(
         let Some(port) = &tls.port else { continue };
         let key = tls.key;
         problems.extend(check_own_expiry(key, &port.certificate(), now));
+
         for issuer in port.issuers() {
             let name = format!("the certificate of its CA for {key}, {},", issuer.holder);
             let advice = "renew or replace the certificate authority, on all nodes and callers";
             problems.extend(check_expiry(&name, &issuer, advice, now));
         }
+
         if let Some(caller) = port.next_caller_to_expire(now.0 / 1_000) {
             let name = format!("the certificate of the caller {}", caller.holder);
             problems.extend(check_expiry(&name, &caller, "give that caller a new one", now));
         }
+
         if let Some(error) = &*tls.reload_error.lock() {
             let message = format!("its certificate files for {key} can't be used: {error}");
             let advice = "correct the files before you restart the node: it reads them within 30 s";
@@ -68,15 +71,18 @@ fn check_expiry(name: &str, validity: &Validity, advice: &str, now: UnixMs) -> O
     }
 
     let lifetime = Duration::from_secs(not_after.saturating_sub(not_before));
-    if time_until_expiry >= EXPIRY_WARNING_WINDOW.min(lifetime / EXPIRY_WARNING_DIVISOR) {
+    let warning_window = EXPIRY_WARNING_WINDOW.min(lifetime / EXPIRY_WARNING_DIVISOR);
+    if time_until_expiry >= warning_window {
         return None;
     }
     let message = format!("{name} expires in {}", rounded_duration(time_until_expiry));
     Some(Trouble::new(TroubleKind::CertificateEnds, message, advice))
 }
 
+/// Reports a certificate that doesn't cover the `address` that this node advertises to clients.
 fn check_host_name(certificate: &Certificate, address: &str) -> Option<Trouble> {
-    let host = address.rsplit_once(':')?.0.trim_matches(['[', ']']);
+    let (host, _port) = address.rsplit_once(':')?;
+    let host = host.trim_matches(['[', ']']);
     if certificate.names.covers(host) {
         return None;
     }

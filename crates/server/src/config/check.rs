@@ -67,6 +67,24 @@ impl Config {
         if self.data_dir.as_os_str().is_empty() {
             errors.add("data_dir", "is empty: name a directory");
         }
+        self.check_lists(&mut errors);
+
+        errors.check_range("backup_every_s", self.backup_every_s, 1, 31 * 86_400);
+        errors.check_range("backup_keep", self.backup_keep as u64, 0, 1_000_000);
+        if let Some((key, problem)) = self.backup_settings().validation_error() {
+            errors.add(key, problem);
+        }
+
+        errors.add_all("trace_collector", collector::url_error(&self.trace_collector));
+        errors.check_range("login_history_days", self.login_history_days, 0, 366);
+        errors.check_range("status_list_ttl_s", self.status_list_ttl_s, 1, 3_600);
+        errors.add_all("log_filter", crate::process::logging::filter_error(&self.log_filter));
+
+        if errors.0.is_empty() { Ok(()) } else { Err(ConfigError::Invalid { faults: errors.0 }) }
+    }
+
+    /// Checks each entry of the settings that are lists.
+    fn check_lists(&self, errors: &mut ValidationErrors) {
         errors.add_all(
             "encryption_keys",
             super::encryption_keys::validation_errors(&self.encryption_keys),
@@ -101,23 +119,10 @@ impl Config {
         let host_errors =
             self.receiver_hosts.iter().filter_map(|host| http_client::host_pattern_error(host));
         errors.add_all("receiver_hosts", host_errors);
-
-        errors.check_range("backup_every_s", self.backup_every_s, 1, 31 * 86_400);
-        errors.check_range("backup_keep", self.backup_keep as u64, 0, 1_000_000);
-        if let Some((key, problem)) = self.backup_settings().validation_error() {
-            errors.add(key, problem);
-        }
-
-        errors.add_all("trace_collector", collector::url_error(&self.trace_collector));
-        errors.check_range("login_history_days", self.login_history_days, 0, 366);
-        errors.check_range("status_list_ttl_s", self.status_list_ttl_s, 1, 3_600);
-        errors.add_all("log_filter", crate::process::logging::filter_error(&self.log_filter));
-
-        if errors.0.is_empty() { Ok(()) } else { Err(ConfigError::Invalid { faults: errors.0 }) }
     }
 
     /// Checks the settings for TLS, encryption and access control.
-    fn check_security_settings(&self, faults: &mut ValidationErrors) {
+    fn check_security_settings(&self, errors: &mut ValidationErrors) {
         let missing_file_message =
             "is not set: TLS needs a certificate, its key, and for peers the authorities";
         let files = [
@@ -129,75 +134,75 @@ impl Config {
         ];
         for (key, mode, path) in files {
             if mode != Mode::Off && path.as_os_str().is_empty() {
-                faults.add(key, missing_file_message);
+                errors.add(key, missing_file_message);
             }
         }
 
         if self.audit_log_encrypted && !super::encryption_keys::is_enabled(&self.encryption_keys) {
             let problem = "is on, but encryption_keys has no key at its beginning: the key of the \
                            lines would be in clear beside them";
-            faults.add("audit_log_encrypted", problem);
+            errors.add("audit_log_encrypted", problem);
         }
         if self.state_engine == StateEngine::Sled && !self.encryption_keys.is_empty() {
             let problem = "is \"sled\", but encryption_keys is set: sled would store the names of \
                            users and tenants in clear. Use \"native\" on an encrypted node";
-            faults.add("state_engine", problem);
+            errors.add("state_engine", problem);
         }
         if self.encryption_required && !super::encryption_keys::is_enabled(&self.encryption_keys) {
             let problem = "is on, but encryption_keys has no key at its beginning: name a key \
                            there, or turn this off";
-            faults.add("encryption_required", problem);
+            errors.add("encryption_required", problem);
         }
 
         let is_loopback = self.client_listen.ip().is_loopback();
         if self.access_control && self.client_tls == Mode::Off && !is_loopback {
             let problem = "is true, but client_tls is off, so callers can't prove their identity: \
                            set client_tls, too";
-            faults.add("access_control", problem);
+            errors.add("access_control", problem);
         }
         if !self.access_operators.is_empty() && self.client_tls_authorities.as_os_str().is_empty() {
             let problem = "needs client certificates, which nodes request only if \
                            client_tls_authorities is set";
-            faults.add("access_operators", problem);
+            errors.add("access_operators", problem);
         }
     }
 
-    fn check_durations(&self, faults: &mut ValidationErrors) {
-        self.check_timers(faults);
-        faults.check_range("leader_priority", self.leader_priority.into(), 0, 100);
-        faults.check_range("clock_skew_max_ms", self.clock_skew_max_ms, 100, 60_000);
-        faults.check_range("digest_every_ms", self.digest_every_ms, 0, 86_400_000);
-        faults.check_range("sweep_every_ms", self.sweep_every_ms, 0, 86_400_000);
-        faults.check_range("revocation_step_rows", self.revocation_step_rows.into(), 1, 1_000);
-        faults.check_range("drain_ms", self.drain_ms, 0, 600_000);
+    fn check_durations(&self, errors: &mut ValidationErrors) {
+        self.check_timers(errors);
+        errors.check_range("leader_priority", self.leader_priority.into(), 0, 100);
+        errors.check_range("clock_skew_max_ms", self.clock_skew_max_ms, 100, 60_000);
+        errors.check_range("digest_every_ms", self.digest_every_ms, 0, 86_400_000);
+        errors.check_range("sweep_every_ms", self.sweep_every_ms, 0, 86_400_000);
+        errors.check_range("revocation_step_rows", self.revocation_step_rows.into(), 1, 1_000);
+        errors.check_range("drain_ms", self.drain_ms, 0, 600_000);
     }
 
-    fn check_sizes(&self, faults: &mut ValidationErrors) {
+    fn check_sizes(&self, errors: &mut ValidationErrors) {
         if self.state_memory_bytes != 0 {
-            faults.check_range("state_memory_bytes", self.state_memory_bytes, 32 * MIB, u64::MAX);
+            errors.check_range("state_memory_bytes", self.state_memory_bytes, 32 * MIB, u64::MAX);
         }
 
-        faults.check_range("checkpoint_bytes", self.checkpoint_bytes, MIB, u64::MAX);
+        errors.check_range("checkpoint_bytes", self.checkpoint_bytes, MIB, u64::MAX);
         let min = self.checkpoint_bytes.saturating_mul(2);
         if self.overlay_bytes_max < min {
             let problem = format!(
                 "is {}: it must be at least twice checkpoint_bytes, {min}",
                 self.overlay_bytes_max
             );
-            faults.add("overlay_bytes_max", problem);
+            errors.add("overlay_bytes_max", problem);
         }
 
-        faults.check_range("audit_log_bytes", self.audit_log_bytes, 64 * 1024, u64::MAX);
-        faults.check_range("base_bytes_min", self.base_bytes_min, MIB, u64::MAX);
-        faults.check_range("log_segment_bytes", self.log_segment_bytes, MIB, 1024 * MIB);
+        errors.check_range("audit_log_bytes", self.audit_log_bytes, 64 * 1024, u64::MAX);
+        errors.check_range("base_bytes_min", self.base_bytes_min, MIB, u64::MAX);
+        errors.check_range("log_segment_bytes", self.log_segment_bytes, MIB, 1024 * MIB);
 
-        faults.check_range("consensus_threads", self.consensus_threads as u64, 1, 64);
-        faults.check_range("connections_max", self.connections_max as u64, 1, 1_000_000);
+        errors.check_range("consensus_threads", self.consensus_threads as u64, 1, 64);
+        errors.check_range("connections_max", self.connections_max as u64, 1, 1_000_000);
         let calls_per_connection_max = u64::from(self.calls_per_connection_max);
-        faults.check_range("calls_per_connection_max", calls_per_connection_max, 1, 1_000_000);
+        errors.check_range("calls_per_connection_max", calls_per_connection_max, 1, 1_000_000);
         let pipeline_outstanding_max = self.pipeline_outstanding_max as u64;
-        faults.check_range("pipeline_outstanding_max", pipeline_outstanding_max, 1, 1_000_000);
-        faults.check_range(
+        errors.check_range("pipeline_outstanding_max", pipeline_outstanding_max, 1, 1_000_000);
+        errors.check_range(
             "message_bytes_max",
             self.message_bytes_max as u64,
             128 * 1024,
@@ -205,7 +210,7 @@ impl Config {
         );
     }
 
-    fn check_addresses(&self, faults: &mut ValidationErrors) {
+    fn check_addresses(&self, errors: &mut ValidationErrors) {
         let addresses = [
             ("client_advertise", &self.client_advertise, self.client_listen),
             ("peer_advertise", &self.peer_advertise, self.peer_listen),
@@ -217,36 +222,36 @@ impl Config {
                         "is not set, and other nodes can't reach {listen_addr}: set it to this \
                          node's host:port"
                     );
-                    faults.add(key, problem);
+                    errors.add(key, problem);
                 }
             } else if let Some(problem) = address_problem(advertised) {
-                faults.add(key, problem);
+                errors.add(key, problem);
             }
         }
 
         if self.client_listen == self.peer_listen && self.client_listen.port() != 0 {
-            faults.add("peer_listen", "is the same as client_listen: choose another port");
+            errors.add("peer_listen", "is the same as client_listen: choose another port");
         }
-        self.check_bootstrap(faults);
+        self.check_bootstrap(errors);
     }
 
-    fn check_bootstrap(&self, faults: &mut ValidationErrors) {
-        faults.check_range("bootstrap_expect", self.bootstrap_expect as u64, 0, 9);
+    fn check_bootstrap(&self, errors: &mut ValidationErrors) {
+        errors.check_range("bootstrap_expect", self.bootstrap_expect as u64, 0, 9);
         for id in self.other_clusters.iter().filter(|id| parse_cluster_id(id).is_none()) {
             let problem = format!(
                 "names \"{id}\", which is not a cluster id: jeton cluster status shows its 32 \
                  digits"
             );
-            faults.add("other_clusters", problem);
+            errors.add("other_clusters", problem);
         }
 
         let mut seen = BTreeSet::new();
         for address in &self.join {
             if let Some(problem) = join_entry_error(address) {
-                faults.add("join", format!("names \"{address}\", which {problem}"));
+                errors.add("join", format!("names \"{address}\", which {problem}"));
             }
             if !seen.insert(address) {
-                faults.add("join", format!("names \"{address}\" twice: remove one"));
+                errors.add("join", format!("names \"{address}\" twice: remove one"));
             }
         }
 
@@ -262,7 +267,7 @@ impl Config {
                 seen.len(),
                 self.bootstrap_expect
             );
-            faults.add("join", problem);
+            errors.add("join", problem);
         }
 
         let own_address = advertised_address(&self.peer_advertise, self.peer_listen);
@@ -271,7 +276,7 @@ impl Config {
                 "does not name this node, {own_address}: the list must be the same on all nodes, \
                  this one included (or set peer_advertise to the name in it)"
             );
-            faults.add("join", problem);
+            errors.add("join", problem);
         }
     }
 }

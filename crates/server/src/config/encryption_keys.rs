@@ -160,30 +160,12 @@ pub(super) fn validation_errors(entries: &[String]) -> impl Iterator<Item = Stri
 /// fix.
 pub async fn read(entries: &[String]) -> Result<OperatorKeys, KeyError> {
     let mut keys = OperatorKeys::default();
-    for (index, entry) in
-        entries.iter().enumerate().filter(|(_, entry)| *entry != ENCRYPTION_OFF_ENTRY)
-    {
-        // Name the source for error messages. Commands and invalid entries are identified only by
-        // number, because their text may contain a secret.
-        let source_name = match KeySource::parse(entry) {
-            Some(KeySource::File(_) | KeySource::Variable(_)) => format!("key \"{entry}\""),
-            Some(KeySource::Command(_)) => format!("command of entry {}", index + 1),
-            None => format!("entry {}", index + 1),
-        };
-        let key_error = |reason: String| KeyError {
-            source_name: source_name.clone(),
-            reason,
-            is_read_error: false,
-        };
+    for (index, entry) in entries.iter().enumerate() {
+        if entry == ENCRYPTION_OFF_ENTRY {
+            continue;
+        }
 
-        let source = KeySource::parse(entry).ok_or_else(|| {
-            key_error("write \"file:PATH\", \"env:NAME\" or \"command:COMMAND\"".to_owned())
-        })?;
-        let read_error =
-            |error: io::Error| KeyError { is_read_error: true, ..key_error(error.to_string()) };
-        let bytes = source.read(&source_name).await.map_err(read_error)?;
-        let key = Arc::new(parse_key(&bytes).map_err(key_error)?);
-
+        let key = Arc::new(read_entry(entry, index + 1).await?);
         // If the first entry is "off", no key has index 0. There is then no current key, and the
         // other keys only decrypt existing files.
         match index {
@@ -192,6 +174,30 @@ pub async fn read(entries: &[String]) -> Result<OperatorKeys, KeyError> {
         }
     }
     Ok(keys)
+}
+
+/// Reads the key of one entry. `number` is its place in the setting, counted from 1.
+async fn read_entry(entry: &str, number: usize) -> Result<Passphrase, KeyError> {
+    // Name the source for error messages. Commands and invalid entries are identified only by
+    // number, because their text may contain a secret.
+    let source_name = match KeySource::parse(entry) {
+        Some(KeySource::File(_) | KeySource::Variable(_)) => format!("key \"{entry}\""),
+        Some(KeySource::Command(_)) => format!("command of entry {number}"),
+        None => format!("entry {number}"),
+    };
+    let key_error = |reason: String| KeyError {
+        source_name: source_name.clone(),
+        reason,
+        is_read_error: false,
+    };
+
+    let source = KeySource::parse(entry).ok_or_else(|| {
+        key_error("write \"file:PATH\", \"env:NAME\" or \"command:COMMAND\"".to_owned())
+    })?;
+    let read_error =
+        |error: io::Error| KeyError { is_read_error: true, ..key_error(error.to_string()) };
+    let bytes = source.read(&source_name).await.map_err(read_error)?;
+    parse_key(&bytes).map_err(key_error)
 }
 
 /// Parses a one-line key in any common text encoding.

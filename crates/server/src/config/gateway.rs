@@ -29,6 +29,12 @@ fn parse_kind(kind: Option<&str>, audience: Option<&str>) -> Result<ClientKind, 
     }
 }
 
+fn parse_secret_hash(text: Text) -> Result<SecretHash, &'static str> {
+    hex::decode_array(&text.0)
+        .map(SecretHash)
+        .ok_or("has no secret_sha256 of 64 hexadecimal digits")
+}
+
 /// One table of the setting `gateway_clients`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -61,16 +67,12 @@ impl Entry for GatewayClient {
                 .ok_or_else(|| format!("has a {key} that is not \"own\", \"any\" or \"none\"")),
         };
 
-        let hash = fields.secret_sha256.map(|text| {
-            let hash = hex::decode_array(&text.0).map(SecretHash);
-            hash.ok_or("has no secret_sha256 of 64 hexadecimal digits")
-        });
+        let secret_sha256 = fields.secret_sha256.map(parse_secret_hash).transpose()?;
         let keys = fields.keys.map(|path| PathBuf::from(path.0));
         let certificate = fields.certificate.map(|name| name.0).filter(|name| !name.is_empty());
         let has_other_credentials = keys.is_some() || certificate.is_some();
 
         // A public client must have no credentials. Any other client needs at least one kind.
-        let secret_sha256 = hash.transpose()?;
         if kind == ClientKind::Public {
             if has_other_credentials {
                 return Err("is public and has keys or a certificate: leave them out".into());
@@ -108,6 +110,7 @@ impl Entry for GatewayClient {
     }
 }
 
+/// Formats a client as an inline TOML table. `hash` formats or redacts the hash of its secret.
 fn format_client(client: &GatewayClient, hash: &dyn Fn(&SecretHash) -> String) -> String {
     let (kind, audience) = match &client.kind {
         ClientKind::Confidential => (None, None),
@@ -151,31 +154,7 @@ pub(super) fn validation_errors(clients: &[GatewayClient]) -> Vec<String> {
 
     for (index, client) in clients.iter().enumerate() {
         let mut report = |message: String| problems.push(format!("entry {}: {message}", index + 1));
-        if let Err(error) = jeton_wire::check::tenant(&client.tenant) {
-            report(error.to_string());
-        }
-        if let Err(error) = jeton_wire::check::client(&client.id) {
-            report(error.to_string());
-        }
-        if let Some(Err(error)) = client.access_token_kind.as_deref().map(RecordKind::new) {
-            report(format!("access_token_kind {error}"));
-        }
-
-        if client.revoke == Reach::None && client.introspect == Reach::None {
-            report("may do nothing: set revoke or introspect to \"own\" or \"any\"".to_owned());
-        }
-        let has_only_public_rights =
-            client.revoke != Reach::Any && client.introspect == Reach::None;
-        if client.kind == ClientKind::Public && !has_only_public_rights {
-            report("is public: it may revoke its own tokens, and nothing else".to_owned());
-        }
-        if matches!(client.kind, ClientKind::ResourceServer { .. })
-            && client.access_token_kind.is_none()
-        {
-            let message = "is a resource_server, which can only introspect access tokens: set \
-                       access_token_kind, too";
-            report(message.to_owned());
-        }
+        check_client(client, &mut report);
 
         let earlier_clients = &clients[..index];
         if earlier_clients
@@ -197,6 +176,34 @@ pub(super) fn validation_errors(clients: &[GatewayClient]) -> Vec<String> {
         }
     }
     problems
+}
+
+/// Checks one client's names and rights, and passes each error to `report`.
+fn check_client(client: &GatewayClient, mut report: impl FnMut(String)) {
+    if let Err(error) = jeton_wire::check::tenant(&client.tenant) {
+        report(error.to_string());
+    }
+    if let Err(error) = jeton_wire::check::client(&client.id) {
+        report(error.to_string());
+    }
+    if let Some(Err(error)) = client.access_token_kind.as_deref().map(RecordKind::new) {
+        report(format!("access_token_kind {error}"));
+    }
+
+    if client.revoke == Reach::None && client.introspect == Reach::None {
+        report("may do nothing: set revoke or introspect to \"own\" or \"any\"".to_owned());
+    }
+    let has_only_public_rights = client.revoke != Reach::Any && client.introspect == Reach::None;
+    if client.kind == ClientKind::Public && !has_only_public_rights {
+        report("is public: it may revoke its own tokens, and nothing else".to_owned());
+    }
+    if matches!(client.kind, ClientKind::ResourceServer { .. })
+        && client.access_token_kind.is_none()
+    {
+        let message = "is a resource_server, which can only introspect access tokens: set \
+                       access_token_kind, too";
+        report(message.to_owned());
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
-//! Reports while a node runs what would fail its next start: its configuration, and the files that
-//! the configuration names.
+//! Warns operators if a running node would fail to start again.
+//!
+//! A background task periodically checks the configuration, and the files that it names. The health
+//! monitor adds each finding to the node's status as a `Trouble`: a problem with advice.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +31,7 @@ pub(crate) struct RestartCheck {
 }
 
 impl RestartCheck {
+    /// Returns the problems that the latest check has found.
     pub(crate) fn troubles(&self) -> Vec<Trouble> {
         self.troubles.lock().clone()
     }
@@ -71,8 +74,9 @@ impl RestartCheck {
     }
 }
 
-/// A failed reload of a certificate is a problem of its own. Whether the members accept the
-/// certificate that is already in use is decided by real handshakes, since their CAs may differ.
+/// Returns whether another health check covers `error`. A failed reload of a certificate is
+/// reported separately. For the peer certificate in use, the real handshakes show whether the
+/// members accept it, since their CAs may differ from this node's.
 fn is_reported_elsewhere(error: &StartError, certificates: &Certificates) -> bool {
     let StartError::Tls { key, .. } = error else { return false };
     certificates.is_stale(key)

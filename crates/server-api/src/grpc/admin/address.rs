@@ -16,10 +16,8 @@ pub fn address_problem(address: &str) -> Option<String> {
     let Some((host, port)) = address.rsplit_once(':') else { return Some(format_error()) };
     let ipv6_host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     let is_forbidden = |c: char| c.is_whitespace() || c.is_control() || c == '/';
-    if host.is_empty()
-        || address.contains(is_forbidden)
-        || (ipv6_host.is_none() && host.contains(':'))
-    {
+    let has_stray_colon = ipv6_host.is_none() && host.contains(':');
+    if host.is_empty() || address.contains(is_forbidden) || has_stray_colon {
         return Some(format_error());
     }
 

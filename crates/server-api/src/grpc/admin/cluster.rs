@@ -1,7 +1,8 @@
 //! `ClusterService`: the cluster and its members, for operators.
 //!
 //! The method table has checked the caller's permission before a handler runs. A *member report* is
-//! the encoded status that each node shares with the other members.
+//! the encoded status that each node shares with the other members. A *base file* is a full copy
+//! of the state on disk. The *level* is the feature version that all members support.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -37,18 +37,8 @@ pub(super) async fn find_subjects(
 
     let reader = TenantReader::open(&call, &call.request.tenant).await?;
 
-    // The indexes are case-sensitive, so search for the common spellings of the prefix.
-    let lowercase_prefix = prefix.trim().to_lowercase();
-    let spellings = [
-        prefix.clone(),
-        prefix.trim().to_owned(),
-        lowercase_prefix.to_uppercase(),
-        capitalized(&lowercase_prefix),
-        lowercase_prefix,
-    ];
-
     let mut matches = Vec::new();
-    for spelling in BTreeSet::from(spellings) {
+    for spelling in common_spellings(prefix) {
         for mut search in NameSearch::for_subjects(&reader.tenant, &spelling) {
             let limit = matches.len() + SUBJECTS_MAX + 1;
             while !search.is_done() && matches.len() < limit {
@@ -74,6 +64,19 @@ pub(super) async fn find_subjects(
     let has_more = sorted_matches.len() > SUBJECTS_MAX;
     let subjects = sorted_matches.into_iter().take(SUBJECTS_MAX).map(|(_, name)| name).collect();
     Ok(pb::FindSubjectsResponse { subjects, more: has_more })
+}
+
+/// Returns the spellings of `prefix` to search for, because the indexes are case-sensitive.
+fn common_spellings(prefix: &str) -> BTreeSet<String> {
+    let lowercase_prefix = prefix.trim().to_lowercase();
+    let spellings = [
+        prefix.to_owned(),
+        prefix.trim().to_owned(),
+        lowercase_prefix.to_uppercase(),
+        capitalized(&lowercase_prefix),
+        lowercase_prefix,
+    ];
+    BTreeSet::from(spellings)
 }
 
 pub(super) async fn list_logins(

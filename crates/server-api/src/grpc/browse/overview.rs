@@ -35,9 +35,10 @@ pub(super) async fn get_viewer(
     // Collect the tenants in which the caller has a role. `granted_tenants` is `None` if the caller
     // has no identity, or has a role for the whole cluster. Only in those two cases is the list of
     // all tenants read from the state.
-    let granted_tenants = identity
-        .as_ref()
-        .and_then(|viewer| viewer.grants.iter().map(|grant| grant.tenant.clone()).collect());
+    let granted_tenants: Option<Vec<TenantId>> = match &identity {
+        Some(viewer) => viewer.grants.iter().map(|grant| grant.tenant.clone()).collect(),
+        None => None,
+    };
     let mut names: Vec<TenantId> = match granted_tenants {
         Some(granted) => granted,
         None => {
@@ -62,6 +63,7 @@ pub(super) async fn get_viewer(
     })
 }
 
+/// Returns the cluster's health and traffic, merged from all members that respond in time.
 pub(super) async fn get_overview(
     call: Call<pb::GetOverviewRequest>,
 ) -> MethodResult<pb::GetOverviewResponse> {

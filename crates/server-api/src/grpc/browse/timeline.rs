@@ -15,8 +15,8 @@ use jeton_core::read::{self, FamilyView};
 use jeton_core::reply::{LoginEventKind, Refusal};
 use jeton_core::text::hex;
 use jeton_wire::pb::admin_v1::{self as pb, EventKind, EventSummary, LoginState, LoginSummary};
-use jeton_wire::pb::v1::LoginEvent;
 use jeton_wire::pb::v1::login_event::Kind;
+use jeton_wire::pb::v1::{LoginEvent, MemberHistory};
 use jeton_wire::{Failure, Violation, login};
 
 use super::events::summarize_theft;
@@ -26,6 +26,7 @@ use super::summaries::{summarize_revocation, with_login};
 use crate::grpc::login_history;
 use crate::grpc::method_table::{Call, MethodResult};
 
+/// A timeline shows only this many of the newest events.
 const EVENTS_MAX: usize = 50;
 
 pub(super) async fn get_timeline(
@@ -67,19 +68,7 @@ pub(super) async fn get_timeline(
     }
     sort_and_dedup(&mut events);
 
-    // Add a notice (`gap`) if the timeline may be incomplete.
-    let earliest_login_ms =
-        page.logins.iter().map(|login| login.created_at.0).min().unwrap_or(u64::MAX);
-    let is_history_complete = history.members.iter().any(|member| {
-        let has_history = member.since_unix_ms != 0;
-        has_history && member.since_unix_ms <= earliest_login_ms
-    });
-    if events.len() > EVENTS_MAX || page.has_more {
-        response.gap = "These are the newest events. Each login's page has its own.".into();
-    } else if !is_history_complete {
-        response.gap = "No node has the whole history, so events may be missing.".into();
-    }
-
+    response.gap = gap_notice(events.len(), &page, &history.members).into();
     response.last_theft = events.iter().rfind(|entry| entry.kind() == EventKind::Theft).cloned();
     response.events = events.split_off(events.len().saturating_sub(EVENTS_MAX));
 
@@ -100,6 +89,25 @@ pub(super) async fn get_timeline(
         response.logged_out_at_unix_ms = logged_out_at.0;
     }
     Ok(response)
+}
+
+/// Returns a notice that explains why the timeline may be incomplete, or "" if it is complete.
+fn gap_notice(event_count: usize, page: &LoginPage, histories: &[MemberHistory]) -> &'static str {
+    if event_count > EVENTS_MAX || page.has_more {
+        return "These are the newest events. Each login's page has its own.";
+    }
+
+    let earliest_login_ms =
+        page.logins.iter().map(|login| login.created_at.0).min().unwrap_or(u64::MAX);
+    let is_history_complete = histories.iter().any(|member| {
+        let has_history = member.since_unix_ms != 0;
+        has_history && member.since_unix_ms <= earliest_login_ms
+    });
+    if is_history_complete {
+        ""
+    } else {
+        "No node has the whole history, so events may be missing."
+    }
 }
 
 /// The stored logins that a timeline covers.

@@ -14,6 +14,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use jeton_core::ids::{DurationMs, UnixMs};
+use jeton_core::personal_data::Erasure;
 use jeton_raft::Clock;
 use jeton_storage::disk::Disk;
 use jeton_storage::history;
@@ -23,7 +24,7 @@ use super::compactor::Compactor;
 use super::secrets::HistoryKeys;
 use super::subject::{erase, find_events};
 use super::writer::BlockWriter;
-use super::{HistoryResult, Job, PendingChanges, WriterQueue};
+use super::{HistoryQuery, HistoryResult, Job, PendingChanges, WriterQueue};
 
 /// How often new events are written.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,6 +45,7 @@ pub(super) struct HistoryThread {
 }
 
 impl HistoryThread {
+    /// Opens the history, and serves jobs until it is closed.
     pub(super) fn run(
         self,
         disk: &Arc<dyn Disk>,
@@ -52,119 +54,26 @@ impl HistoryThread {
     ) {
         let mut store =
             history::History::new(self.dir.clone(), self.retention_days, space_shortfall);
-        let mut secrets = match self.load_keys(disk, &store) {
+        let secrets = match self.load_keys(disk, &store) {
             Ok(secrets) => secrets,
             Err(error) => return warn!(%error, "the history of logins can't be started"),
         };
-        let mut compactor = Compactor::new();
-        // Ignore an error here. The loop below opens today's files again, and logs the error if it
+        // Ignore an error here. Each write opens today's files again, and logs the error if it
         // persists.
         let _ = store.open_today(self.recording_since);
 
-        let mut writer = BlockWriter::new(self.recording_since);
-        let mut seen_lost_count = 0;
-        let mut is_failing = false;
-        let mut erase_not_before = UnixMs(0);
-        // `must_clear` stays set until the whole history has been removed. `must_erase`, below,
-        // concerns only the events of erased subjects. Both wait for `erase_not_before` after a
-        // failure.
-        let mut must_clear = false;
-
-        loop {
-            let timeout =
-                if compactor.is_busy() { COMPACTION_POLL_INTERVAL } else { WRITE_INTERVAL };
-            let job = inbox.recv_timeout(timeout);
-            let now = self.clock.wall();
-            let PendingChanges { is_invalidated, events, mut erasures } =
-                std::mem::take(&mut *self.shared.pending.lock());
-
-            must_clear |= is_invalidated;
-            if must_clear && now >= erase_not_before {
-                let is_cleared = self.clear(&mut store);
-                if is_cleared {
-                    must_clear = false;
-                } else {
-                    erase_not_before = now.plus(ERASE_BACKOFF);
-                }
-                writer = BlockWriter::new(now);
-            }
-
-            for (tenant, subject, event) in events {
-                writer.add(&secrets, tenant, subject, event);
-            }
-
-            // If events were lost since the last iteration, record that the history is incomplete.
-            let lost_count = self.shared.lost_event_count.load(Ordering::Relaxed);
-            if lost_count != seen_lost_count {
-                seen_lost_count = lost_count;
-                store.record_gap();
-            }
-
-            let is_compaction_requested = matches!(job, Ok(Job::Compact(_)));
-            let must_erase =
-                !erasures.is_empty() && (now >= erase_not_before || is_compaction_requested);
-            // The writer's buffers must be empty before the thread erases subjects, compacts files
-            // or closes. Sorting the events into their subjects' buckets empties those buffers.
-            let is_closing = matches!(job, Ok(Job::Close(_)) | Err(RecvTimeoutError::Disconnected));
-            let must_sort = must_erase || is_compaction_requested || is_closing;
-
-            // Open today's history files even if there are no events to write, because opening them
-            // also deletes the files of expired days.
-            let open_result = store.open_today(now);
-            let write_result = writer.write(&secrets, &mut store, now, must_sort);
-            match open_result.and(write_result) {
-                Err(error) if !is_failing => {
-                    warn!(%error, "the history of logins can't be written: events are lost");
-                    is_failing = true;
-                }
-                Ok(()) => is_failing = false,
-                Err(_) => {}
-            }
-            let unwritten_count = std::mem::take(&mut writer.lost_event_count);
-            self.shared.lost_event_count.fetch_add(unwritten_count, Ordering::Relaxed);
-
-            if must_erase {
-                // Only a compaction removes erased events physically. No caller waits for it.
-                compactor.request(None);
-                match erase(&mut store, &secrets, &erasures) {
-                    Ok(()) => erasures.clear(),
-                    Err(error) => {
-                        warn!(%error, "subjects are not yet erased from the history of logins");
-                        erase_not_before = now.plus(ERASE_BACKOFF);
-                    }
-                }
-            }
-            let has_pending_erasures = must_clear || !erasures.is_empty();
-            // Requeue the erasures that were not applied.
-            self.shared.pending.lock().erasures.append(&mut erasures);
-
-            match job {
-                Ok(Job::Find(query, sender)) => {
-                    let (events, since) = find_events(&mut store, &secrets, &query);
-                    let result = HistoryResult {
-                        events,
-                        since_unix_ms: since.map_or(0, |since| since.0),
-                        lost: self.shared.lost_event_count.load(Ordering::Relaxed),
-                    };
-                    // Ignore the error if the caller has stopped waiting.
-                    let _ = sender.send(result);
-                }
-                Ok(Job::Compact(caller)) if has_pending_erasures => {
-                    let message = "subjects can't be erased from the history of logins yet";
-                    let _ = caller.send(Err(io::Error::other(message)));
-                }
-                Ok(Job::Compact(caller)) => compactor.request(Some(caller)),
-                Ok(Job::Close(sender)) => {
-                    drop(store);
-                    let _ = sender.send(());
-                    return;
-                }
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return,
-            }
-
-            compactor.run_slice(&mut store, &mut secrets);
-        }
+        let history = OpenHistory {
+            store,
+            secrets,
+            writer: BlockWriter::new(self.recording_since),
+            compactor: Compactor::new(),
+            seen_lost_count: 0,
+            is_failing: false,
+            must_clear: false,
+            erase_not_before: UnixMs(0),
+            thread: self,
+        };
+        history.serve(inbox);
     }
 
     /// Reads the history's keys. If that fails, removes the stored history and creates new keys,
@@ -189,14 +98,149 @@ impl HistoryThread {
         }
         HistoryKeys::create(disk, &self.dir)
     }
+}
 
-    /// Removes the whole history, and returns whether that succeeded.
-    fn clear(&self, store: &mut history::History) -> bool {
-        let result = store.clear();
-        if let Err(error) = &result {
-            let dir = self.dir.display();
-            warn!(%error, %dir, "the history can't be removed: remove it yourself");
+/// The history's open files, and what the thread remembers between two wake-ups.
+struct OpenHistory {
+    thread: HistoryThread,
+    store: history::History,
+    secrets: HistoryKeys,
+    writer: BlockWriter,
+    compactor: Compactor,
+    /// The number of lost events for which the history already records a gap.
+    seen_lost_count: u64,
+    /// Whether the last write failed, so that the warning is logged only once.
+    is_failing: bool,
+    /// Whether the whole history must be removed. Stays set until that has succeeded.
+    must_clear: bool,
+    /// The end of the backoff after a failure to erase subjects or to remove the whole history.
+    erase_not_before: UnixMs,
+}
+
+impl OpenHistory {
+    fn serve(mut self, inbox: &Receiver<Job>) {
+        loop {
+            let timeout =
+                if self.compactor.is_busy() { COMPACTION_POLL_INTERVAL } else { WRITE_INTERVAL };
+            let job = inbox.recv_timeout(timeout);
+            let has_pending_erasures = self.apply_changes_before(&job);
+
+            // Sending a result fails only if the caller has stopped waiting.
+            match job {
+                Ok(Job::Find(query, caller)) => {
+                    let _ = caller.send(self.find(&query));
+                }
+                Ok(Job::Compact(caller)) if has_pending_erasures => {
+                    let message = "subjects can't be erased from the history of logins yet";
+                    let _ = caller.send(Err(io::Error::other(message)));
+                }
+                Ok(Job::Compact(caller)) => self.compactor.request(Some(caller)),
+                Ok(Job::Close(caller)) => {
+                    drop(self.store);
+                    let _ = caller.send(());
+                    return;
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+
+            self.compactor.run_slice(&mut self.store, &mut self.secrets);
         }
-        result.is_ok()
+    }
+
+    /// Writes the queued events and applies the queued erasures, so that `job` sees them. Returns
+    /// whether anything remains to be erased.
+    fn apply_changes_before(&mut self, job: &Result<Job, RecvTimeoutError>) -> bool {
+        let now = self.thread.clock.wall();
+        let PendingChanges { is_invalidated, events, mut erasures } =
+            std::mem::take(&mut *self.thread.shared.pending.lock());
+
+        self.must_clear |= is_invalidated;
+        if self.must_clear && now >= self.erase_not_before {
+            self.clear(now);
+        }
+
+        for (tenant, subject, event) in events {
+            self.writer.add(&self.secrets, tenant, subject, event);
+        }
+        self.record_gap_if_events_were_lost();
+
+        let is_compaction_requested = matches!(job, Ok(Job::Compact(_)));
+        let is_closing = matches!(job, Ok(Job::Close(_)) | Err(RecvTimeoutError::Disconnected));
+        let may_erase = now >= self.erase_not_before || is_compaction_requested;
+        let must_erase = may_erase && !erasures.is_empty();
+
+        // The writer's buffers must be empty before the thread erases subjects, compacts files or
+        // closes. Sorting the events into their subjects' buckets empties those buffers.
+        let must_sort = must_erase || is_compaction_requested || is_closing;
+        self.write_events(now, must_sort);
+        if must_erase {
+            self.erase_subjects(&mut erasures, now);
+        }
+
+        // Requeue the erasures that were not applied.
+        let has_pending_erasures = self.must_clear || !erasures.is_empty();
+        self.thread.shared.pending.lock().erasures.append(&mut erasures);
+        has_pending_erasures
+    }
+
+    /// Removes the whole history, including the buffered events.
+    fn clear(&mut self, now: UnixMs) {
+        if let Err(error) = self.store.clear() {
+            let dir = self.thread.dir.display();
+            warn!(%error, %dir, "the history can't be removed: remove it yourself");
+            self.erase_not_before = now.plus(ERASE_BACKOFF);
+        } else {
+            self.must_clear = false;
+        }
+        self.writer = BlockWriter::new(now);
+    }
+
+    fn record_gap_if_events_were_lost(&mut self) {
+        let lost_count = self.thread.shared.lost_event_count.load(Ordering::Relaxed);
+        if lost_count != self.seen_lost_count {
+            self.seen_lost_count = lost_count;
+            self.store.record_gap();
+        }
+    }
+
+    /// Writes the buffered events. Events that can't be written are counted as lost.
+    fn write_events(&mut self, now: UnixMs, must_sort: bool) {
+        // Open today's history files even if there are no events to write, because opening them
+        // also deletes the files of expired days.
+        let open_result = self.store.open_today(now);
+        let write_result = self.writer.write(&self.secrets, &mut self.store, now, must_sort);
+        let result = open_result.and(write_result);
+        if let Err(error) = &result
+            && !self.is_failing
+        {
+            warn!(%error, "the history of logins can't be written: events are lost");
+        }
+        self.is_failing = result.is_err();
+
+        let unwritten_count = std::mem::take(&mut self.writer.lost_event_count);
+        self.thread.shared.lost_event_count.fetch_add(unwritten_count, Ordering::Relaxed);
+    }
+
+    /// Applies `erasures`, and empties the list if that succeeds.
+    fn erase_subjects(&mut self, erasures: &mut Vec<Erasure>, now: UnixMs) {
+        // Only a compaction removes erased events physically. No caller waits for it.
+        self.compactor.request(None);
+        match erase(&mut self.store, &self.secrets, erasures) {
+            Ok(()) => erasures.clear(),
+            Err(error) => {
+                warn!(%error, "subjects are not yet erased from the history of logins");
+                self.erase_not_before = now.plus(ERASE_BACKOFF);
+            }
+        }
+    }
+
+    fn find(&mut self, query: &HistoryQuery) -> HistoryResult {
+        let (events, since) = find_events(&mut self.store, &self.secrets, query);
+        HistoryResult {
+            events,
+            since_unix_ms: since.map_or(0, |since| since.0),
+            lost: self.thread.shared.lost_event_count.load(Ordering::Relaxed),
+        }
     }
 }

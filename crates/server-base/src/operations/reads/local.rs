@@ -1,9 +1,12 @@
 //! Serves checks of tokens, sessions and records from this node's state without a read barrier.
 //! That is allowed only if local checks are enabled, and only if the checked item is active.
+//!
+//! A read barrier costs a round trip to the leader. Skipping it is safe with local checks, because
+//! a revocation is then acknowledged only once no node can still report the item as active.
 
 use jeton_core::access::AccessClaims;
 use jeton_core::command::RecordName;
-use jeton_core::ids::RecordKind;
+use jeton_core::ids::{RecordKind, SessionId, UnixMs};
 use jeton_core::read;
 use jeton_core::reply::Refusal;
 use jeton_raft::LocalChecks;
@@ -71,64 +74,84 @@ impl ReadExecutor {
         }
 
         let rows = RowReader::new(self.paced_reads(pending, queue), &point, pending.deadline);
-        let tenant = rows.tenant;
-        // Evaluate each item at this slightly later time, to detect an imminent expiry. A family or
-        // session is active if its field `dead` is `None`.
+        // Evaluate each item at this slightly later time, to detect an imminent expiry.
         let after_margin = point.now.plus(LocalChecks::EXPIRY_MARGIN);
 
         match &pending.read.query {
-            Query::Access(tokens) => {
-                // If a token's family is about to expire, fall back to a read barrier. Local checks
-                // rely on revocations waiting until all nodes have applied them. But a cap on the
-                // number of logins revokes expired families without reporting it, and so without
-                // that wait.
-                for family in tokens.iter().filter_map(|token| token.family) {
-                    match rows
-                        .paced_step(|tables| read::family(tables, after_margin, tenant, family))
-                        .await
-                    {
-                        Ok(family_later) if family_later.dead.is_none() => {}
-                        Err(ReadError::Refused(Refusal::NotFound)) => {}
-                        _ => return None,
-                    }
-                }
-
-                let response = queries::check_many(rows, tokens).await.ok()?;
-                let Response::CheckAccess(checked) = &response else { return None };
-                for answer in &checked.answers {
-                    if !matches!(answer.verdict, Some(Verdict::Active(_))) {
-                        return None;
-                    }
-                }
-                Some(response)
-            }
-            Query::Session(id) => {
-                let lookup = rows.paced_step(|tables| {
-                    let session_at = |time| read::session(tables, time, tenant, id);
-                    Ok((session_at(rows.now)?, session_at(after_margin)?))
-                });
-                let (session, session_later) = lookup.await.ok()?;
-                if session.dead.is_some() || session_later.dead.is_some() {
-                    return None;
-                }
-                get_session::encode_response(rows.read_mark, session).ok().map(Response::GetSession)
-            }
-            Query::Record { kind, by: by @ RecordName::Key(key), .. } => {
-                let lookup =
-                    rows.paced_step(|tables| read::record(tables, after_margin, tenant, kind, key));
-                let record_later = lookup.await.ok()?;
-                if record_later.expired {
-                    return None;
-                }
-
-                let response = queries::record(&rows, kind, by).ok()?;
-                let Response::GetRecord(record_response) = &response else { return None };
-                let Some(RecordOutcome::Record(record)) = &record_response.outcome else {
-                    return None;
-                };
-                record.consumed_at_unix_ms.is_none().then_some(response)
-            }
+            Query::Access(tokens) => check_tokens(rows, tokens, after_margin).await,
+            Query::Session(id) => check_session(rows, id, after_margin).await,
+            Query::Record { kind, by, .. } => check_record(rows, kind, by, after_margin).await,
             _ => None,
         }
     }
+}
+
+/// Returns the response if all tokens are active, and their families still are at `after_margin`.
+async fn check_tokens(
+    rows: RowReader<'_>,
+    tokens: &[AccessClaims],
+    after_margin: UnixMs,
+) -> Option<Response> {
+    let tenant = rows.tenant;
+    // If a token's family is about to expire, fall back to a read barrier. Local checks
+    // rely on revocations waiting until all nodes have applied them. But a cap on the
+    // number of logins revokes expired families without reporting it, and so without
+    // that wait.
+    for family in tokens.iter().filter_map(|token| token.family) {
+        match rows.paced_step(|tables| read::family(tables, after_margin, tenant, family)).await {
+            Ok(family_later) if family_later.dead.is_none() => {}
+            Err(ReadError::Refused(Refusal::NotFound)) => {}
+            _ => return None,
+        }
+    }
+
+    let response = queries::check_many(rows, tokens).await.ok()?;
+    let Response::CheckAccess(checked) = &response else { return None };
+    for answer in &checked.answers {
+        if !matches!(answer.verdict, Some(Verdict::Active(_))) {
+            return None;
+        }
+    }
+    Some(response)
+}
+
+/// Returns the response if the session is active both now and at `after_margin`.
+async fn check_session(
+    rows: RowReader<'_>,
+    id: &SessionId,
+    after_margin: UnixMs,
+) -> Option<Response> {
+    let tenant = rows.tenant;
+    let lookup = rows.paced_step(|tables| {
+        let session_at = |time| read::session(tables, time, tenant, id);
+        Ok((session_at(rows.now)?, session_at(after_margin)?))
+    });
+    let (session, session_later) = lookup.await.ok()?;
+    if session.dead.is_some() || session_later.dead.is_some() {
+        return None;
+    }
+    get_session::encode_response(rows.read_mark, session).ok().map(Response::GetSession)
+}
+
+/// Returns the response if the record is unconsumed, and won't have expired at `after_margin`.
+async fn check_record(
+    rows: RowReader<'_>,
+    kind: &RecordKind,
+    by: &RecordName,
+    after_margin: UnixMs,
+) -> Option<Response> {
+    let tenant = rows.tenant;
+    let RecordName::Key(key) = by else { return None };
+    let lookup = rows.paced_step(|tables| read::record(tables, after_margin, tenant, kind, key));
+    let record_later = lookup.await.ok()?;
+    if record_later.expired {
+        return None;
+    }
+
+    let response = queries::record(&rows, kind, by).ok()?;
+    let Response::GetRecord(record_response) = &response else { return None };
+    let Some(RecordOutcome::Record(record)) = &record_response.outcome else {
+        return None;
+    };
+    record.consumed_at_unix_ms.is_none().then_some(response)
 }

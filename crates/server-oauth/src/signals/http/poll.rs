@@ -24,6 +24,7 @@ use tokio::time::{Instant, timeout_at};
 use super::receiver::{HttpResult, ReceiverRequest, json_response, not_found, parse_body};
 use crate::signals::outbox::{Outbox, PendingEvent, ReadLimit};
 use crate::signals::report_refusal::{RefusalCause, record_refusal};
+use crate::signals::retry_schedule::StreamKey;
 
 /// Maximum events in one poll response.
 const EVENTS_MAX: usize = 100;
@@ -59,9 +60,9 @@ pub(super) async fn poll(mut receiver: ReceiverRequest) -> HttpResult {
     let errors = request.set_errs.unwrap_or_default();
     let transmitter = Arc::clone(&receiver.transmitter);
     let services = &transmitter.services;
-    let stream_key = (receiver.tenant.clone(), id.clone(), stored.version);
-    let refused_count =
-        transmitter.retry_schedules.with_receiver(&stream_key, |refused| refused.count());
+    let stream_key =
+        StreamKey { tenant: receiver.tenant.clone(), id: id.clone(), version: stored.version };
+    let refused_count = transmitter.retry_schedules.refused_count(&stream_key);
 
     // Keep `feed` alive while the poll waits, because a dropped feed sends no notifications.
     let feed = services.feed(&receiver.tenant)?;
@@ -79,36 +80,11 @@ pub(super) async fn poll(mut receiver: ReceiverRequest) -> HttpResult {
     };
     let mut outbox = read_outbox(None).await?;
 
-    let mut settled_events = settled_by(&outbox, &acknowledged_jtis);
-
-    // Schedule a retry for each event that the receiver has refused. If the event has had its last
-    // attempt, treat it like an acknowledged event instead, so that it isn't sent again.
-    for (jti, error) in &errors {
-        let item = outbox.parse_jti(jti).and_then(|event| outbox.find(event));
-        let Some(item) = item.filter(|item| !settled_events.contains(&item.position)) else {
-            continue;
-        };
-        let cause = RefusalCause::from_report(error);
-        let will_retry = record_refusal(&transmitter, &outbox, item, receiver.now, &cause);
-        if !will_retry {
-            settled_events.insert(item.position);
-        }
-    }
-
-    transmitter.retry_schedules.with_receiver(&stream_key, |refused| {
-        refused.retain(|event| !settled_events.contains(&event))
-    });
-    if !settled_events.is_empty() || outbox.needs_renewal() {
-        let progress = outbox.progress_after(&settled_events);
-        outbox
-            .store_progress(&receiver.permit, &services.node, progress, receiver.deadline)
-            .await?;
-    }
+    let settled_events =
+        record_feedback(&receiver, &stream_key, &outbox, &acknowledged_jtis, &errors).await?;
 
     let is_deliverable = |outbox: &Outbox, item: &PendingEvent| {
-        let is_backing_off = transmitter
-            .retry_schedules
-            .with_receiver(&stream_key, |refused| refused.is_backing_off(item.position));
+        let is_backing_off = transmitter.retry_schedules.is_backing_off(&stream_key, item.position);
         !settled_events.contains(&item.position) && (!is_backing_off || outbox.is_full())
     };
     let has_deliverable =
@@ -127,13 +103,7 @@ pub(super) async fn poll(mut receiver: ReceiverRequest) -> HttpResult {
     }
 
     if is_long_poll && has_deliverable(&outbox) {
-        // Authorize the caller again, because it may have lost its access during the wait.
-        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-        let ReceiverRequest { credentials, tenant, .. } = &receiver;
-        let identity = credentials.identify(&transmitter, tenant, deadline).await?;
-        credentials.admit(services, &identity, tenant, LimitPolicy::Never, deadline).await?;
-        receiver.name = identity.owner(services)?;
-        receiver.find_stream(receiver.path.get("stream").map(String::as_str))?;
+        reauthorize(&mut receiver).await?;
     }
 
     // Sign the events on a worker thread, because signing is CPU-intensive.
@@ -151,6 +121,55 @@ pub(super) async fn poll(mut receiver: ReceiverRequest) -> HttpResult {
         response["moreAvailable"] = true.into();
     }
     Ok(json_response(&response))
+}
+
+/// Stores which events the receiver has acknowledged or refused. Returns the settled events.
+async fn record_feedback(
+    receiver: &ReceiverRequest,
+    stream_key: &StreamKey,
+    outbox: &Outbox,
+    acknowledged_jtis: &[String],
+    errors: &Map<String, Value>,
+) -> Result<HashSet<EventPosition>, Failure> {
+    let transmitter = &receiver.transmitter;
+    let node = &transmitter.services.node;
+    let mut settled_events = settled_by(outbox, acknowledged_jtis);
+
+    // Schedule a retry for each event that the receiver has refused. If the event has had its last
+    // attempt, treat it like an acknowledged event instead, so that it isn't sent again.
+    for (jti, error) in errors {
+        let item = outbox.parse_jti(jti).and_then(|event| outbox.find(event));
+        let Some(item) = item.filter(|item| !settled_events.contains(&item.position)) else {
+            continue;
+        };
+        let cause = RefusalCause::from_report(error);
+        let will_retry = record_refusal(transmitter, outbox, item, receiver.now, &cause);
+        if !will_retry {
+            settled_events.insert(item.position);
+        }
+    }
+
+    transmitter.retry_schedules.with_receiver(stream_key, |refused| {
+        refused.retain(|event| !settled_events.contains(&event))
+    });
+    if !settled_events.is_empty() || outbox.needs_renewal() {
+        let progress = outbox.progress_after(&settled_events);
+        outbox.store_progress(&receiver.permit, node, progress, receiver.deadline).await?;
+    }
+
+    Ok(settled_events)
+}
+
+/// Authorizes the caller again after a long poll, during which it may have lost its access.
+async fn reauthorize(receiver: &mut ReceiverRequest) -> Result<(), Problem> {
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    let ReceiverRequest { credentials, tenant, transmitter, .. } = &*receiver;
+    let services = &transmitter.services;
+    let identity = credentials.identify(transmitter, tenant, deadline).await?;
+    credentials.admit(services, &identity, tenant, LimitPolicy::Never, deadline).await?;
+    receiver.name = identity.owner(services)?;
+    receiver.find_stream(receiver.path.get("stream").map(String::as_str))?;
+    Ok(())
 }
 
 /// Returns the events that need not be sent again: those that the receiver acknowledges, and older

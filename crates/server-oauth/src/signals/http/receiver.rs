@@ -171,23 +171,32 @@ pub(super) fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem>
     };
 
     let fields: Map<String, Value> = serde_json::from_slice(body).map_err(syntax_error)?;
-    serde_json::from_value(Value::Object(fields.clone())).map_err(|error| {
-        // Parse each field alone to find the invalid one. Take only field and type names from
-        // serde's message, because it may quote submitted values.
-        let check_field = |(name, value): (&String, &Value)| {
-            let single_field = Map::from_iter([(name.clone(), value.clone())]);
-            let message =
-                serde_json::from_value::<T>(Value::Object(single_field)).err()?.to_string();
-            let (_, expected) = message.rsplit_once("expected ")?;
-            let expected = if expected.starts_with("struct") { "an object" } else { expected };
-            Some(Violation::new(name, format!("is not {expected}")))
-        };
-        let missing = || {
-            let message = error.to_string();
-            Violation::new(message.split('`').nth(1).unwrap_or("body"), "is missing")
-        };
-        fields.iter().find_map(check_field).unwrap_or_else(missing).into()
-    })
+    let error = match serde_json::from_value(Value::Object(fields.clone())) {
+        Ok(request) => return Ok(request),
+        Err(error) => error,
+    };
+
+    // Take only field and type names from serde's messages, because they may quote submitted
+    // values.
+    for (name, value) in &fields {
+        if let Some(violation) = find_type_error::<T>(name, value) {
+            return Err(violation.into());
+        }
+    }
+
+    // No field has a wrong type, so the message has the form "missing field `name`".
+    let message = error.to_string();
+    let missing_field = message.split('`').nth(1).unwrap_or("body");
+    Err(Violation::new(missing_field, "is missing").into())
+}
+
+/// Parses one field of a `T` alone, and returns an error if its value has the wrong type.
+fn find_type_error<T: DeserializeOwned>(name: &str, value: &Value) -> Option<Violation> {
+    let single_field = Map::from_iter([(name.to_owned(), value.clone())]);
+    let message = serde_json::from_value::<T>(Value::Object(single_field)).err()?.to_string();
+    let (_, expected) = message.rsplit_once("expected ")?;
+    let expected = if expected.starts_with("struct") { "an object" } else { expected };
+    Some(Violation::new(name, format!("is not {expected}")))
 }
 
 pub(super) fn json_response(value: &Value) -> Response {

@@ -107,34 +107,7 @@ impl ReceiverRequest {
             Some(POLL_METHOD | LEGACY_POLL_METHOD) => Ok(Delivery::Poll),
             Some(PUSH_METHOD | LEGACY_PUSH_METHOD) => {
                 let url = endpoint_url.unwrap_or_default();
-                let is_url_unchanged = before.and_then(Delivery::url) == Some(&*url);
-                if let Some(reason) = self.transmitter.http_client.refusal_reason(&url) {
-                    return Err(Violation::new("delivery.endpoint_url", reason).into());
-                }
-                // A receiver may only set a push URL that uses TLS (RFC 8935 §5.3). If an operator
-                // has set an insecure URL, the receiver may leave that URL unchanged.
-                if is_insecure_url(&url) && !is_url_unchanged {
-                    let reason = "would get events without TLS: use https";
-                    return Err(Violation::new("delivery.endpoint_url", reason).into());
-                }
-
-                // Keep the stored authorization header if the URL is unchanged. Responses never
-                // contain the header, so a receiver that sends its configuration back will omit it.
-                let previous_authorization = match before {
-                    Some(Delivery::Push { url: previous, authorization }) if **previous == *url => {
-                        authorization.clone()
-                    }
-                    _ => None,
-                };
-                let submitted_authorization =
-                    authorization_header.map(|text| Hidden(text.trim().as_bytes().to_vec()));
-                if submitted_authorization.is_some() && is_insecure_url(&url) {
-                    let problem = "would be sent without TLS: use https";
-                    return Err(Violation::new("delivery.authorization_header", problem).into());
-                }
-
-                let authorization = submitted_authorization.or(previous_authorization);
-                Ok(Delivery::Push { url: url.into(), authorization })
+                self.validate_push(url, authorization_header, before)
             }
             other => {
                 let problem = if other.is_none() { "is missing" } else { "is unknown" };
@@ -142,6 +115,43 @@ impl ReceiverRequest {
                 Err(Violation::new("delivery.method", problem).into())
             }
         }
+    }
+
+    /// Validates the URL and the authorization header for push delivery.
+    fn validate_push(
+        &self,
+        url: String,
+        authorization_header: Option<String>,
+        before: Option<&Delivery>,
+    ) -> Result<Delivery, Problem> {
+        let is_url_unchanged = before.and_then(Delivery::url) == Some(&*url);
+        if let Some(reason) = self.transmitter.http_client.refusal_reason(&url) {
+            return Err(Violation::new("delivery.endpoint_url", reason).into());
+        }
+        // A receiver may only set a push URL that uses TLS (RFC 8935 §5.3). If an operator
+        // has set an insecure URL, the receiver may leave that URL unchanged.
+        if is_insecure_url(&url) && !is_url_unchanged {
+            let reason = "would get events without TLS: use https";
+            return Err(Violation::new("delivery.endpoint_url", reason).into());
+        }
+
+        // Keep the stored authorization header if the URL is unchanged. Responses never
+        // contain the header, so a receiver that sends its configuration back will omit it.
+        let previous_authorization = match before {
+            Some(Delivery::Push { url: previous, authorization }) if **previous == *url => {
+                authorization.clone()
+            }
+            _ => None,
+        };
+        let submitted_authorization =
+            authorization_header.map(|text| Hidden(text.trim().as_bytes().to_vec()));
+        if submitted_authorization.is_some() && is_insecure_url(&url) {
+            let problem = "would be sent without TLS: use https";
+            return Err(Violation::new("delivery.authorization_header", problem).into());
+        }
+
+        let authorization = submitted_authorization.or(previous_authorization);
+        Ok(Delivery::Push { url: url.into(), authorization })
     }
 
     /// Writes the stream, or deletes it if `stream` is `None`. Fails unless the stored version
@@ -288,26 +298,13 @@ pub(super) async fn update_stream(receiver: ReceiverRequest, replace_all: bool) 
     let (id, stored) = receiver.find_stream(request.stream_id.as_deref())?;
     let StoredStream { mut stream, version } = stored;
 
-    // A request may contain read-only fields, but only with their current values.
-    let configuration = receiver.configuration(&id, &stream);
-    let submitted_fields = parse_body::<Map<_, _>>(&receiver.body)?;
-    for name in ["iss", "aud", "events_supported", "events_delivered"] {
-        let is_same_audience = |submitted: &Value| {
-            name == "aud" && single_audience(submitted) == configuration[name].as_str()
-        };
-        let is_unchanged =
-            |submitted: &Value| *submitted == configuration[name] || is_same_audience(submitted);
-        if submitted_fields.get(name).is_some_and(|submitted| !is_unchanged(submitted)) {
-            return Err(Violation::new(name, "can't be changed by receivers: leave it out").into());
-        }
-    }
+    check_read_only_fields(&receiver.body, &receiver.configuration(&id, &stream))?;
 
     let method = request.delivery.as_ref().and_then(|desired| desired.method.clone());
     if replace_all || request.delivery.is_some() {
         let delivery = receiver.validate_delivery(request.delivery, Some(&stream.delivery))?;
-        if delivery.url().is_some_and(|url| Some(url) != stream.delivery.url())
-            && !receiver.name.is_empty()
-        {
+        let has_new_push_url = delivery.url().is_some() && delivery.url() != stream.delivery.url();
+        if has_new_push_url && !receiver.name.is_empty() {
             // Record that the stream's owner has changed the push URL. Leave the flag unset while
             // the cluster's level is too low, because members on an older release can't store it.
             let node = &receiver.transmitter.services.node;
@@ -326,6 +323,20 @@ pub(super) async fn update_stream(receiver: ReceiverRequest, replace_all: bool) 
 
     receiver.store_stream(&id, Some(stream.clone()), version).await?;
     Ok(json_response(&receiver.configuration_response(&id, &stream, method)))
+}
+
+/// Fails if an update's `body` gives a read-only field another value than it has in `current`.
+fn check_read_only_fields(body: &[u8], current: &Value) -> Result<(), Problem> {
+    let submitted_fields: Map<String, Value> = parse_body(body)?;
+    for name in ["iss", "aud", "events_supported", "events_delivered"] {
+        let Some(submitted) = submitted_fields.get(name) else { continue };
+        let is_same_audience =
+            name == "aud" && single_audience(submitted) == current[name].as_str();
+        if *submitted != current[name] && !is_same_audience {
+            return Err(Violation::new(name, "can't be changed by receivers: leave it out").into());
+        }
+    }
+    Ok(())
 }
 
 /// Deletes a stream: `DELETE …/ssf/stream`.

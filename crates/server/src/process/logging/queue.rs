@@ -53,6 +53,7 @@ pub(super) fn start() -> io::Result<()> {
     Ok(())
 }
 
+/// Queues a log line, or writes it directly if there is no writer thread.
 pub(super) fn write(line: &[u8]) -> io::Result<()> {
     let Some(queue) = QUEUE.get() else { return io::stderr().write_all(line) };
     queue.push(line);
@@ -102,6 +103,8 @@ impl LogQueue {
         }
     }
 
+    /// Writes queued lines forever. Whenever the queue runs empty, wakes the threads that wait in
+    /// `flush`, and logs how many lines were dropped since the last such warning.
     fn run_writer(&self) {
         let mut reported_losses = 0;
         loop {
@@ -116,13 +119,18 @@ impl LogQueue {
             if content.bytes > 0 {
                 continue;
             }
+
             self.drained.notify_all();
-            let lines = content.lost_lines - reported_losses;
+            let new_losses = content.lost_lines - reported_losses;
+            // The warning below goes through this queue, so release the lock first.
             drop(content);
 
-            if lines > 0 && result.is_ok() {
-                reported_losses += lines;
-                tracing::warn!(lines, "log lines were dropped: check the program that reads them");
+            if new_losses > 0 && result.is_ok() {
+                reported_losses += new_losses;
+                tracing::warn!(
+                    lines = new_losses,
+                    "log lines were dropped: check the program that reads them"
+                );
             }
         }
     }
