@@ -417,27 +417,27 @@ impl LockWaiters {
     fn check_flights(&self, node: &Node, keys: impl IntoIterator<Item = (TenantId, LockName)>) {
         let now = Instant::now();
         for key in keys {
-            let waiters = self.tables.lock().single_flight_waiters.remove(&key).unwrap_or_default();
-            let mut still_waiting = Vec::new();
-            for waiter in waiters {
+            // The entry stays in the table, so that `handle_notice` schedules another lookup if the
+            // lock changes during this one. `expire_waiters` removes empty entries.
+            let waiters =
+                self.tables.lock().single_flight_waiters.get_mut(&key).map(std::mem::take);
+            for waiter in waiters.unwrap_or_default() {
                 let has_disconnected = waiter.caller.queue().is_none();
                 if has_disconnected {
                     continue;
                 }
                 match waiter.look_up_response(node, now) {
                     Some(response) => waiter.caller.respond(response),
-                    None => still_waiting.push(waiter),
+                    None => self.keep_waiting(key.clone(), waiter),
                 }
             }
+        }
+    }
 
-            if !still_waiting.is_empty() {
-                self.tables
-                    .lock()
-                    .single_flight_waiters
-                    .entry(key)
-                    .or_default()
-                    .extend(still_waiting);
-            }
+    /// Puts a waiter back into the table after a lookup that found no result.
+    fn keep_waiting(&self, key: (TenantId, LockName), waiter: FlightWaiter) {
+        if let Some(mut tables) = self.lock_unless_closed(&waiter.caller) {
+            tables.single_flight_waiters.entry(key).or_default().push(waiter);
         }
     }
 
