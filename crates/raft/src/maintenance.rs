@@ -1,5 +1,5 @@
 //! Background work: sweeps, lock expiry, level upgrades, clock corrections and log compaction.
-//! Backups are here too, since they are made from base files.
+//! Backups and repairs are here too, since they are made from base files.
 
 pub(crate) mod backup;
 pub(crate) mod base_permit;
@@ -8,6 +8,8 @@ pub(crate) mod compaction;
 pub(crate) mod file_checks;
 pub(crate) mod level_upgrade;
 pub(crate) mod lock_expiry;
+pub(crate) mod lost_state;
 pub(crate) mod revocation_sweep;
+pub(crate) mod state_repair;
 mod steps;
 pub(crate) mod sweeps;

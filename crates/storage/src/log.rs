@@ -279,7 +279,7 @@ impl RaftLog {
     /// to it. After each switch, preallocating another segment takes time and disk space.
     #[must_use]
     pub fn can_seal(&self) -> bool {
-        self.inner.shared.spare.is_ready()
+        self.inner.shared.allocator.is_ready()
     }
 
     /// Returns the existing entries in `from..to` with their indexes, in order: at most `bytes_max`
@@ -341,19 +341,19 @@ impl RaftLog {
     /// Makes the log leave `bytes` of disk space free for other files: it creates no segment that
     /// would use that space. The caller may update the shared value at any time.
     pub fn reserve_disk_space(&self, bytes: Arc<AtomicU64>) {
-        self.inner.shared.spare.reserve_disk_space(bytes);
+        self.inner.shared.allocator.reserve_disk_space(bytes);
     }
 
     /// Registers a callback that receives whether the disk is full, immediately and on every
     /// change. The callback must be quick. Only the first registration takes effect.
     pub fn on_full_disk(&self, callback: Box<dyn Fn(bool) + Send + Sync>) {
-        self.inner.shared.spare.on_full_change(callback);
+        self.inner.shared.allocator.on_full_change(callback);
     }
 
     /// Returns whether the disk is too full for the next segment; see [`LogStats::full`].
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
-        self.inner.shared.spare.full()
+        self.inner.shared.allocator.full()
     }
 
     /// Returns whether entries of `bytes` bytes can be written without blocking on a full disk.

@@ -82,9 +82,11 @@ mod gaps;
 mod import;
 mod install;
 mod layers;
+mod lost_state;
 mod marker;
 mod overlay;
 mod packed;
+mod rebuild;
 mod recovery;
 mod redo;
 mod repair;
@@ -109,6 +111,7 @@ pub use checkpoint::OVERDUE_PERCENT;
 pub use checkpointer::{Checkpointer, SyncLog};
 pub use error::{RowsError, StateError};
 pub use install::ReceivedBase;
+pub use lost_state::LostState;
 pub use marker::{Marker, MarkerError};
 pub use recovery::{Finding, OpenReport};
 pub use repair::UnrepairedDamage;
@@ -239,6 +242,8 @@ struct Inner {
     is_overdue: AtomicBool,
     /// Whether no older files remain from which the state could be rebuilt if the base is corrupt.
     base_is_only_copy: AtomicBool,
+    /// See [`State::needs_repair`].
+    needs_repair: AtomicBool,
     /// Whether some files don't use the current encryption, so that a new base must replace them.
     has_outdated_encryption: AtomicBool,
     /// The log index and digest of the state on disk. A checkpoint or an install holds this lock
@@ -310,6 +315,7 @@ impl State {
             is_installing_base: AtomicBool::new(false),
             is_overdue: AtomicBool::new(false),
             base_is_only_copy: AtomicBool::new(base_is_only_copy),
+            needs_repair: AtomicBool::new(false),
             has_outdated_encryption: AtomicBool::new(has_outdated_encryption),
             durable_marker: Mutex::new(marker),
             checkpointed_index,

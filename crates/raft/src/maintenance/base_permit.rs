@@ -28,9 +28,14 @@ pub(crate) struct BasePermit {
     /// requested the permit to do so. The time is postponed whenever the leader responds that
     /// another member holds the permit.
     waits_until: Mutex<Option<Instant>>,
-    /// The member that may currently write a large base file, and the time at which it last
-    /// requested that permit.
-    holder: Mutex<Option<(NodeId, Instant)>>,
+    holder: Mutex<Option<PermitHolder>>,
+}
+
+/// The member that may currently write a large base file.
+#[derive(Clone, Copy)]
+struct PermitHolder {
+    node: NodeId,
+    last_requested_at: Instant,
 }
 
 impl BasePermit {
@@ -64,11 +69,11 @@ impl BasePermit {
     /// returns `false`.
     pub(crate) fn record_report(&self, node: NodeId, is_wanted: bool) -> bool {
         let mut holder = self.holder.lock();
-        let is_taken = holder.is_some_and(|(other, requested_at)| {
-            other != node && requested_at.elapsed() < PERMIT_TTL
+        let is_taken = holder.is_some_and(|holder| {
+            holder.node != node && holder.last_requested_at.elapsed() < PERMIT_TTL
         });
         if !is_taken {
-            *holder = is_wanted.then(|| (node, Instant::now()));
+            *holder = is_wanted.then(|| PermitHolder { node, last_requested_at: Instant::now() });
         }
         is_taken
     }

@@ -20,13 +20,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use jeton_core::text::error_chain;
-use jeton_storage::state::OVERDUE_PERCENT;
+use jeton_storage::state::{OVERDUE_PERCENT, StateError, UnrepairedDamage};
 use jeton_storage::{background, disk};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::base_permit::BasePermit;
+use super::state_repair;
 use crate::host::worker;
 use crate::peer::parse_snapshot_index;
 use crate::replica::Replica;
@@ -50,6 +51,8 @@ const REPLAYED_LOG_DIVISOR: u64 = 8;
 /// entries of the closed segment to be applied.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(5);
 const SEAL_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a compaction waits for openraft to adopt a new base file as its snapshot.
+const SNAPSHOT_REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Builds base files, and purges the log entries that they cover.
 pub(crate) struct Compaction {
@@ -58,6 +61,8 @@ pub(crate) struct Compaction {
     pub(crate) permit: BasePermit,
     /// The size of the smallest base file for which a member waits for the [`BasePermit`].
     permit_bytes_min: u64,
+    /// Held during a repair of the state's files.
+    repair_lock: tokio::sync::Mutex<()>,
     base_files_built: AtomicU64,
     /// The total time spent building base files, in microseconds.
     base_micros: AtomicU64,
@@ -76,6 +81,7 @@ impl Compaction {
             disk_space,
             permit: BasePermit::default(),
             permit_bytes_min,
+            repair_lock: tokio::sync::Mutex::default(),
             base_files_built: 0.into(),
             base_micros: 0.into(),
         })
@@ -106,7 +112,7 @@ impl Compaction {
                 return;
             }
 
-            if let Err(error) = self.compact_if_due(is_lagging()).await {
+            if let Err(error) = self.compact_or_repair(is_lagging()).await {
                 let error = error_chain(&error);
                 tracing::error!(
                     %error,
@@ -156,6 +162,31 @@ impl Compaction {
     fn log_is_outdated(&self) -> bool {
         let Some(last_outdated) = self.replica.log().outdated_upto() else { return false };
         self.replica.state().base().is_none_or(|base| base.marker.index < last_outdated)
+    }
+
+    /// Reads all files of the state, repairs them, and returns the damage that remains.
+    pub(super) async fn repair_state(&self) -> io::Result<Option<UnrepairedDamage>> {
+        let _repairing = self.repair_lock.lock().await;
+        state_repair::verify_and_repair(&self.replica).await
+    }
+
+    /// Compacts if that is due, and repairs a damaged file that this or other work has run into.
+    /// Fails if the damage remains, because the log and the changes in memory would grow forever.
+    async fn compact_or_repair(&self, is_lagging: bool) -> io::Result<()> {
+        let result = self.compact_if_due(is_lagging).await;
+        // Check for the cause, too: another task may have finished the repair meanwhile.
+        let has_met_damage = result.as_ref().is_err_and(is_damage);
+        let state = self.replica.state();
+        if state.check().is_err() || !(has_met_damage || state.needs_repair()) {
+            return result;
+        }
+
+        match self.repair_state().await? {
+            None => Ok(()),
+            Some(UnrepairedDamage::Base(error) | UnrepairedDamage::Redo(error)) => {
+                Err(io::Error::other(error))
+            }
+        }
     }
 
     async fn compact_if_due(&self, is_lagging: bool) -> io::Result<()> {
@@ -320,7 +351,7 @@ impl Compaction {
         // snapshot.
         let to_io_error = |error: openraft::errors::Fatal<_>| io::Error::other(error.to_string());
         self.replica.raft().trigger().snapshot().await.map_err(to_io_error)?;
-        let waiter = self.replica.raft().wait(Some(Duration::from_secs(30)));
+        let waiter = self.replica.raft().wait(Some(SNAPSHOT_REGISTRATION_TIMEOUT));
         let snapshot_registered = waiter.metrics(
             |metrics| metrics.snapshot.is_some_and(|id| id.index() >= base.marker.index),
             "openraft notices the base",
@@ -375,6 +406,11 @@ impl Compaction {
         // The space that the log already occupies counts as available.
         RETAINED_LOG_BYTES_MAX.min(free.saturating_add(self.replica.log().bytes_since(0)) / 2)
     }
+}
+
+fn is_damage(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    cause.is_some_and(StateError::is_damage)
 }
 
 /// Deletes the state files that are older than the base file, and the partial files of interrupted

@@ -29,6 +29,12 @@ const LOG_REPAIR_INTERVAL: Duration = Duration::from_secs(3600);
 /// How long further refusals of a base file that was found intact cause no verification.
 const INTACT_BASE_TRUST_DURATION: Duration = Duration::from_secs(3600);
 
+const BASE_ADVICE: &str = "don't restart the node. It repairs the file once its disk has space \
+                           and another member can send a copy; if this lasts, replace the node";
+const REDO_ADVICE: &str = "free space if its disk is full; otherwise check the disk, and restart \
+                           the node, which repairs the file from its log";
+const LOG_ADVICE: &str =
+    "don't restart the node while it purges that file; if this problem lasts, replace the node";
 const REPLACEMENT_ADVICE: &str = "don't restart the node. Free space if its disk is full; \
                                   otherwise check the disk, and replace the node";
 
@@ -82,22 +88,14 @@ impl FileChecks {
         compaction: &Compaction,
         hand_over: impl Fn() -> F,
     ) {
-        let mut verify_at = Instant::now() + FIRST_VERIFICATION_DELAY;
+        let mut schedule = VerificationSchedule::new();
         let mut log_repair_at = Instant::now();
-        let mut intact_base: Option<IntactBase> = None;
-        let mut has_damage = false;
         loop {
             sleep(PRESENCE_CHECK_INTERVAL).await;
-            let refusal = replica.peers().take_snapshot_refusal();
-            let refusal = refusal.map(|reason| {
-                let advice = "if this lasts, check the disk and the log of the receiving node";
-                Trouble::new(TroubleKind::SnapshotRefused, reason, advice)
-            });
-            let index = replica.state().base().map(|base| base.marker.index);
-            let now = Instant::now();
-            let is_base_intact = intact_base.is_some_and(|base| base.covers(index, now));
-            let is_due = (refusal.is_some() && !is_base_intact) || now >= verify_at || has_damage;
-            if !is_due && has_all_files(replica).await {
+            let refusal = take_snapshot_refusal(replica);
+            let was_refused = refusal.is_some();
+            let base_index = replica.state().base().map(|base| base.marker.index);
+            if !schedule.is_due(base_index, was_refused) && has_all_files(replica).await {
                 *self.troubles.lock() = Vec::from_iter(refusal);
                 continue;
             }
@@ -106,15 +104,12 @@ impl FileChecks {
             let result = verify_and_repair(replica, compaction, &mut log_repair_at).await;
             // If no thread can be started, try again at the next check.
             let Ok(damage) = result else { continue };
-            verify_at = Instant::now() + VERIFICATION_INTERVAL;
             let pause = started_at.elapsed() * VERIFICATION_PAUSE_FACTOR;
-            has_damage = damage.is_some();
-            intact_base = (refusal.is_some() && !has_damage)
-                .then(|| IntactBase { index, verified_at: Instant::now() });
+            schedule.record_result(base_index, was_refused, damage.as_ref());
 
             let is_beyond_repair =
                 damage.as_ref().is_some_and(|damage| damage.kind == TroubleKind::RestartFails);
-            if refusal.is_some() && is_beyond_repair && replica.leads() {
+            if was_refused && is_beyond_repair && replica.leads() {
                 hand_over().await;
             }
 
@@ -122,6 +117,50 @@ impl FileChecks {
             sleep(pause.min(VERIFICATION_PAUSE_MAX)).await;
         }
     }
+}
+
+/// Decides when all files are read again.
+struct VerificationSchedule {
+    due_at: Instant,
+    intact_base: Option<IntactBase>,
+}
+
+impl VerificationSchedule {
+    fn new() -> Self {
+        Self { due_at: Instant::now() + FIRST_VERIFICATION_DELAY, intact_base: None }
+    }
+
+    /// `was_refused` means that a member has just refused the base file at `base_index`.
+    fn is_due(&self, base_index: Option<u64>, was_refused: bool) -> bool {
+        let now = Instant::now();
+        let is_base_intact = self.intact_base.is_some_and(|base| base.covers(base_index, now));
+        now >= self.due_at || (was_refused && !is_base_intact)
+    }
+
+    fn record_result(
+        &mut self,
+        base_index: Option<u64>,
+        was_refused: bool,
+        damage: Option<&Trouble>,
+    ) {
+        let now = Instant::now();
+        self.intact_base = None;
+        if damage.is_some() {
+            self.due_at = now;
+            return;
+        }
+
+        self.due_at = now + VERIFICATION_INTERVAL;
+        if was_refused {
+            self.intact_base = Some(IntactBase { index: base_index, verified_at: now });
+        }
+    }
+}
+
+fn take_snapshot_refusal(replica: &Replica) -> Option<Trouble> {
+    let reason = replica.peers().take_snapshot_refusal()?;
+    let advice = "if this lasts, check the disk and the log of the receiving node";
+    Some(Trouble::new(TroubleKind::SnapshotRefused, reason, advice))
 }
 
 async fn has_all_files(replica: &Replica) -> bool {
@@ -138,40 +177,38 @@ async fn verify_and_repair(
     compaction: &Compaction,
     log_repair_at: &mut Instant,
 ) -> io::Result<Option<Trouble>> {
-    let state = replica.state().clone();
+    let state_damage = compaction.repair_state().await?;
     let log = replica.log().clone();
-    let verify = move || {
+    let verify_log = move || {
         background::lower_priority();
-        (state.verify_and_repair(), log.verify())
+        log.verify().err()
     };
-    let (state_result, log_result) = worker::run("jeton-verify", verify).await?;
+    let log_damage = worker::run("jeton-verify", verify_log).await?;
 
-    let restart_fails = |error: &dyn std::error::Error, advice| {
-        let description = format!("its next start would fail: {}", error_chain(error));
-        Some(Trouble::new(TroubleKind::RestartFails, description, advice))
+    // If the state is intact, a new base file makes a damaged log segment unnecessary.
+    let can_repair_log = log_damage.is_some() && state_damage.is_none();
+    if can_repair_log && Instant::now() >= *log_repair_at {
+        *log_repair_at = Instant::now() + LOG_REPAIR_INTERVAL;
+        if let Err(error) = compaction.purge_damaged_log().await {
+            tracing::warn!(%error, "the damaged part of the log can't be purged yet");
+        }
+    }
+
+    let trouble = match (state_damage, log_damage) {
+        (None, None) => return Ok(None),
+        (None, Some(error)) => restart_fails(&error, LOG_ADVICE),
+        (Some(UnrepairedDamage::Base(error)), _) => restart_fails(&error, BASE_ADVICE),
+        (Some(UnrepairedDamage::Redo(_)), Some(error)) => restart_fails(&error, REPLACEMENT_ADVICE),
+        (Some(UnrepairedDamage::Redo(error)), None) => {
+            Trouble::new(TroubleKind::FileDamaged, error_chain(&error), REDO_ADVICE)
+        }
     };
-    Ok(match (state_result, log_result) {
-        (Ok(()), Ok(())) => None,
-        (Err(UnrepairedDamage::Base(error)), _) => restart_fails(&error, REPLACEMENT_ADVICE),
-        (Err(UnrepairedDamage::Redo(_)), Err(error)) => restart_fails(&error, REPLACEMENT_ADVICE),
-        (Err(UnrepairedDamage::Redo(error)), Ok(())) => {
-            let advice =
-                "check its disk, and restart the node, which repairs the file from its log";
-            Some(Trouble::new(TroubleKind::FileDamaged, error_chain(&error), advice))
-        }
-        (Ok(()), Err(error)) => {
-            // The state is intact, so a new base file makes the damaged segment unnecessary.
-            if Instant::now() >= *log_repair_at {
-                *log_repair_at = Instant::now() + LOG_REPAIR_INTERVAL;
-                if let Err(error) = compaction.purge_damaged_log().await {
-                    tracing::warn!(%error, "the damaged part of the log can't be purged yet");
-                }
-            }
-            let advice = "don't restart the node while it purges that file; if this problem lasts, \
-                          replace the node";
-            restart_fails(&error, advice)
-        }
-    })
+    Ok(Some(trouble))
+}
+
+fn restart_fails(error: &dyn std::error::Error, advice: &'static str) -> Trouble {
+    let description = format!("its next start would fail: {}", error_chain(error));
+    Trouble::new(TroubleKind::RestartFails, description, advice)
 }
 
 #[cfg(test)]

@@ -27,6 +27,13 @@ const PREDICATE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay before retrying a failed step.
 const STEP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// Why the leader proposes no further step for now.
+enum PauseReason {
+    /// No revocation is pending, or this node no longer leads.
+    NoWork,
+    StepFailed,
+}
+
 /// While this node is the leader, marks the families that revocations by predicate have revoked.
 /// The tenants take turns, and each tenant's oldest predicate is swept first.
 pub(crate) async fn run(replica: &Replica, writes: &Writes) {
@@ -43,57 +50,61 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
 
         checked_index = Some(applied_index);
         let run_step = || sweep_step(replica, writes, next_due(replica, &mut tenant_cursor));
-        let delay = steps::repeat(replica, run_step).await;
-        // A delay other than the normal poll interval means that a sweep step failed. Clear
-        // `checked_index`, so that the step is retried even if no new entry is applied.
-        if delay != PREDICATE_POLL_INTERVAL {
-            checked_index = None;
-        }
+        let delay = match steps::repeat(replica, run_step).await {
+            PauseReason::NoWork => PREDICATE_POLL_INTERVAL,
+            PauseReason::StepFailed => {
+                // Retry even if no new entry is applied.
+                checked_index = None;
+                STEP_RETRY_DELAY
+            }
+        };
         tokio::time::sleep(delay).await;
     }
 }
 
-/// Returns the pending sweep of the next tenant after `tenant_cursor`, and advances the cursor. If
-/// no sweep can run now, returns `Err` with the delay before the next check.
-fn next_due(replica: &Replica, tenant_cursor: &mut Option<TenantId>) -> Result<DueSweep, Duration> {
+/// Returns the pending sweep of the next tenant after `tenant_cursor`, and advances the cursor.
+fn next_due(
+    replica: &Replica,
+    tenant_cursor: &mut Option<TenantId>,
+) -> Result<DueSweep, PauseReason> {
     let next =
         replica.with_view(|rows, _| read::next_revocation_sweep(rows, tenant_cursor.as_ref()));
     let next = next.flatten().map_err(|error| {
         tracing::error!(%error, "the state could not be read");
-        STEP_RETRY_DELAY
+        PauseReason::StepFailed
     })?;
 
-    let Some(due_sweep) = next else { return Err(PREDICATE_POLL_INTERVAL) };
+    let Some(due_sweep) = next else { return Err(PauseReason::NoWork) };
     if !replica.leads_and_serves() {
-        return Err(PREDICATE_POLL_INTERVAL);
+        return Err(PauseReason::NoWork);
     }
     *tenant_cursor = Some(due_sweep.tenant.clone());
     Ok(due_sweep)
 }
 
-/// Proposes one step of the revocation sweep that `due_sweep` identifies. If no sweep is due or the
-/// proposal fails, returns `Done` with the delay after which the caller should look for work again.
+/// Proposes one step of the revocation sweep that `due_sweep` identifies.
 async fn sweep_step(
     replica: &Replica,
     writes: &Writes,
-    due_sweep: Result<DueSweep, Duration>,
-) -> StepOutcome<Duration> {
+    due_sweep: Result<DueSweep, PauseReason>,
+) -> StepOutcome<PauseReason> {
     let DueSweep { tenant, revocation, crowded } = match due_sweep {
         Ok(due) => due,
-        Err(delay) => return StepOutcome::Done(delay),
+        Err(reason) => return StepOutcome::Done(reason),
     };
 
     let rows_max = replica.config().revocation_step_rows;
     let sweep = SweepRevocation { tenant, revocation, rows_max };
-    // `Continue(n)` delays the next step by n times this step's work time. `crowded` means that
-    // many predicates are pending, so the sweep doesn't slow down for clients.
-    match writes.propose_internal(Operation::SweepRevocation(sweep)).await {
-        Ok(reply) if has_spent_budget(&reply, rows_max) => StepOutcome::Continue(BUSY_DELAY_FACTOR),
-        Ok(_) if writes.is_busy() && !crowded => StepOutcome::Continue(BUSY_DELAY_FACTOR),
-        Ok(_) => StepOutcome::Continue(1),
+    let reply = match writes.propose_internal(Operation::SweepRevocation(sweep)).await {
+        Ok(reply) => reply,
         Err(error) => {
             tracing::debug!(%error, "a step of a sweep failed");
-            StepOutcome::Done(STEP_RETRY_DELAY)
+            return StepOutcome::Done(PauseReason::StepFailed);
         }
-    }
+    };
+
+    // `crowded` means that many predicates are pending, so the sweep doesn't slow down for clients.
+    let should_slow_down = has_spent_budget(&reply, rows_max) || (writes.is_busy() && !crowded);
+    let delay_factor = if should_slow_down { BUSY_DELAY_FACTOR } else { 1 };
+    StepOutcome::Continue { delay_factor }
 }

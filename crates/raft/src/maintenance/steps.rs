@@ -1,4 +1,5 @@
-//! Runs the steps of a sweep, throttled so that client writes keep their throughput.
+//! Runs the steps of a sweep, throttled so that client writes keep their throughput. A *sweep*
+//! visits many rows, to remove or revoke them. Each *step* is one command that the leader proposes.
 //!
 //! The delay between steps depends on a step's work, not on network latency. So a leader with a
 //! distant quorum has several steps in flight, and sweeps as fast as a leader in a single data
@@ -16,8 +17,8 @@ use crate::replica::distances::{PACING_INTERVAL_MIN, REMOTE_ROUND_TRIP_MIN};
 /// The outcome of a sweep step.
 pub(super) enum StepOutcome<T> {
     /// The sweep has more work to do. The next step follows after a delay, which is the work time
-    /// of the finished step multiplied by the contained factor.
-    Continue(u32),
+    /// of the finished step multiplied by `delay_factor`.
+    Continue { delay_factor: u32 },
     /// The sweep has finished with this result.
     Done(T),
 }
@@ -44,11 +45,9 @@ where
         tokio::select! {
             biased;
             Some((outcome, elapsed)) = in_flight.next() => match outcome {
-                StepOutcome::Continue(factor) => {
-                    // `interval` is the time from the start of one step to the start of the next.
-                    // It consists of the step's work time and a delay of `factor` times that work
-                    // time.
-                    interval = Some(work_time(elapsed, replica) * (1 + factor));
+                StepOutcome::Continue { delay_factor } => {
+                    // The interval runs from start to start, so it includes the work itself.
+                    interval = Some(work_time(elapsed, replica) * (1 + delay_factor));
                 }
                 StepOutcome::Done(result) => return result,
             },

@@ -90,13 +90,13 @@ async fn sweep_expired_rows(replica: &Replica, writes: &Writes) -> Duration {
     let mut size = SweepStepSize::new(proposed_commands(writes), read_expiry_growth());
     let next_step = || {
         let is_quorum_near = replica.round_trip_times().call_latency() < REMOTE_ROUND_TRIP_MIN;
-        let (rows_max, clients_write) = if is_quorum_near {
+        let plan = if is_quorum_near {
             size.next_row_limit(proposed_commands(writes), read_expiry_growth)
         } else {
             // Even the largest step takes little time compared with a round trip to another region.
-            (limits::SWEEP_ROWS_MAX, false)
+            StepPlan { rows_max: limits::SWEEP_ROWS_MAX, are_clients_writing: false }
         };
-        sweep_step(replica, writes, rows_max, clients_write)
+        sweep_step(replica, writes, plan)
     };
     steps::repeat(replica, next_step).await
 }
@@ -114,6 +114,12 @@ fn has_expired_row(replica: &Replica) -> bool {
         return false;
     };
     replica.timestamp_source().estimate_cluster_time().is_some_and(|now| next_expiry <= now)
+}
+
+/// The size of one sweep step, and the load under which it runs.
+struct StepPlan {
+    rows_max: u32,
+    are_clients_writing: bool,
 }
 
 /// Chooses the number of rows for each sweep step: few while clients write, and more while the
@@ -157,7 +163,7 @@ impl SweepStepSize {
     }
 
     /// Returns the row limit for the next step, and whether clients are writing.
-    fn next_row_limit(&mut self, commands: u64, growth: impl FnOnce() -> i64) -> (u32, bool) {
+    fn next_row_limit(&mut self, commands: u64, growth: impl FnOnce() -> i64) -> StepPlan {
         if self.reviewed_at.elapsed() >= STEP_REVIEW_INTERVAL {
             self.adjust_rows_min(growth());
         }
@@ -182,35 +188,29 @@ impl SweepStepSize {
         // Add one to `commands` for the sweep step that is about to be proposed. Otherwise the next
         // call would count that step as a client's command.
         self.proposed_command_count = commands + 1;
-        (self.rows, self.last_client_write.is_some())
+        StepPlan { rows_max: self.rows, are_clients_writing: self.last_client_write.is_some() }
     }
 }
 
 /// Proposes one step of the expiry sweep. When the sweep is finished or can't continue, returns
 /// `Done` with the delay before the next sweep.
-async fn sweep_step(
-    replica: &Replica,
-    writes: &Writes,
-    rows_max: u32,
-    clients_write: bool,
-) -> StepOutcome<Duration> {
+async fn sweep_step(replica: &Replica, writes: &Writes, plan: StepPlan) -> StepOutcome<Duration> {
+    let StepPlan { rows_max, are_clients_writing } = plan;
     let period = replica.config().sweep_interval;
     if !replica.leads_and_serves() {
         return StepOutcome::Done(period);
     }
 
     let result = writes.propose_internal(Operation::Sweep(Sweep { rows_max })).await;
-    let is_costly = result.as_ref().is_ok_and(|reply| has_spent_budget(reply, rows_max));
-    // `more` means that the sweep is not finished. `Continue(n)` delays the next step by n times
-    // this step's work time.
-    match result.map(|reply| reply.outcome) {
-        Ok(Ok(Done::Swept { more: true, .. }))
-            if is_costly || clients_write || writes.is_busy() =>
-        {
-            StepOutcome::Continue(SWEEP_DELAY_FACTOR)
+    let Ok(reply) = result else { return StepOutcome::Done(period) };
+    match reply.outcome {
+        Ok(Done::Swept { more: true, .. }) => {
+            let should_pause =
+                has_spent_budget(&reply, rows_max) || are_clients_writing || writes.is_busy();
+            let delay_factor = if should_pause { SWEEP_DELAY_FACTOR } else { 0 };
+            StepOutcome::Continue { delay_factor }
         }
-        Ok(Ok(Done::Swept { more: true, .. })) => StepOutcome::Continue(0),
-        Ok(Ok(Done::Swept { reclaimed: 0, .. })) => StepOutcome::Done(period * SWEEP_IDLE_FACTOR),
+        Ok(Done::Swept { reclaimed: 0, .. }) => StepOutcome::Done(period * SWEEP_IDLE_FACTOR),
         _ => StepOutcome::Done(period),
     }
 }
@@ -229,7 +229,7 @@ mod tests {
     async fn sweep_batch_size_adapts_to_client_load() {
         let mut size = SweepStepSize::new(0, 0);
         let mut next_row_limit = |client_commands| {
-            size.next_row_limit(size.proposed_command_count + client_commands, || 0).0
+            size.next_row_limit(size.proposed_command_count + client_commands, || 0).rows_max
         };
         // The inputs are the numbers of client commands since the previous step, and the outputs
         // are the step sizes in rows. The size doubles while the cluster is idle. Under load, it is
@@ -250,7 +250,7 @@ mod tests {
         let mut rows = Vec::new();
         for growth in [-1, -2, 5, 5, 6, 7, 8, 9, 10, 4, 3] {
             sleep(STEP_REVIEW_INTERVAL).await;
-            rows.push(size.next_row_limit(size.proposed_command_count + 1, || growth).0);
+            rows.push(size.next_row_limit(size.proposed_command_count + 1, || growth).rows_max);
         }
         assert_eq!(rows, [17, 17, 33, 65, 129, 257, 513, 1_000, 1_000, 501, 251]);
     }

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::NodeComponents;
 use crate::health::status::Status;
 use crate::host::worker;
+use crate::maintenance::state_repair;
 use crate::peer::handler::{
     ClusterView, Forwarded, HealthReport, Introduction, IntroductionResponse, PeerHandler,
     ReadIndexError, ReportResponse,
@@ -185,6 +186,14 @@ impl PeerHandler for NodeComponents {
 
         *file.received_base.lock() = received;
         Ok(())
+    }
+
+    async fn stream_base(
+        &self,
+        to: NodeId,
+        index_min: u64,
+    ) -> std::io::Result<BoxStream<'static, std::io::Result<Bytes>>> {
+        state_repair::stream_base(&self.replica, to, index_min).await
     }
 
     async fn handle_introduction(&self, caller: Introduction) -> IntroductionResponse {

@@ -23,6 +23,7 @@ use crate::host::random::random;
 use crate::host::worker;
 use crate::leader::transfer::LeaderTransfer;
 use crate::maintenance::compaction::Compaction;
+use crate::maintenance::lost_state;
 use crate::membership::introductions::{Introductions, old_copy_message};
 use crate::membership::{Membership, certificate_names};
 use crate::peer::join_handler::JoinHandler;
@@ -31,7 +32,7 @@ use crate::peer::{PeerServer, RunningNode};
 use crate::read::Reads;
 use crate::replica::Replica;
 use crate::replica::seams::{Incoming, Seams};
-use crate::store::{Raft, stores};
+use crate::store::Raft;
 use crate::types::errors::{StartError, boxed};
 use crate::types::{Member, NodeId};
 use crate::write::Writes;
@@ -83,11 +84,15 @@ impl OpenedNode {
     /// tasks on the caller's Tokio runtime.
     pub(super) async fn finish(self) -> Result<(Arc<NodeComponents>, NodeResources), StartError> {
         let Self { config, mut seams, dir, connection_source, progress } = self;
+        let names = MemberNames::new(seams.tls.take());
+        if let Some(connector) = names.connector() {
+            seams.connector = connector;
+        }
 
         // If the data directory already has a cluster id and a node id, it may contain a log. Open
         // the log now, because a node with a log must refuse offers of membership.
         let opened_stores = match dir.current_stamp() {
-            Some(_) => Some(stores::open(&config, &seams.disk, &dir, seams.index_bytes_min).await?),
+            Some(_) => Some(lost_state::open_or_repair(&config, &seams, &dir).await?),
             None => None,
         };
 
@@ -96,10 +101,6 @@ impl OpenedNode {
         // Start the peer server first: other nodes call it while the cluster is being formed.
         let local_member =
             Member { peer_addr: config.peer_addr.clone(), client_addr: config.client_addr.clone() };
-        let names = MemberNames::new(seams.tls.take());
-        if let Some(connector) = names.connector() {
-            seams.connector = connector;
-        }
         let boot_id = random().map(u64::from_ne_bytes).map_err(StartError::Thread)?;
         let join_handler = Arc::new(
             JoinHandler::new(Arc::clone(&dir), local_member, is_formed, boot_id)
@@ -138,7 +139,7 @@ impl OpenedNode {
 
         let stores = match opened_stores {
             Some(stores) => stores,
-            None => stores::open(&config, &seams.disk, &dir, seams.index_bytes_min).await?,
+            None => lost_state::open_or_repair(&config, &seams, &dir).await?,
         };
 
         // Mark the log and the state as belonging to this node. Only then may the node vote.

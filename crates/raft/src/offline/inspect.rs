@@ -333,44 +333,11 @@ impl Inspection {
             }
         };
 
-        let log = self.log.as_ref().map(RaftLog::state);
-        let last_log_index = log.and_then(|log| log.last.max(log.purged.map(|(index, _)| index)));
         for finding in &report.findings {
-            // Count the damage that was repaired without any loss of data.
-            let is_repaired = match finding {
-                Finding::RowsDamaged { .. } => true,
-                // The damaged file held the state up to log entry `index`, and the log was fsynced
-                // that far before the file was written. No data is lost if the log still extends to
-                // that entry.
-                Finding::RedoDamaged { index, .. } | Finding::BaseDamaged { index, .. } => {
-                    last_log_index.is_some_and(|last| last >= *index)
-                }
-                _ => false,
-            };
-            if is_repaired {
+            if self.is_repaired(finding) {
                 self.repaired_count += 1;
             }
-
-            match finding {
-                Finding::CheckpointFinished { index } => self.notes.push(format!(
-                    "a checkpoint at index {index} was interrupted: the next start finishes it"
-                )),
-                Finding::BaseAhead { base, rows } => self.notes.push(format!(
-                    "the base file is at index {base}, ahead of the rows ({rows:?}): the next \
-                     start rebuilds the rows from it"
-                )),
-                Finding::RowsDamaged { reason } => self.problems.push(format!(
-                    "the rows are damaged: {reason}; the next start rebuilds them from the base \
-                     file and the log. Shown here are the rebuilt ones"
-                )),
-                Finding::RedoDamaged { index, reason } => self.problems.push(format!(
-                    "redo-{index} is damaged: {reason}; the log still has its content"
-                )),
-                Finding::BaseDamaged { index, reason } => {
-                    self.problems.push(format!("base-{index} is damaged: {reason}"));
-                }
-                other => self.problems.push(format!("{other:?}")),
-            }
+            self.record_finding(finding);
         }
 
         // Verify the whole base file: if the rows are intact, opening the state has read only the
@@ -383,6 +350,45 @@ impl Inspection {
 
         self.state = Some(state);
         Ok(())
+    }
+
+    /// Returns whether `finding` is damage that has cost no data.
+    fn is_repaired(&self, finding: &Finding) -> bool {
+        match finding {
+            Finding::RowsDamaged { .. } => true,
+            // The damaged file held the state up to log entry `index`, and the log was fsynced that
+            // far before the file was written. No data is lost if the log still reaches that entry.
+            Finding::RedoDamaged { index, .. } | Finding::BaseDamaged { index, .. } => {
+                let Some(log) = self.log.as_ref().map(RaftLog::state) else { return false };
+                let purged_index = log.purged.map(|(index, _)| index);
+                log.last.max(purged_index).is_some_and(|last| last >= *index)
+            }
+            _ => false,
+        }
+    }
+
+    /// Describes `finding` as a problem if it is damage, and otherwise as a note.
+    fn record_finding(&mut self, finding: &Finding) {
+        match finding {
+            Finding::CheckpointFinished { index } => self.notes.push(format!(
+                "a checkpoint at index {index} was interrupted: the next start finishes it"
+            )),
+            Finding::BaseAhead { base, rows } => self.notes.push(format!(
+                "the base file is at index {base}, ahead of the rows ({rows:?}): the next \
+                 start rebuilds the rows from it"
+            )),
+            Finding::RowsDamaged { reason } => self.problems.push(format!(
+                "the rows are damaged: {reason}; the next start rebuilds them from the base \
+                 file and the log. Shown here are the rebuilt ones"
+            )),
+            Finding::RedoDamaged { index, reason } => self
+                .problems
+                .push(format!("redo-{index} is damaged: {reason}; the log still has its content")),
+            Finding::BaseDamaged { index, reason } => {
+                self.problems.push(format!("base-{index} is damaged: {reason}"));
+            }
+            other => self.problems.push(format!("{other:?}")),
+        }
     }
 
     /// Checks that the log, the state and the `STAMP` file belong to the same node, and that no

@@ -4,6 +4,7 @@
 mod acknowledgements;
 pub(crate) mod commit_notice;
 pub(crate) mod connect;
+mod fetch_base;
 pub(crate) mod forward;
 pub(crate) mod log_recipients;
 mod member_channel;

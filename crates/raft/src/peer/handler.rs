@@ -112,6 +112,16 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// file, and the leader sends it again.
     async fn verify_snapshot(&self, received: &Snapshot) -> Result<(), String>;
 
+    /// Returns the chunks of a base file that covers the log up to `_index_min`, with which member
+    /// `_to` repairs its state.
+    async fn stream_base(
+        &self,
+        _to: NodeId,
+        _index_min: u64,
+    ) -> std::io::Result<BoxStream<'static, std::io::Result<Bytes>>> {
+        Err(std::io::ErrorKind::Unsupported.into())
+    }
+
     /// Returns all members, including learners, and the leader if known, for a probe response.
     fn cluster_view(&self) -> ClusterView;
 

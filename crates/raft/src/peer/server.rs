@@ -226,6 +226,7 @@ fn decode_stream<M: Send + 'static, T: Send + 'static>(
 impl<H: PeerHandler> RaftService for PeerServer<H> {
     type AppendStream = BoxStream<'static, Result<pb::AppendResponse, Status>>;
     type HeldVoteStream = BoxStream<'static, Result<pb::HeldVoteResponse, Status>>;
+    type FetchBaseStream = BoxStream<'static, Result<pb::FetchBaseResponse, Status>>;
     type SnapshotStream = BoxStream<'static, Result<pb::SnapshotResponse, Status>>;
 
     async fn append(
@@ -330,6 +331,19 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
                 handler.persisted_vote().map_err(|error| Status::unavailable(error.to_string()))?;
             Ok(pb::HeldVoteResponse { vote: vote.as_ref().map(vote_to_pb) })
         });
+        Ok(Response::new(responses.take_until(self.wait_for_stop()).boxed()))
+    }
+
+    async fn fetch_base(
+        &self,
+        request: Request<pb::FetchBaseRequest>,
+    ) -> RpcResult<Self::FetchBaseStream> {
+        let (node, from) = self.authorize_request(&request)?;
+        let to_status = |error: std::io::Error| Status::failed_precondition(error.to_string());
+        let chunks = node.handler.stream_base(from, request.get_ref().index_min).await;
+        let responses = chunks
+            .map_err(to_status)?
+            .map(move |chunk| chunk.map(|data| pb::FetchBaseResponse { data }).map_err(to_status));
         Ok(Response::new(responses.take_until(self.wait_for_stop()).boxed()))
     }
 

@@ -39,7 +39,7 @@ use crate::types::encoding::{
     decode_log_id, decode_record, decode_record_header, decode_vote, encode_log_id, encode_record,
     encode_vote,
 };
-use crate::types::{Entry, LogId, Payload, Proposal, TypeConfig, Vote};
+use crate::types::{Entry, LogId, NodeId, Payload, Proposal, TypeConfig, Vote};
 
 /// Size limit of one read of entries to apply.
 const READ_BYTES_MAX: usize = 2 * 1024 * 1024;
@@ -164,6 +164,56 @@ impl LogStore {
         while shared.decoded_cache.front().is_some_and(|(id, _)| id.index() < index) {
             shared.decoded_cache.pop_front();
         }
+    }
+
+    /// Prepares the log of node `own_id` for another member's base file, whose last entry is the
+    /// committed entry `base_id`. Consensus must not be running.
+    ///
+    /// Does what an append from that entry's leader would do: raises an older vote to that leader,
+    /// and removes entries that contradict `base_id` and so can never be committed.
+    pub(crate) async fn prepare_for_base(
+        &mut self,
+        base_id: LogId,
+        own_id: NodeId,
+    ) -> io::Result<()> {
+        let leader_id = *base_id.committed_leader_id();
+        let is_vote_older = self.persisted_vote().is_none_or(|vote| vote.leader_id < leader_id);
+        if is_vote_older && leader_id.node_id == own_id {
+            return Err(io::Error::other("the log lacks this node's own vote: it is an old copy"));
+        }
+
+        let first_conflict = self.first_conflict_with(base_id)?;
+        let committed_index = self.shared.lock().committed.map(|id| id.index());
+        if first_conflict.is_some() && first_conflict <= committed_index {
+            return Err(io::Error::other("the base file contradicts a committed entry"));
+        }
+
+        if is_vote_older {
+            self.save_vote(&Vote { leader_id, committed: true }).await?;
+        }
+        let Some(first_conflict) = first_conflict else { return Ok(()) };
+        let (callback, write_finished) = completion_channel();
+        self.log.truncate_from(first_conflict, callback);
+        write_finished.await
+    }
+
+    /// Returns the index of the first entry that can't be in one log with the entry `committed`:
+    /// another entry at its index, or an earlier entry from a later leader.
+    fn first_conflict_with(&self, committed: LogId) -> io::Result<Option<u64>> {
+        let state = self.log.state();
+        let Some((first, last)) = state.first.zip(state.last) else { return Ok(None) };
+
+        let mut first_conflict = None;
+        for index in (first..=last.min(committed.index())).rev() {
+            let entries = self.read_entries(index, index + 1, READ_BYTES_MAX)?;
+            let Some(id) = entries.first().map(|entry| entry.log_id) else { break };
+            let may_precede = index < committed.index() && id < committed;
+            if may_precede || id == committed {
+                break;
+            }
+            first_conflict = Some(index);
+        }
+        Ok(first_conflict)
     }
 
     /// Returns the persisted vote. A new vote is visible here before openraft sends it to any peer.

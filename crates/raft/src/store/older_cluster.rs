@@ -32,7 +32,7 @@ pub(crate) struct OlderClusterState {
     dir: Arc<DataDir>,
     older_cluster: OnceLock<ClusterId>,
     is_stored: AtomicBool,
-    /// The content of the `DOUBLES` file.
+    /// The content of the `DOUBLES` file. A *double* is an older cluster of the same deployment.
     doubles: Mutex<Vec<ClusterId>>,
 }
 
@@ -40,28 +40,19 @@ impl OlderClusterState {
     /// Reads the older cluster's id from the `YIELDED` file. Removes the file if that id is in
     /// `accepted`, the clusters that the operator allows to coexist with this one.
     pub(crate) fn open(dir: &Arc<DataDir>, accepted: &[ClusterId]) -> io::Result<Self> {
-        let file = dir.path().join(YIELDED);
-        let mut older_cluster = OnceLock::new();
-        if dir.disk().exists(&file)? {
-            let bytes = dir.disk().open_to_read(&file)?.read_all()?;
-            match hex::decode_array(String::from_utf8_lossy(&bytes).trim()).map(ClusterId) {
-                Some(older) if !accepted.contains(&older) => older_cluster = older.into(),
-                // The operator has accepted the older cluster. Passing `None` removes the file.
-                Some(_) => dir.yield_to(None).map_err(io::Error::other)?,
-                None => {
-                    let message = format!(
-                        "{} is damaged. It named an older cluster that this one had met: remove \
-                         the file only if this is the cluster to keep",
-                        file.display()
-                    );
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, message));
-                }
+        let older_cluster = match read_older_cluster(dir)? {
+            Some(older) if accepted.contains(&older) => {
+                // Passing `None` removes the file.
+                dir.yield_to(None).map_err(io::Error::other)?;
+                OnceLock::new()
             }
-        }
+            Some(older) => OnceLock::from(older),
+            None => OnceLock::new(),
+        };
 
         Ok(Self {
             dir: Arc::clone(dir),
-            is_stored: older_cluster.get().is_some().into(),
+            is_stored: AtomicBool::new(older_cluster.get().is_some()),
             doubles: Mutex::new(read_doubles(dir)?),
             older_cluster,
         })
@@ -129,6 +120,23 @@ impl OlderClusterState {
         );
         Some(Trouble::new(TroubleKind::OlderCluster, description, &advice))
     }
+}
+
+fn read_older_cluster(dir: &DataDir) -> io::Result<Option<ClusterId>> {
+    let file = dir.path().join(YIELDED);
+    if !dir.disk().exists(&file)? {
+        return Ok(None);
+    }
+    let bytes = dir.disk().open_to_read(&file)?.read_all()?;
+    let Some(id) = hex::decode_array(String::from_utf8_lossy(&bytes).trim()) else {
+        let message = format!(
+            "{} is damaged. It named an older cluster that this one had met: remove the file only \
+             if this is the cluster to keep",
+            file.display()
+        );
+        return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+    };
+    Ok(Some(ClusterId(id)))
 }
 
 fn read_doubles(dir: &DataDir) -> io::Result<Vec<ClusterId>> {

@@ -11,6 +11,7 @@
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
@@ -318,6 +319,14 @@ impl StateMachine {
     pub(crate) async fn build_base(&self) -> io::Result<bool> {
         self.checkpoint().await?;
         self.build_base_from_checkpoint().await
+    }
+
+    /// Replaces damaged files by a new base file: see [`State::rebuild_base`].
+    pub(crate) async fn rebuild_base(&self, peer_base: Option<PathBuf>) -> io::Result<()> {
+        let state = self.state.clone();
+        let sync_log = Arc::clone(&self.sync_log);
+        let rebuild = move || state.rebuild_base(peer_base.as_deref(), sync_log.as_ref());
+        worker::run("jeton-repair", rebuild).await?.map_err(to_io_error)
     }
 
     /// Builds a base file of the last checkpoint.

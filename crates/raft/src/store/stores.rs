@@ -12,7 +12,7 @@ use jeton_storage::data_dir::{DataDir, Incarnation};
 use jeton_storage::disk::Disk;
 use jeton_storage::log::{LogOptions, LogState, RaftLog};
 use jeton_storage::ownership::NodeDirs;
-use jeton_storage::state::{State, StateOptions};
+use jeton_storage::state::{LostState, State, StateOptions};
 
 use super::apply_watch::ApplyWatchdog;
 use super::older_cluster::OlderClusterState;
@@ -38,13 +38,12 @@ pub(crate) struct ClaimedStores {
     pub(crate) watchdog: Option<Arc<ApplyWatchdog>>,
 }
 
-/// Opens the log and the state. Fails if they don't belong to this node.
-pub(crate) async fn open(
+/// Opens the log. [`open_state`] then checks that it belongs to this node.
+pub(crate) async fn open_log(
     config: &NodeConfig,
     disk: &Arc<dyn Disk>,
     dir: &Arc<DataDir>,
-    index_bytes_min: u64,
-) -> Result<Stores, StartError> {
+) -> Result<RaftLog, StartError> {
     let disk = Arc::clone(disk);
     let config = config.clone();
     let dir = Arc::clone(dir);
@@ -70,17 +69,34 @@ pub(crate) async fn open(
             LogOptions { segment_bytes: config.segment_bytes, cache_bytes, ..defaults };
         let (log, _) = RaftLog::open(Arc::clone(&disk), &log_dir, log_options)
             .map_err(boxed(StartError::Log))?;
+        Ok(log)
+    };
 
+    worker::run("jeton-open", open).await.map_err(StartError::Thread)?
+}
+
+/// Opens the state. Fails if it doesn't match `log`, or if either belongs to another node.
+pub(crate) async fn open_state(
+    config: &NodeConfig,
+    disk: &Arc<dyn Disk>,
+    dir: &Arc<DataDir>,
+    log: RaftLog,
+    index_bytes_min: u64,
+) -> Result<Stores, StartError> {
+    let disk = Arc::clone(disk);
+    let config = config.clone();
+    let dir = Arc::clone(dir);
+
+    let open = move || {
+        let log_dir = log_dir(&config);
+        let state_dir = state_dir(&config);
+        let node_dirs = NodeDirs { dir: &dir, log: &log_dir, state: &state_dir };
         let options = StateOptions {
             engine: config.state_engine,
             memory_bytes: config.state_memory_bytes,
             overlay_bytes_max: config.overlay_bytes_max,
             checkpoint_bytes: config.checkpoint_bytes,
-            // Vary the amount of changed data that triggers a checkpoint by node id, so that the
-            // members don't all write their checkpoints at the same time.
-            checkpoint_stagger_percent: dir
-                .current_stamp()
-                .map_or(0, |stamp| (stamp.node % 7 * 4) as usize),
+            checkpoint_stagger_percent: checkpoint_stagger_percent(&dir),
             indexed_bytes_min: Some(index_bytes_min),
         };
         let (state, report) =
@@ -88,7 +104,6 @@ pub(crate) async fn open(
         if report.rebuilt || !report.findings.is_empty() {
             tracing::warn!(rebuilt = report.rebuilt, findings = ?report.findings, "state repaired");
         }
-        log.reserve_disk_space(state.reserved_disk_bytes());
 
         // Check that the log and the state belong together.
         let base_index = state.base().map(|base| base.marker.index);
@@ -106,10 +121,51 @@ pub(crate) async fn open(
         {
             return Err(boxed(StartError::State)(error));
         }
+        log.reserve_disk_space(state.reserved_disk_bytes());
         Ok(Stores { log, state })
     };
 
     worker::run("jeton-open", open).await.map_err(StartError::Thread)?
+}
+
+/// Returns by how much this node lowers its checkpoint thresholds. The value depends on the node
+/// id, so that the members don't all write their checkpoints at the same time.
+fn checkpoint_stagger_percent(dir: &DataDir) -> usize {
+    const DISTINCT_VALUES: u64 = 7;
+    const STEP_PERCENT: u64 = 4;
+    let node = dir.current_stamp().map_or(0, |stamp| stamp.node);
+    (node % DISTINCT_VALUES * STEP_PERCENT) as usize
+}
+
+/// Marks the directory of a state that doesn't open as this node's, so that it can take another
+/// member's base file. Fails if the log has lost entries, too, or if a part is another node's.
+pub(crate) async fn claim_lost_state(
+    config: &NodeConfig,
+    disk: &Arc<dyn Disk>,
+    dir: &Arc<DataDir>,
+    log: &RaftLog,
+    incarnation: Incarnation,
+) -> Result<LostState, StartError> {
+    let disk = Arc::clone(disk);
+    let dir = Arc::clone(dir);
+    let log = log.clone();
+    let log_dir = log_dir(config);
+    let state_dir = state_dir(config);
+
+    let claim = move || {
+        let state = LostState::new(disk, &state_dir).map_err(boxed(StartError::State))?;
+        let node_dirs = NodeDirs { dir: &dir, log: &log_dir, state: &state_dir };
+        let has_state = state.last_index().is_some();
+        node_dirs.check(&log, has_state).map_err(boxed(StartError::Ownership))?;
+
+        let continuity = check_continuity(&log.state(), state.last_index(), state.base_index());
+        if let Err(error @ StartError::LogLost { .. }) = continuity {
+            return Err(error);
+        }
+        node_dirs.claim(&log, incarnation).map_err(boxed(StartError::Ownership))?;
+        Ok(state)
+    };
+    worker::run("jeton-claim", claim).await.map_err(StartError::Thread)?
 }
 
 impl Stores {

@@ -16,7 +16,8 @@ use jeton_storage::log::{LogOptions, RaftLog};
 use jeton_storage::state::{Checkpointer, State, StateOptions};
 use openraft::StorageError;
 use openraft::storage::{
-    EntryResponder, RaftLogReader as _, RaftLogStorageExt as _, RaftStateMachine as _,
+    EntryResponder, RaftLogReader as _, RaftLogStorage as _, RaftLogStorageExt as _,
+    RaftStateMachine as _,
 };
 use openraft::testing::log::{StoreBuilder, Suite};
 use tempfile::TempDir;
@@ -24,7 +25,7 @@ use tempfile::TempDir;
 use crate::store::applier::{Applier, EntryChunk};
 use crate::store::log_store::LogStore;
 use crate::store::state_machine::{MarkerForm, StateMachine};
-use crate::types::{Entry, Payload, Proposal, TypeConfig, log_id};
+use crate::types::{Entry, Payload, Proposal, TypeConfig, log_id, vote};
 
 /// Builds test stores. Holds the state's memory budget in bytes.
 struct TestStoreBuilder(usize);
@@ -195,5 +196,42 @@ async fn backlog_of_entries_stays_in_the_log_until_it_is_applied() {
     log.load_payloads(&mut chunk).await.unwrap();
     for (index, (entry, _)) in (0..).zip(&chunk) {
         assert!(payload_bytes(entry) == content(index), "entry {index}");
+    }
+}
+
+/// Returns a log whose entries 0 to 3 have the terms 1, 1, 3 and 3. Entry 1 is committed, and the
+/// vote is of term 4. The leader of each term has the term's number as its id.
+async fn log_with_uncommitted_tail() -> (StoreResources, LogStore) {
+    let (guard, mut log, _) = TestStoreBuilder(LARGE_MEMORY_BYTES).build().await.unwrap();
+    let entries = (0..).zip([1, 1, 3, 3]).map(|(index, term)| lease_entry(term, index, 0).0);
+    log.blocking_append(entries.collect::<Vec<_>>()).await.unwrap();
+    log.save_committed(Some(log_id(1, 1, 1))).await.unwrap();
+    log.save_vote(&vote(4, 4, false)).await.unwrap();
+    (guard, log)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn peer_base_removes_only_contradicting_entries_and_never_lowers_the_vote() {
+    let own_vote = vote(4, 4, false);
+    for (base_id, last_index, expected_vote) in [
+        (log_id(1, 1, 1), 3, own_vote),
+        (log_id(3, 3, 9), 3, own_vote),
+        (log_id(2, 2, 9), 1, own_vote),
+        (log_id(5, 5, 3), 2, vote(5, 5, true)),
+    ] {
+        let (_guard, mut log) = log_with_uncommitted_tail().await;
+        log.prepare_for_base(base_id, 7).await.unwrap();
+        assert_eq!(log.last_log_id().unwrap().unwrap().index(), last_index, "{base_id}");
+        assert_eq!(log.persisted_vote(), Some(expected_vote), "{base_id}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn peer_base_is_refused_if_it_contradicts_a_commit_or_reveals_a_lost_vote() {
+    let (_guard, mut log) = log_with_uncommitted_tail().await;
+    for base_id in [log_id(5, 5, 1), log_id(7, 7, 9)] {
+        log.prepare_for_base(base_id, 7).await.unwrap_err();
+        assert_eq!(log.last_log_id().unwrap(), Some(log_id(3, 3, 3)));
+        assert_eq!(log.persisted_vote(), Some(vote(4, 4, false)));
     }
 }

@@ -126,7 +126,8 @@ pub enum StartError {
     /// The state is gone, and the log does not reach back far enough to rebuild it.
     #[error(
         "the state is at {applied:?}, but the log begins after {purged}: this node's data is \
-         lost. Remove it from the cluster, move its data aside, and add it as a new node"
+         lost. Start it while a member that --join names is running, so that it can fetch the \
+         state. Or remove it from the cluster, move its data aside, and add it as a new node"
     )]
     StateLost { applied: Option<u64>, purged: u64 },
     /// The log is missing or truncated, so votes and entries that other nodes rely on are lost.

@@ -1,10 +1,15 @@
-//! Tests of files that are damaged or deleted while their node runs.
+//! Tests of files that are damaged or deleted, and of their repair.
 
-use jeton_raft::{Consistency, Health, Member, Node};
+use std::path::{Path, PathBuf};
+
+use jeton_core::ids::Generation;
+use jeton_raft::{Consistency, Health, Member, Node, StartError};
 use jeton_storage::disk::{Disk as _, RealDisk};
+use jeton_storage::state::StateEngine;
 
 use crate::harness::{
-    Cluster, NodeSlot, create_tenant_and_family, poll_delay, read, start_single_node, test_deadline,
+    Cluster, NodeSlot, create_tenant_and_family, poll_delay, propose_with_retry, read,
+    start_single_node, test_deadline,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,4 +74,118 @@ async fn running_node_replaces_a_damaged_log_so_that_it_can_restart() {
     cluster.restart(0).await;
     read(&cluster.nodes[0], &family, Consistency::Linearizable).await.unwrap();
     cluster.stop().await;
+}
+
+/// Leaves a node with a corrupt base file, no fallback and a purged log. Returns the file's path.
+async fn corrupt_only_base(cluster: &Cluster, index: usize) -> PathBuf {
+    let node = &cluster.nodes[index];
+    node.read_point(Consistency::Linearizable, test_deadline()).await.unwrap();
+    node.rebase().await.unwrap();
+    let (base_index, _) = node.status().base.unwrap();
+    let deadline = test_deadline();
+    while node.status().first_log <= base_index {
+        poll_delay(deadline).await;
+    }
+
+    // Delete the fallback without the node's knowledge, or it would build the next base at once.
+    let dir = cluster.slots[index].config().data_dir.join("state");
+    for name in RealDisk.list(&dir).unwrap().iter().filter(|name| name.starts_with("redo-")) {
+        RealDisk.remove(&dir.join(name)).unwrap();
+    }
+    let base = dir.join(format!("base-{base_index:020}"));
+    corrupt_rows(&base);
+    base
+}
+
+fn corrupt_rows(path: &Path) {
+    let file = RealDisk.open(path).unwrap();
+    file.write_at(b"damage", file.len().unwrap() - 100).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn running_leader_repairs_its_only_base_file_from_a_follower() {
+    for engine in [StateEngine::Native, StateEngine::Sled] {
+        let mut cluster =
+            Cluster::start_with_config(3, |_, config, _| config.state_engine = engine).await;
+        let family = create_tenant_and_family(&cluster.nodes[0]).await;
+        let leader = cluster.leader().await;
+        let base = corrupt_only_base(&cluster, leader).await;
+        propose_with_retry(&cluster.nodes[leader], family.rotate().0).await;
+
+        // The build runs into the damage, unless a periodic check has repaired it already.
+        let _ = cluster.nodes[leader].rebase().await;
+        let deadline = test_deadline();
+        while base.exists() {
+            poll_delay(deadline).await;
+        }
+        assert_eq!(cluster.nodes[leader].status().health, Health::Serving);
+
+        cluster.restart(leader).await;
+        let view = read(&cluster.nodes[leader], &family, Consistency::Linearizable).await.unwrap();
+        assert_eq!(view.generation, Generation(1));
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn starting_node_fetches_a_lost_state_and_stays_a_voter() {
+    let mut cluster = Cluster::start(3).await;
+    let mut family = create_tenant_and_family(&cluster.nodes[0]).await;
+    let damaged = cluster.leader().await;
+    let other = (damaged + 1) % 3;
+    let base = corrupt_only_base(&cluster, damaged).await;
+    cluster.nodes[damaged].shutdown().await;
+    let (rotate, next) = family.rotate();
+    propose_with_retry(&cluster.nodes[other], rotate).await;
+    family.head = next;
+
+    // The others are ahead, in a later term. Only the damaged file's header has their addresses.
+    cluster.try_restart_with_config(damaged, |config, _| config.join.clear()).await.unwrap();
+    let view = read(&cluster.nodes[damaged], &family, Consistency::Linearizable).await.unwrap();
+    assert_eq!(view.generation, Generation(1));
+
+    // Now the whole directory of the state is gone.
+    cluster.nodes[damaged].shutdown().await;
+    RealDisk.remove_dir_all(base.parent().unwrap()).unwrap();
+    cluster
+        .try_restart_with_config(damaged, |config, _| config.state_engine = StateEngine::Sled)
+        .await
+        .unwrap();
+
+    cluster.nodes[other].shutdown().await;
+    propose_with_retry(&cluster.nodes[damaged], family.rotate().0).await;
+    let view = read(&cluster.nodes[damaged], &family, Consistency::Linearizable).await.unwrap();
+    assert_eq!(view.generation, Generation(2));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_without_peers_keeps_its_damaged_base_file_and_refuses_to_start() {
+    let mut cluster = Cluster::start(1).await;
+    create_tenant_and_family(&cluster.nodes[0]).await;
+    let base = corrupt_only_base(&cluster, 0).await;
+
+    let error = cluster.try_restart(0, |_| {}).await.unwrap_err();
+    assert!(matches!(error, StartError::State(_)), "{error}");
+    assert!(base.exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn single_node_replaces_a_corrupt_redo_file_without_a_restart() {
+    let (slot, node) = start_single_node().await;
+    let family = create_tenant_and_family(&node).await;
+    node.checkpoint().await.unwrap();
+    let dir = slot.config().data_dir.join("state");
+    let names = RealDisk.list(&dir).unwrap();
+    let redo = dir.join(names.iter().find(|name| name.starts_with("redo-")).unwrap());
+
+    corrupt_rows(&redo);
+    node.rebase().await.unwrap_err();
+    let deadline = test_deadline();
+    while redo.exists() {
+        poll_delay(deadline).await;
+    }
+    node.rebase().await.unwrap();
+    read(&node, &family, Consistency::Linearizable).await.unwrap();
+    node.shutdown().await;
 }

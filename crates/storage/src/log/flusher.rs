@@ -1,7 +1,7 @@
 //! Group commit: the queue of pending writes, and the thread that writes and fsyncs them in
 //! batches.
 //!
-//! Each queued write gets a sequence number, also called its *ticket*. Writes become durable in
+//! Each queued write gets the next number, which is its *ticket*. Writes become durable in
 //! that order, so one number shows which writes have been fsynced.
 //!
 //! Lock order: `writer`, then `queue_state`, then `index`. Callbacks run without any of these
@@ -56,7 +56,7 @@ pub struct Shared {
     /// The file offset of each entry.
     pub index: Arc<Mutex<Index>>,
     /// Preallocates the next (spare) segment, removes old segments, and detects a full disk.
-    pub spare: Arc<SegmentAllocator>,
+    pub allocator: Arc<SegmentAllocator>,
 }
 
 /// The write queue, and the in-memory state of the log that includes the queued writes.
@@ -70,10 +70,10 @@ struct WriteQueueState {
     unwritten_bytes: usize,
     /// Whether the latest committed log id still has to be written to the segment.
     committed_is_dirty: bool,
-    /// Sequence number of the last queued write.
-    last_queued_sequence: u64,
-    /// Sequence number of the last durable write.
-    ticket_synced: u64,
+    /// Ticket of the last queued write.
+    last_queued_ticket: u64,
+    /// Ticket of the last durable write.
+    last_synced_ticket: u64,
     /// Number of truncations so far. A read uses it to detect a concurrent truncation.
     truncation_count: u64,
     failure: Option<LogError>,
@@ -85,7 +85,7 @@ struct WriteQueueState {
 
 struct PendingWrite {
     op: WriteOperation,
-    write_sequence: u64,
+    ticket: u64,
     on_complete: Option<WriteCallback>,
 }
 
@@ -137,7 +137,7 @@ impl Shared {
             batch_synced: Condvar::new(),
             writer: Mutex::new(writer),
             index,
-            spare: segment_allocator,
+            allocator: segment_allocator,
         };
         Ok((Arc::new(shared), recovered_log.report))
     }
@@ -149,12 +149,12 @@ impl Shared {
         }
 
         let shared = Arc::clone(self);
-        let segment_allocator = Arc::clone(&self.spare);
+        let segment_allocator = Arc::clone(&self.allocator);
         let allocator_thread =
             background::thread("jeton-log-spare", move || segment_allocator.run())
                 .map_err(LogError::io("start a thread for", dir))?;
         let flusher = background::thread("jeton-log", move || shared.run()).map_err(|error| {
-            self.spare.stop();
+            self.allocator.stop();
             LogError::io("start a thread for", dir)(error)
         })?;
         Ok(vec![flusher, allocator_thread])
@@ -172,9 +172,9 @@ impl Shared {
             return;
         }
 
-        let write_sequence = queue_state.last_queued_sequence;
+        let ticket = queue_state.last_queued_ticket;
         queue_state.unwritten_bytes += op.record_bytes();
-        queue_state.queue.push_back(PendingWrite { op, write_sequence, on_complete });
+        queue_state.queue.push_back(PendingWrite { op, ticket, on_complete });
         let needs_wakeup = std::mem::take(&mut queue_state.is_flusher_idle);
         drop(queue_state);
 
@@ -257,13 +257,13 @@ impl Shared {
     pub fn stats(&self) -> LogStats {
         let queue_state = self.queue_state.lock();
         let segments = self.index.lock().segment_count();
-        let full = self.spare.full();
+        let full = self.allocator.full();
         let cache_bytes = queue_state.cache.bytes();
         LogStats { segments, cache_bytes, full, ..queue_state.stats }
     }
 
     pub fn has_capacity(&self, bytes: usize) -> bool {
-        if !self.spare.full() {
+        if !self.allocator.full() {
             return true;
         }
 
@@ -280,8 +280,8 @@ impl Shared {
         }
 
         // An entry that is not cached is durable, because unsynced entries are never evicted.
-        let Some(write_sequence) = queue_state.cache.ticket(index) else { return Ok(()) };
-        while queue_state.ticket_synced < write_sequence {
+        let Some(ticket) = queue_state.cache.ticket(index) else { return Ok(()) };
+        while queue_state.last_synced_ticket < ticket {
             if let Some(error) = &queue_state.failure {
                 return Err(error.clone());
             }
@@ -352,7 +352,7 @@ impl Shared {
 
     /// Refuses further writes, and asks the threads to exit once the queued writes are flushed.
     pub fn close(&self) {
-        self.spare.close();
+        self.allocator.close();
         let mut queue_state = self.queue_state.lock();
         let was_open = !queue_state.is_closing;
         queue_state.is_closing = true;
@@ -370,36 +370,31 @@ impl Shared {
         let _guard = FailWritesOnExit(self);
         self.write_sync_marker();
         let mut has_sync_marker = true;
-        loop {
-            // Wait for writes. If none arrives soon after a batch, write a sync marker.
-            let mut queue_state = self.queue_state.lock();
-            while queue_state.queue.is_empty() && !queue_state.is_closing {
-                queue_state.is_flusher_idle = true;
-                if has_sync_marker {
-                    self.write_queued.wait(&mut queue_state);
-                    continue;
-                }
-                let wait = self.write_queued.wait_for(&mut queue_state, SYNC_MARKER_DELAY);
-                if wait.timed_out() {
-                    drop(queue_state);
-                    self.write_sync_marker();
-                    has_sync_marker = true;
-                    queue_state = self.queue_state.lock();
-                }
-            }
-
-            queue_state.is_flusher_idle = false;
-            // The wait above ends with an empty queue only if the log is closing.
-            let is_drained = queue_state.queue.is_empty();
-            drop(queue_state);
-            if is_drained {
-                break;
-            }
-
+        while self.wait_for_writes(has_sync_marker) {
             self.flush();
             has_sync_marker = false;
         }
         self.finish();
+    }
+
+    /// Waits until a write is queued. Returns `false` if the log closes instead. If the last batch
+    /// has no sync marker yet and no write arrives soon, writes that marker.
+    fn wait_for_writes(&self, mut has_sync_marker: bool) -> bool {
+        let mut queue_state = self.queue_state.lock();
+        while queue_state.queue.is_empty() && !queue_state.is_closing {
+            queue_state.is_flusher_idle = true;
+            if has_sync_marker {
+                self.write_queued.wait(&mut queue_state);
+            } else if self.write_queued.wait_for(&mut queue_state, SYNC_MARKER_DELAY).timed_out() {
+                drop(queue_state);
+                self.write_sync_marker();
+                has_sync_marker = true;
+                queue_state = self.queue_state.lock();
+            }
+        }
+
+        queue_state.is_flusher_idle = false;
+        !queue_state.queue.is_empty()
     }
 
     /// Writes and syncs one batch, calls its callbacks, and returns whether more writes are queued.
@@ -456,9 +451,9 @@ impl Shared {
             queue_state.unwritten_bytes -=
                 batch.iter().map(|item| item.op.record_bytes()).sum::<usize>();
             if let Some(last_write) = batch.last() {
-                queue_state.ticket_synced = last_write.write_sequence;
+                queue_state.last_synced_ticket = last_write.ticket;
             }
-            let synced_ticket = queue_state.ticket_synced;
+            let synced_ticket = queue_state.last_synced_ticket;
             queue_state.cache.evict(synced_ticket, self.options.cache_bytes);
             let entries = batch.iter().map(|item| item.op.entry_count() as u64);
             queue_state.stats.entries += entries.sum::<u64>();
@@ -502,7 +497,7 @@ struct FailWritesOnExit<'a>(&'a Shared);
 
 impl Drop for FailWritesOnExit<'_> {
     fn drop(&mut self) {
-        self.0.spare.stop();
+        self.0.allocator.stop();
         let mut queue_state = self.0.queue_state.lock();
         queue_state.failure.get_or_insert(LogError::Closed);
         let queue = std::mem::take(&mut queue_state.queue);
@@ -516,7 +511,7 @@ impl Drop for FailWritesOnExit<'_> {
 }
 
 impl WriteQueueState {
-    /// Validates a write, assigns its sequence number, and applies it to the in-memory metadata and
+    /// Validates a write, assigns its ticket, and applies it to the in-memory metadata and
     /// cache, so that readers see it at once.
     fn accept_write(
         &mut self,
@@ -539,11 +534,11 @@ impl WriteQueueState {
             return Err(LogError::TooLarge { bytes, bytes_max });
         }
 
-        let write_sequence = self.last_queued_sequence + 1;
+        let ticket = self.last_queued_ticket + 1;
         match op {
             WriteOperation::Entries { first, entries } => {
                 self.metadata.append(*first, entries.len())?;
-                self.cache.append(*first, entries, write_sequence);
+                self.cache.append(*first, entries, ticket);
             }
             WriteOperation::Vote(vote) => self.metadata.vote = Some(vote.clone()),
             WriteOperation::Committed(committed) => {
@@ -562,7 +557,7 @@ impl WriteQueueState {
             WriteOperation::Seal => {}
         }
 
-        self.last_queued_sequence = write_sequence;
+        self.last_queued_ticket = ticket;
         Ok(())
     }
 

@@ -1,6 +1,9 @@
 //! Verifies the segment files of an open log. The log itself uses open handles and its cache, so it
 //! would notice a deleted or damaged file only at the next start.
 //!
+//! A *segment* is one file of the log, and `sequence` is its number. The *blank* segment is the
+//! preallocated next one, which has no records yet.
+//!
 //! Only a blank segment is replaced here. The caller gets rid of any other by purging its entries.
 
 use std::io::{self, BufRead as _, BufReader, Read};
@@ -32,7 +35,7 @@ impl RaftLog {
     #[must_use]
     pub fn has_all_files(&self) -> bool {
         let shared = &self.inner.shared;
-        if shared.spare.blank_sequence().is_some_and(|blank| self.is_missing(blank)) {
+        if shared.allocator.blank_sequence().is_some_and(|blank| self.is_missing(blank)) {
             return false;
         }
         let mut sequences = shared.index.lock().sequences();
@@ -45,9 +48,9 @@ impl RaftLog {
     /// Fails if a segment that is in use is missing, unreadable or damaged. The log keeps running.
     pub fn verify(&self) -> Result<(), LogError> {
         let shared = &self.inner.shared;
-        if let Some(blank) = shared.spare.blank_sequence()
+        if let Some(blank) = shared.allocator.blank_sequence()
             && self.verify_blank_segment(blank).is_err()
-            && shared.spare.replace_blank(blank)
+            && shared.allocator.replace_blank(blank)
         {
             tracing::warn!(segment = blank, "a damaged or missing blank log segment is replaced");
         }
@@ -71,6 +74,7 @@ impl RaftLog {
         let mut offset = FIRST_RECORD_OFFSET;
         let mut bytes = Vec::new();
 
+        // A finished segment ends at its seal record, and the live one at its last fsync.
         while synced_offset.is_none_or(|end| offset < end) {
             let damage = || LogError::damaged(&path, offset, "a record's checksum does not match");
             bytes.resize(HEADER_BYTES, 0);
@@ -130,7 +134,7 @@ impl RaftLog {
     }
 
     fn raw_disk(&self) -> &dyn Disk {
-        segment::raw_disk(self.inner.shared.spare.disk.as_ref())
+        segment::raw_disk(self.inner.shared.allocator.disk.as_ref())
     }
 }
 

@@ -59,7 +59,8 @@ impl State {
     /// while a base is being built.
     ///
     /// # Errors
-    /// I/O errors and corruption that can't be repaired stop the store. A full disk does not.
+    /// Every error stops the store, except a full disk and a damaged file
+    /// ([`State::needs_repair`]).
     pub fn maintain_base(&self) -> Result<(), StateError> {
         let Some(_building) = self.inner.base_build_lock.try_lock() else { return Ok(()) };
         let base = self.layers().base();
@@ -74,7 +75,8 @@ impl State {
             None => Ok(()),
         };
         let result = result.or_else(|error| self.repair_base_after(error));
-        self.maintain_sled().and(result).map_err(|error| self.stop_on_error(error))
+        let sled_result = self.maintain_sled().or_else(|error| self.repair_base_after(error));
+        sled_result.and(result).map_err(|error| self.request_repair_or_stop(error))
     }
 
     fn lacks_index(&self, base: &Frames) -> bool {

@@ -9,13 +9,14 @@ use std::sync::atomic::Ordering;
 
 use super::base::{self, BaseInfo};
 use super::error::StateError;
+use super::frames::Frames;
 use super::layers::FrozenOverlay;
 use super::marker::Marker;
-use super::recovery::describe_damage;
+use super::packed::WriteNumber;
 use super::redo::RedoFiles;
 use super::row_file::disk_error;
 use super::{State, files, next_base_bytes, redo};
-use crate::{background, disk};
+use crate::disk;
 
 /// A callback that blocks until the log is durable up to the given index.
 pub type WaitForLog<'l> = &'l dyn Fn(u64) -> Result<(), Box<dyn Error + Send + Sync>>;
@@ -43,6 +44,12 @@ const REDO_BYTES_DIVISOR: usize = 8;
 /// files at which a new base file is due, with a minimum of [`REDO_FILES_MIN`].
 const MEMORY_PER_REDO_FILE: usize = 1 << 20;
 const REDO_FILES_MIN: usize = 32;
+
+/// The state that the files on disk hold after a checkpoint.
+pub(super) struct CheckpointPosition {
+    pub(super) marker: Marker,
+    last_write: WriteNumber,
+}
 
 impl State {
     /// Stores the writes since the last checkpoint in a redo file, and frees their overlay. Returns
@@ -156,7 +163,8 @@ impl State {
     /// # Errors
     /// [`StateError::Digest`] if the rows don't match their digest. The node must then be
     /// restarted, which rebuilds the rows from files. Every error stops the store, except a full
-    /// disk ([`StateError::is_disk_full`]), which is detected before anything is written.
+    /// disk ([`StateError::is_disk_full`]), which is detected before anything is written, and a
+    /// damaged file ([`State::needs_repair`]).
     pub fn build_base(&self) -> Result<Option<BaseInfo>, StateError> {
         let _building = self.inner.base_build_lock.lock();
         self.inner.backpressure_gate.check()?;
@@ -171,7 +179,7 @@ impl State {
             self.repair_base_after(error)?;
             self.build_base_from_redo_files()
         });
-        let is_built = result.map_err(|error| self.stop_on_error(error))?;
+        let is_built = result.map_err(|error| self.request_repair_or_stop(error))?;
         if is_built { Ok(self.base()) } else { Ok(None) }
     }
 
@@ -221,7 +229,7 @@ impl State {
 
     /// Removes all files that the newest base file supersedes. They were kept only in case that
     /// base file is corrupt.
-    fn remove_fallback(&self) -> Result<(), StateError> {
+    pub(super) fn remove_fallback(&self) -> Result<(), StateError> {
         self.check_rest_of_base()?;
         self.inner.base_is_only_copy.store(true, Ordering::Release);
         for (path, _) in self.fallback_files()? {
@@ -261,35 +269,17 @@ impl State {
     /// caller must hold `base_build_lock`.
     fn build_base_from_redo_files(&self) -> Result<bool, StateError> {
         self.ensure_free_space()?;
-        // Hold `durable_marker`, so that no checkpoint completes while these values are read.
-        let durable_marker = self.inner.durable_marker.lock();
-        let Some(marker) = durable_marker.clone() else { return Ok(false) };
-        let layers = self.layers();
-        let checkpointed = layers.last_checkpointed_write();
-        let rows = Arc::clone(layers.rows());
-        drop(layers);
-        drop(durable_marker);
-
+        let Some(target) = self.last_checkpoint() else { return Ok(false) };
         let disk = self.inner.location.disk.as_ref();
         let dir = self.inner.location.dir.as_path();
-        let should_continue = || {
-            if !self.inner.is_overdue.load(Ordering::Relaxed) {
-                background::maybe_yield();
-            }
-            self.inner.backpressure_gate.check()?;
-            Ok(!self.inner.is_installing_base.load(Ordering::Acquire))
-        };
 
-        let old_base_index = self.base().map(|base| base.marker.index);
-        let redo_chain = redo::find_chain(disk, dir, old_base_index, marker.index)?;
+        let old_base = self.layers().base();
+        let old_base_index = old_base.info().map(|info| info.marker.index);
+        let redo_chain = redo::find_chain(disk, dir, old_base_index, target.marker.index)?;
         let redo_files = RedoFiles::open(disk, dir, &redo_chain)?;
-        let new_base = base::write(disk, dir, &marker, &rows.base(), redo_files, &should_continue)?;
-        let Some(new_base) = new_base else { return Ok(false) };
-
-        // Switch reads over to the new base.
-        self.inner.layers.write().record_base(checkpointed);
-        rows.switch_to_base(new_base, checkpointed, || matches!(should_continue(), Ok(true)))?;
-        self.update_accounting();
+        if !self.write_base_and_switch(&target, old_base, redo_files)? {
+            return Ok(false);
+        }
 
         // The state can now be rebuilt from the previous base file if the new one is corrupt. The
         // exception is a previous base file with outdated encryption, which gets removed.
@@ -297,11 +287,45 @@ impl State {
         if self.inner.has_outdated_encryption.swap(false, Ordering::AcqRel) {
             self.remove_fallback()?;
         }
+        self.remove_obsolete_files()?;
+        Ok(true)
+    }
 
-        files::remove_obsolete(disk, dir)?;
-        self.measure_files()?;
+    pub(super) fn last_checkpoint(&self) -> Option<CheckpointPosition> {
+        // Hold `durable_marker`, so that no checkpoint completes while both values are read.
+        let durable_marker = self.inner.durable_marker.lock();
+        let marker = durable_marker.clone()?;
+        Some(CheckpointPosition { marker, last_write: self.layers().last_checkpointed_write() })
+    }
+
+    /// Merges `source` and `changes` into the base for `target`, and switches reads over to it.
+    /// Returns `false` if an install has aborted the build. The caller must hold `base_build_lock`.
+    pub(super) fn write_base_and_switch(
+        &self,
+        target: &CheckpointPosition,
+        source: Arc<Frames>,
+        changes: RedoFiles<'_>,
+    ) -> Result<bool, StateError> {
+        let disk = self.inner.location.disk.as_ref();
+        let dir = self.inner.location.dir.as_path();
+        let should_continue = || self.check().map(|()| self.may_continue());
+        let new_base = base::write(disk, dir, &target.marker, &source, changes, &should_continue)?;
+        let Some(new_base) = new_base else { return Ok(false) };
+        drop(source);
+
+        self.inner.layers.write().record_base(target.last_write);
+        let rows = Arc::clone(self.layers().rows());
+        rows.switch_to_base(new_base, target.last_write, || matches!(should_continue(), Ok(true)))?;
         self.update_accounting();
         Ok(true)
+    }
+
+    /// Removes the files that are not even the fallback of a newly built base.
+    pub(super) fn remove_obsolete_files(&self) -> Result<(), StateError> {
+        files::remove_obsolete(self.inner.location.disk.as_ref(), &self.inner.location.dir)?;
+        self.measure_files()?;
+        self.update_accounting();
+        Ok(())
     }
 
     /// Makes the overlay read-only, and returns it for a checkpoint. If a failed checkpoint has
@@ -349,7 +373,7 @@ impl State {
 
         // If the error reports corruption, remove the base file's index file. The next start must
         // then read the whole base file, and so detects any corruption in it.
-        if describe_damage(&error).is_some() {
+        if error.is_corruption() {
             let base = self.layers().base();
             base.invalidate_index();
         }

@@ -73,11 +73,12 @@ pub enum StateError {
         /// The sum of the digests of the rows that were actually read.
         found: u128,
     },
-    /// The node can't recover its state from any of its files, and must be replaced.
+    /// The node can't recover its state from any of its files, and needs another node's.
     #[error(
-        "this node's state is lost: {rows}, and its base file can't be used. Remove the node from \
-         the cluster, move its data aside and add it again as a new node. If the other nodes \
-         have no majority, keep all data directories for jeton recover"
+        "this node's state is lost: {rows}, and its base file can't be used. Start the node while \
+         another member runs, so that it can fetch the state. Or remove it from the cluster, move \
+         its data aside and add it again as a new node. If the other nodes have no majority, keep \
+         all data directories for jeton recover"
     )]
     Lost {
         /// The reason why the rows are unusable.
@@ -115,6 +116,21 @@ impl StateError {
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
         matches!(self, Self::Disk { source, .. } if disk::is_full(source))
+    }
+
+    /// Whether a file is corrupt or unreadable, so that another copy of it may help.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Lost { .. }) || self.is_corruption() || self.is_device_error()
+    }
+
+    /// Whether a file could be read, but has the wrong content.
+    pub(super) fn is_corruption(&self) -> bool {
+        match self {
+            Self::Rows(RowsError::Disk(_)) => false,
+            Self::Rows(_) | Self::Damaged { .. } | Self::Digest { .. } | Self::Marker(_) => true,
+            _ => false,
+        }
     }
 
     /// Whether the disk has returned `EIO`.

@@ -39,7 +39,7 @@ pub(super) struct StateFiles {
 
 impl StateFiles {
     /// Returns the paths of the base and redo files that the base at `base_index` supersedes.
-    fn superseded_by(&self, dir: &Path, base_index: u64) -> Vec<PathBuf> {
+    pub(super) fn superseded_by(&self, dir: &Path, base_index: u64) -> Vec<PathBuf> {
         let mut paths = Vec::new();
         for &index in &self.base_indexes {
             if index < base_index {

@@ -16,12 +16,13 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use jeton_core::text::error_chain;
 
 use super::base::{self, BaseReader};
 use super::error::{RowsError, StateError};
 use super::files::{self, base_path, remove};
 use super::marker::Marker;
-use super::recovery::{Finding, describe_damage};
+use super::recovery::Finding;
 use super::redo::{self, RedoFiles, UnreadableRedo};
 use super::row_file::disk_error;
 use crate::disk::Disk;
@@ -77,7 +78,10 @@ pub(super) fn run(
             if let Err(error) =
                 import_rows(disk, dir, &legacy_dir, &state_files, open_legacy, findings)
             {
-                let Some(reason) = describe_damage(&error) else { return Err(error) };
+                if !error.is_corruption() {
+                    return Err(error);
+                }
+                let reason = error_chain(&error);
                 findings.push(Finding::RowsDamaged { reason });
             }
         }
@@ -121,7 +125,7 @@ fn import_rows(
         let head = match redo::read_head(disk, dir, *redo) {
             Ok(head) if head.previous_index <= index && index <= Some(head.marker.index) => head,
             Ok(_) => continue,
-            Err(error) if describe_damage(&error).is_some() => continue,
+            Err(error) if error.is_corruption() => continue,
             Err(error) => return Err(error),
         };
 
@@ -134,7 +138,10 @@ fn import_rows(
                 break;
             }
             Err(UnreadableRedo { error, .. }) => {
-                let Some(reason) = describe_damage(&error) else { return Err(error) };
+                if !error.is_corruption() {
+                    return Err(error);
+                }
+                let reason = error_chain(&error);
                 findings.push(Finding::RedoDamaged { index: *redo, reason });
             }
         }

@@ -14,7 +14,7 @@ use jeton_core::tables::PINNED_END;
 use jeton_core::tables::digest::row_digest;
 use jeton_core::text::error_chain;
 
-use super::error::{RowsError, StateError};
+use super::error::StateError;
 use super::files::{self, StateFiles, base_path, incoming_path, index_path, remove};
 use super::frames::Frames;
 use super::import::{self, OpenLegacyRows};
@@ -137,18 +137,18 @@ impl Recovery<'_> {
         // Try the base files from the newest to the oldest.
         let mut first_error = None;
         for base in self.state_files.base_indexes.clone().into_iter().rev() {
-            match self.load_from_base(Some(base)) {
+            let error = match self.load_from_base(Some(base)) {
                 Ok((loaded, changes)) => return self.finish(loaded, changes),
-                Err(error) if error.is_device_error() => {
-                    let reason = error_chain(&error);
-                    self.report.findings.push(Finding::BaseDamaged { index: base, reason });
-                    self.read_error.get_or_insert(error);
-                }
-                Err(error) => {
-                    let Some(reason) = describe_damage(&error) else { return Err(error) };
-                    self.report.findings.push(Finding::BaseDamaged { index: base, reason });
-                    first_error.get_or_insert(error);
-                }
+                Err(error) if error.is_damage() => error,
+                Err(error) => return Err(error),
+            };
+
+            let reason = error_chain(&error);
+            self.report.findings.push(Finding::BaseDamaged { index: base, reason });
+            if error.is_device_error() {
+                self.read_error.get_or_insert(error);
+            } else {
+                first_error.get_or_insert(error);
             }
         }
 
@@ -265,7 +265,7 @@ impl Recovery<'_> {
         let finding = Finding::RedoDamaged { index, reason: error_chain(&error) };
         if error.is_device_error() {
             self.read_error.get_or_insert(error);
-        } else if describe_damage(&error).is_none() {
+        } else if !error.is_corruption() {
             return Err(error);
         }
         if !self.report.findings.contains(&finding) {
@@ -452,18 +452,4 @@ impl LoadedBase {
         let marker = base.info().map(|info| info.marker.clone());
         Ok(Self { base, pinned_rows, marker, count_and_digest })
     }
-}
-
-/// Describes the corruption that `error` reports. Returns `None` for other errors, such as I/O
-/// failures.
-pub(super) fn describe_damage(error: &StateError) -> Option<String> {
-    let is_corruption = match error {
-        StateError::Rows(RowsError::Disk(_)) => false,
-        StateError::Rows(_)
-        | StateError::Damaged { .. }
-        | StateError::Digest { .. }
-        | StateError::Marker(_) => true,
-        _ => false,
-    };
-    is_corruption.then(|| error_chain(error))
 }

@@ -158,18 +158,23 @@ impl<'d> RedoFiles<'d> {
         dir: &Path,
         indexes: &[u64],
     ) -> Result<Self, UnreadableRedo> {
-        let mut files = BinaryHeap::new();
+        let mut merged = Self { disk, files: BinaryHeap::new(), skipped_key: Vec::new() };
         for &index in indexes {
-            let reader = Reader::open(disk, &redo_path(dir, index), Kind::Redo);
-            let reader = reader.map_err(|error| UnreadableRedo { index, error })?;
-            let mut file =
-                RedoFile { index, reader, unread_bytes: Bytes::new(), start: KeyStart::default() };
-            if file.load_next_row(disk)? {
-                files.push(Box::new(file));
-            }
+            merged.add_file(&redo_path(dir, index), index)?;
         }
+        Ok(merged)
+    }
 
-        Ok(Self { disk, files, skipped_key: Vec::new() })
+    /// Adds a file before the merge begins. For each key, the file with the highest `index` wins.
+    pub(super) fn add_file(&mut self, path: &Path, index: u64) -> Result<(), UnreadableRedo> {
+        let reader = Reader::open(self.disk, path, Kind::Redo);
+        let reader = reader.map_err(|error| UnreadableRedo { index, error })?;
+        let mut file =
+            RedoFile { index, reader, unread_bytes: Bytes::new(), start: KeyStart::default() };
+        if file.load_next_row(self.disk)? {
+            self.files.push(Box::new(file));
+        }
+        Ok(())
     }
 
     /// Returns the next write without consuming it. Returns `None` once all files have been read to

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | the newest base | It is written again, from the open file or from the fallback. |
 //! | the fallback | The next base becomes due, which makes the newest base the fallback. |
-//! | a redo file after the newest base | None: the next start replays the log instead. |
+//! | a later redo file, or both of the above | The caller uses [`State::rebuild_base`]. |
 //!
 //! A repaired base replaces the damaged one by a rename, after its digest was compared. A crash
 //! leaves one of the two, and perhaps an unfinished file. A repair never removes the fallback.
@@ -27,12 +27,12 @@ use super::{Location, State, base};
 use crate::background;
 use crate::disk::{Disk, check_free_space};
 
-/// Damage that an open state can't repair.
+/// Damage that the state's other files can't repair. It needs [`State::rebuild_base`].
 #[derive(Debug)]
 pub enum UnrepairedDamage {
-    /// The newest base is unusable, and could not be written again. The next start may fail.
+    /// The newest base is unusable, and could not be written again. Another node's is needed.
     Base(StateError),
-    /// A redo file after the newest base is unusable. The next start repairs that from the log.
+    /// A redo file after the newest base is unusable. Memory and the log have its writes.
     Redo(StateError),
 }
 
@@ -55,6 +55,13 @@ impl State {
             || Fallback::find(disk.as_ref(), dir, base.marker.index).is_ok()
     }
 
+    /// Returns whether background work has failed because a file is damaged. It can continue once
+    /// [`State::verify_and_repair`] succeeds.
+    #[must_use]
+    pub fn needs_repair(&self) -> bool {
+        self.inner.needs_repair.load(Ordering::Acquire)
+    }
+
     /// Reads all base and redo files to their ends, and repairs what can be repaired.
     ///
     /// # Errors
@@ -68,8 +75,8 @@ impl State {
             self.repair_base(error).map_err(UnrepairedDamage::Base)?;
         }
 
-        let redo_indexes = self.redo_files_after_base().map_err(UnrepairedDamage::Redo)?;
-        self.verify_redo_files(&redo_indexes).map_err(UnrepairedDamage::Redo)?;
+        self.verify_recent_redo_files().map_err(UnrepairedDamage::Redo)?;
+        self.inner.needs_repair.store(false, Ordering::Release);
 
         if let Some(base) = &base
             && !self.inner.base_is_only_copy.load(Ordering::Acquire)
@@ -90,6 +97,22 @@ impl State {
             return Err(error);
         }
         self.repair_base(error)
+    }
+
+    /// Sets [`State::needs_repair`] if a damaged file explains `error`, and otherwise stops the
+    /// store. Returns `error`. The caller must hold `base_build_lock`.
+    pub(super) fn request_repair_or_stop(&self, error: StateError) -> StateError {
+        if !error.is_damage() || self.are_current_files_intact() {
+            return self.stop_on_error(error);
+        }
+        self.inner.needs_repair.store(true, Ordering::Release);
+        error
+    }
+
+    fn are_current_files_intact(&self) -> bool {
+        let is_base_intact =
+            self.base().is_none_or(|base| self.verify_file(&base.path, Kind::Base).is_ok());
+        is_base_intact && self.verify_recent_redo_files().is_ok()
     }
 
     /// Writes the newest base again. Returns `damage` if that fails.
@@ -143,6 +166,10 @@ impl State {
         }
     }
 
+    fn verify_recent_redo_files(&self) -> Result<(), StateError> {
+        self.verify_redo_files(&self.redo_files_after_base()?)
+    }
+
     fn verify_fallback(&self, newest_base: u64) -> Result<(), StateError> {
         let Location { disk, dir } = &self.inner.location;
         let fallback = Fallback::find(disk.as_ref(), dir, newest_base)?;
@@ -166,7 +193,7 @@ impl State {
     }
 
     /// Lets other threads run. Returns `false` if a received base is about to replace all files.
-    fn may_continue(&self) -> bool {
+    pub(super) fn may_continue(&self) -> bool {
         if !self.inner.is_overdue.load(Ordering::Relaxed) {
             background::maybe_yield();
         }

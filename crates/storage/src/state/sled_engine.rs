@@ -152,7 +152,8 @@ impl State {
 
         self.remove_database(&mut engine)?;
         drop(engine);
-        self.maintain_sled()
+        let _building = self.inner.base_build_lock.lock();
+        self.maintain_sled().or_else(|error| self.repair_base_after(error))
     }
 
     fn reopen_database(&self) -> io::Result<Option<Database>> {
@@ -218,17 +219,19 @@ impl State {
         };
 
         let mut batch = Batch::default();
+        // `next_key` advances only after all reads, so that a batch is repeated if one fails.
+        let mut from = next_key.clone();
         let mut is_last = false;
         while !is_last && !batch.is_full() {
-            let page =
-                self.layers().scan(None, next_key, KEYS_END, FILL_PAGE_ROWS, ReadMode::Disk)?;
+            let page = self.layers().scan(None, &from, KEYS_END, FILL_PAGE_ROWS, ReadMode::Disk)?;
             is_last = page.len() < FILL_PAGE_ROWS;
             if let Some((key, _)) = page.last() {
-                *next_key = key_after(key);
+                from = key_after(key);
             }
             page.into_iter().for_each(|(key, value)| batch.push(key, Some(value)));
         }
 
+        *next_key = from;
         let result = database.write(batch);
         if is_last && result.is_ok() {
             let database = Arc::clone(database);

@@ -1,9 +1,10 @@
 //! Corruption is always detected, and the state is either rebuilt or refused.
 
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
 use jeton_core::tables::ReadTables as _;
-use jeton_storage::state::{BaseReader, Finding, State, StateError, UnrepairedDamage};
+use jeton_storage::state::{BaseReader, Finding, LostState, State, StateError, UnrepairedDamage};
 
 use super::world::{DIR, Log, SimulatedMachine, bit_step, run_encrypted, skip_log_sync};
 
@@ -93,7 +94,7 @@ pub fn every_bit_flip_in_a_base_is_detected_and_repaired() {
 }
 
 #[test]
-fn base_build_fails_until_a_restart_if_a_redo_file_is_corrupt_or_missing() {
+fn base_build_reports_a_corrupt_or_missing_redo_file_and_a_restart_repairs_it() {
     let log = log();
     for (index, is_missing) in [(2, true), (4, true), (2, false), (4, false)] {
         let (world, state) = populated_world(&log, &[1]);
@@ -106,7 +107,7 @@ fn base_build_fails_until_a_restart_if_a_redo_file_is_corrupt_or_missing() {
 
         let error = state.build_base().unwrap_err().to_string();
         assert!(error.contains(path.to_str().unwrap()), "{error}");
-        assert!(state.check().is_err());
+        assert!(state.needs_repair() && state.check().is_ok());
         drop(state);
 
         let (state, report) = world.open().unwrap();
@@ -332,6 +333,8 @@ fn open_state_repairs_its_base_and_its_fallback() {
 fn lost_files_are_repaired_with_encryption() {
     run_encrypted(state_opens_after_the_loss_of_any_one_file);
     run_encrypted(open_state_repairs_its_base_and_its_fallback);
+    run_encrypted(open_state_replaces_a_redo_file_from_memory);
+    run_encrypted(open_state_replaces_its_only_base_with_help_from_a_peer);
 }
 
 #[test]
@@ -371,4 +374,125 @@ fn unreadable_files_are_reported_and_kept_if_nothing_replaces_them() {
     drop(state);
     assert!(matches!(world.open(), Err(StateError::Disk { .. })));
     assert_eq!(world.files(), files);
+}
+
+#[track_caller]
+fn assert_repaired(world: &SimulatedMachine, state: State, log: &Log) {
+    state.verify_and_repair().unwrap();
+    assert!(!state.needs_repair());
+    log.assert_matches(&state);
+    let marker = state.marker();
+    drop(state);
+
+    let (state, report) = world.open().unwrap();
+    assert_eq!((report.applied, report.findings), (marker, Vec::new()));
+    log.assert_matches(&state);
+}
+
+#[test]
+fn open_state_replaces_a_redo_file_from_memory() {
+    let mut log = log();
+    // More rows than are copied at a time.
+    log.push((0..600_u16).map(|n| (format!("P{n}").into_bytes(), Some(vec![1]))).collect());
+    log.push(vec![(b"P7".to_vec(), None), (b"P8".to_vec(), Some(vec![2]))]);
+
+    for bases in [&[][..], &[1]] {
+        for fault in FILE_FAULTS {
+            let (world, state) = populated_world(&log, bases);
+            fault(&world, &newest_file(&world, &format!("redo-{:020}", 2)));
+            assert!(state.build_base().is_err() && state.needs_repair());
+
+            // Apply another entry during each checkpoint of the repair.
+            log.apply(&state, 5).unwrap();
+            let next_index = Cell::new(6);
+            let write_meanwhile = |index| {
+                log.apply(&state, next_index.replace(7)).unwrap();
+                skip_log_sync(index)
+            };
+            state.rebuild_base(None, &write_meanwhile).unwrap();
+            assert_eq!(world.files(), [format!("base-{:020}", 6)]);
+
+            state.checkpoint(&skip_log_sync).unwrap();
+            assert_repaired(&world, state, &log);
+        }
+    }
+}
+
+/// Builds a state at index 4 whose only base, at index 2, is corrupt.
+fn world_with_lost_base(log: &Log) -> (SimulatedMachine, State) {
+    let (world, state) = populated_world(log, &[2]);
+    state.remove_older_files().unwrap();
+    FILE_FAULTS[0](&world, &base_file(&world, 2));
+    (world, state)
+}
+
+/// Stores another node's base at `index` in `world`, and returns the path.
+fn download_base(world: &SimulatedMachine, log: &Log, index: u64) -> PathBuf {
+    let (peer, _) = populated_world(log, &[index]);
+    let content = peer.state_disk().open(&base_file(&peer, index)).unwrap().read_all().unwrap();
+    let path = Path::new(DIR).join("download.tmp");
+    super::model::receive(world, &content, &path).unwrap();
+    world.state_disk().open(&path).unwrap().sync().unwrap();
+    path
+}
+
+#[test]
+fn open_state_replaces_its_only_base_with_help_from_a_peer() {
+    let log = log();
+    for peer_index in 2..=4 {
+        let (world, state) = world_with_lost_base(&log);
+        assert!(matches!(state.verify_and_repair(), Err(UnrepairedDamage::Base(_))));
+        let path = download_base(&world, &log, peer_index);
+        state.rebuild_base(Some(&path), &skip_log_sync).unwrap();
+        assert_repaired(&world, state, &log);
+    }
+}
+
+#[test]
+fn peer_base_that_lacks_rows_replaces_nothing() {
+    let log = log();
+    let (world, state) = world_with_lost_base(&log);
+    let path = download_base(&world, &log, 1);
+    let files = world.files();
+
+    let result = state.rebuild_base(Some(&path), &skip_log_sync);
+    assert!(matches!(result, Err(StateError::Digest { .. })), "{result:?}");
+    state.check().unwrap();
+    drop(state);
+
+    let result = LostState::new(world.state_disk(), Path::new(DIR)).unwrap().replace_by(&path);
+    assert!(matches!(result, Err(StateError::NotNewer { .. })), "{result:?}");
+    assert_eq!(world.files(), files);
+}
+
+#[test]
+fn power_cut_during_a_repair_from_a_peer_leaves_the_old_files_or_an_intact_state() {
+    let log = log();
+    for is_running in [true, false] {
+        for calls in 0.. {
+            let (world, state) = world_with_lost_base(&log);
+            let old_files = world.files();
+            let path = download_base(&world, &log, 3);
+            world.disk.stop_after(calls);
+            let result = if is_running {
+                state.rebuild_base(Some(&path), &skip_log_sync)
+            } else {
+                LostState::new(world.state_disk(), Path::new(DIR))
+                    .and_then(|lost_state| lost_state.replace_by(&path))
+            };
+            drop(state);
+            world.crash(calls);
+
+            if let Ok((state, report)) = world.open() {
+                assert_eq!(report.applied, Some(log.marker(4)));
+                log.assert_matches(&state);
+            } else {
+                assert!(result.is_err(), "a finished repair must be durable");
+                assert_eq!(world.files(), old_files);
+            }
+            if result.is_ok() {
+                break;
+            }
+        }
+    }
 }

@@ -307,3 +307,38 @@ fn sled_database_is_rebuilt_after_a_write_exceeds_the_file_size_limit() {
         .unwrap();
     assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"), "{output:?}");
 }
+
+/// Overwrites some bytes in the last frame of a file's rows.
+fn corrupt_file(path: &std::path::Path) {
+    let file = RealDisk.open(path).unwrap();
+    file.write_at(b"damage", file.len().unwrap() - 50).unwrap();
+}
+
+#[test]
+fn filling_sled_repairs_a_corrupt_base_and_skips_no_row() {
+    let mut node = Node::new(Native, MANY_ROWS);
+    node.restart(Sled);
+    corrupt_file(&node.state.base().unwrap().path);
+
+    node.run_maintenance(4);
+    node.assert_served_by(Sled);
+    assert_eq!(node.restart(Native).findings, []);
+}
+
+#[test]
+fn base_and_redo_files_are_repaired_while_sled_serves() {
+    let mut node = Node::new(Sled, 100);
+    corrupt_file(&node.state.base().unwrap().path);
+    node.state.verify_and_repair().unwrap();
+    node.assert_served_by(Sled);
+
+    node.write(0..50, None);
+    node.checkpoint();
+    corrupt_file(&crate::state::files::redo_path(node.dir.path(), 2));
+    assert!(node.state.verify_and_repair().is_err());
+    node.state.rebuild_base(None, &|_| Ok(())).unwrap();
+    node.assert_served_by(Sled);
+
+    assert_eq!(node.restart(Native).findings, []);
+    node.assert_served_by(Native);
+}
