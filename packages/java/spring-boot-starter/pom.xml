@@ -72,6 +72,12 @@
       <type>test-jar</type>
       <scope>test</scope>
     </dependency>
+    <!-- Spring's repository for remember-me tokens needs it. -->
+    <dependency>
+      <groupId>org.springframework</groupId>
+      <artifactId>spring-tx</artifactId>
+      <scope>test</scope>
+    </dependency>
     <!-- Needed only to compile the manual's example for Spring Session. -->
     <dependency>
       <groupId>org.springframework.data</groupId>

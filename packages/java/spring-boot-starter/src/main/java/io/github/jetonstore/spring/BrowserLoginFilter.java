@@ -13,26 +13,27 @@ import jakarta.servlet.ServletRequest;
 import jakarta.servlet.ServletResponse;
 import jakarta.servlet.http.HttpServletRequest;
 import java.io.IOException;
+import java.time.Duration;
+import java.util.List;
 import java.util.Objects;
-import java.util.Optional;
 import java.util.Set;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Supplier;
-import org.springframework.context.ApplicationListener;
 import org.springframework.core.annotation.Order;
-import org.springframework.security.authentication.event.InteractiveAuthenticationSuccessEvent;
 import org.springframework.security.oauth2.core.AuthorizationGrantType;
 import org.springframework.security.oauth2.server.authorization.settings.AuthorizationServerSettings;
+import org.springframework.util.function.SingletonSupplier;
 
 /**
- * Makes revocations reach the {@link BrowserLogin}, which could otherwise get new codes after a
- * logout. The filter reads the cluster's position before a request can check credentials, and
- * records it with the login. Before the login authorizes an OAuth client, the filter ends it if its
- * user was revoked after that position.
+ * Makes revocations and suspensions reach the {@link BrowserLogin}. Before Spring Security sees a
+ * request, the filter checks the session's login, or reads the position for a new login.
+ *
+ * <p>During an outage, the filter refuses requests that could issue codes or tokens. The
+ * application's own pages keep working.
  */
-@Order(-101) // Between OutageFilter and Spring Security's filters.
-final class BrowserLoginFilter
-    implements Filter, ApplicationListener<InteractiveAuthenticationSuccessEvent> {
-  private static final String START_ATTRIBUTE = RequestStart.class.getName();
+@Order(-102) // Between OutageFilter and RememberMeFilter.
+final class BrowserLoginFilter implements Filter {
+  private static final Duration PAGE_VIEW_TIMEOUT = Duration.ofSeconds(2);
   private static final Set<String> SAFE_METHODS = Set.of("GET", "HEAD", "OPTIONS");
   private static final Set<String> GRANTS_WITHOUT_LOGIN =
       Set.of(
@@ -41,101 +42,124 @@ final class BrowserLoginFilter
           AuthorizationGrantType.CLIENT_CREDENTIALS.getValue(),
           AuthorizationGrantType.DEVICE_CODE.getValue());
 
-  /** Stands in for a position that couldn't be read. Every revocation is later. */
-  private static final long OLDEST_POSITION = 1;
-
-  /**
-   * The state before Spring has handled a request.
-   *
-   * @param position revocations after this position apply to the logins that the request creates
-   * @param user the user who was logged in, or null
-   */
-  private record RequestStart(long position, String user) {}
-
   private final Supplier<Tenant> tenant;
   private final Supplier<AuthorizationServerSettings> settings;
+
+  /** Stands in for a position that can't be read. */
+  private volatile long lastPosition = BrowserRequest.OLDEST_POSITION;
+
+  // During an outage, only one page view at a time waits for the cluster.
+  private volatile boolean isClusterDown;
+  private final AtomicBoolean isProbing = new AtomicBoolean();
 
   BrowserLoginFilter(Supplier<Tenant> tenant, Supplier<AuthorizationServerSettings> settings) {
     this.tenant = tenant;
     this.settings = settings;
   }
 
-  /** Returns the position after which revocations apply to what a request authorizes for a user. */
-  static Optional<Long> authenticatedAt(HttpServletRequest request, String user) {
-    if (request.getAttribute(START_ATTRIBUTE) instanceof RequestStart start) {
-      return Optional.of(start.position());
-    }
-    return BrowserLogin.find(request)
-        .filter(login -> login.user().equals(user))
-        .flatMap(BrowserLogin::authenticatedAt);
-  }
-
   @Override
   public void doFilter(ServletRequest servletRequest, ServletResponse response, FilterChain chain)
       throws IOException, ServletException {
     HttpServletRequest request = (HttpServletRequest) servletRequest;
-    boolean isAuthorizing = isAuthorizing(request);
-    if (!isAuthorizing && !mayCheckCredentials(request)) {
-      chain.doFilter(request, response);
-      return;
-    }
-
-    long position = OLDEST_POSITION;
-    try {
-      position =
-          BrowserLogin.find(request).map(this::endIfRevoked).orElseGet(tenant.get()::position);
-    } catch (JetonException e) {
-      // The application's own pages keep working during an outage.
-      if (isAuthorizing || isFor(request, settings.get().getTokenEndpoint())) {
-        throw e;
-      }
-    }
-    String user = BrowserLogin.find(request).map(BrowserLogin::user).orElse(null);
-    request.setAttribute(START_ATTRIBUTE, new RequestStart(position, user));
-    chain.doFilter(request, response);
-    // A controller that logs a user in publishes no event.
-    recordLogin(request);
+    chain.doFilter(isBackChannel(request) ? request : prepare(request), response);
   }
 
-  /** Records a login before its response lets the browser continue. */
-  @Override
-  public void onApplicationEvent(InteractiveAuthenticationSuccessEvent event) {
-    CurrentRequest.get().ifPresent(this::recordLogin);
-  }
-
-  private void recordLogin(HttpServletRequest request) {
+  private BrowserRequest prepare(HttpServletRequest request) {
     BrowserLogin login = BrowserLogin.find(request).orElse(null);
-    if (login == null) {
-      return;
+    if (isAuthorizing(request) || isFor(request, settings.get().getTokenEndpoint())) {
+      return check(request, login, tenant.get());
     }
-    if (!(request.getAttribute(START_ATTRIBUTE) instanceof RequestStart start)) {
-      // The login came with a GET, such as the callback of another identity provider. Don't leave
-      // it
-      // without a position if the read fails.
-      login.setAuthenticatedAt(OLDEST_POSITION);
-      login.setAuthenticatedAt(tenant.get().position());
-    } else if (!login.user().equals(start.user()) || login.authenticatedAt().isEmpty()) {
-      login.setAuthenticatedAt(start.position());
+    if (!SAFE_METHODS.contains(request.getMethod())) {
+      return checkIfAvailable(request, login, tenant.get());
+    }
+    if (login == null && !mayCarryCredentials(request)) {
+      return new BrowserRequest(request, SingletonSupplier.of(this::readOrLastPosition), null);
+    }
+
+    Tenant reader = tenant.get().withTimeout(PAGE_VIEW_TIMEOUT);
+    if (!isClusterDown) {
+      return checkIfAvailable(request, login, reader);
+    }
+    if (!isProbing.compareAndSet(false, true)) {
+      return wrap(request, lastPosition, login);
+    }
+    try {
+      return checkIfAvailable(request, login, reader);
+    } finally {
+      isProbing.set(false);
     }
   }
 
-  /** Ends a login if it was revoked, and returns the position up to which that was checked. */
-  private long endIfRevoked(BrowserLogin login) {
-    Optional<Long> authenticatedAt = login.authenticatedAt();
-    if (authenticatedAt.isEmpty()) {
-      return tenant.get().position();
+  private long readOrLastPosition() {
+    try {
+      return track(tenant.get().position());
+    } catch (JetonException e) {
+      return lastPosition;
+    }
+  }
+
+  private BrowserRequest checkIfAvailable(
+      HttpServletRequest request, BrowserLogin login, Tenant reader) {
+    try {
+      return check(request, login, reader);
+    } catch (JetonException e) {
+      isClusterDown = e.retriable();
+      return wrap(request, lastPosition, login);
+    }
+  }
+
+  /** Ends the login if it was revoked, and hides it if it is suspended. The login may be null. */
+  private BrowserRequest check(HttpServletRequest request, BrowserLogin login, Tenant reader) {
+    if (login == null) {
+      return wrap(request, track(reader.position()), null);
+    }
+    AccessClaims[] claims;
+    try {
+      claims = login.users().stream().map(login::claims).toArray(AccessClaims[]::new);
+    } catch (IllegalArgumentException nameIsNoSubject) {
+      // The cluster can neither revoke this user nor store a code for her.
+      return wrap(request, track(reader.position()), login);
     }
 
-    AccessClaims claims = AccessClaims.of(login.user(), "").withPosition(authenticatedAt.get());
-    Answer<Access> answer = tenant.get().access().check(claims);
-    if (answer.orElseThrow() instanceof Access.Denied denial) {
+    Answer<List<Access>> answer = reader.access().check(claims);
+    List<Access> decisions = answer.orElseThrow();
+    long position = track(answer.position());
+    boolean isImpersonating = decisions.size() > 1;
+    if (decisions.get(0) instanceof Access.Denied denial) {
       if (denial.cause() == RevocationCause.SUSPENSION) {
-        // The login returns after the suspension. Until then, the cluster refuses its codes.
-        return authenticatedAt.get();
+        BrowserRequest suspended = wrap(request, position, login);
+        // The cluster itself refuses a suspended user's codes, and a logout must see its user.
+        boolean isRefusedLater = isAuthorizing(request) && !isImpersonating;
+        if (!isRefusedLater && !isFor(request, settings.get().getOidcLogoutEndpoint())) {
+          suspended.hideLogin();
+        }
+        return suspended;
       }
       login.end();
+    } else if (isImpersonating && !decisions.get(1).isActive()) {
+      login.endImpersonation();
+    } else if (login.authenticatedAt().isEmpty() && login.isCurrent()) {
+      BrowserLogin.setAuthenticatedAt(login.session(), position);
     }
-    return answer.position();
+    return wrap(request, position, null);
+  }
+
+  private long track(long position) {
+    lastPosition = position;
+    isClusterDown = false;
+    return position;
+  }
+
+  private static BrowserRequest wrap(
+      HttpServletRequest request, long position, BrowserLogin unverified) {
+    return new BrowserRequest(request, () -> position, unverified);
+  }
+
+  /** Returns false for requests such as health checks, which must not wait for the cluster. */
+  private static boolean mayCarryCredentials(HttpServletRequest request) {
+    return request.getQueryString() != null
+        || request.getCookies() != null
+        || Objects.toString(request.getHeader("Accept")).contains("text/html");
   }
 
   private boolean isAuthorizing(HttpServletRequest request) {
@@ -143,18 +167,19 @@ final class BrowserLoginFilter
         || isFor(request, settings.get().getDeviceVerificationEndpoint());
   }
 
-  private boolean mayCheckCredentials(HttpServletRequest request) {
-    if (SAFE_METHODS.contains(request.getMethod())) {
+  /** Returns whether an OAuth client sends the request, and no user logs in with it. */
+  private boolean isBackChannel(HttpServletRequest request) {
+    if (!request.getMethod().equals("POST") || request.getSession(false) != null) {
       return false;
     }
     AuthorizationServerSettings endpoints = settings.get();
     if (isFor(request, endpoints.getTokenEndpoint())) {
-      return !GRANTS_WITHOUT_LOGIN.contains(Objects.toString(request.getParameter("grant_type")));
+      return GRANTS_WITHOUT_LOGIN.contains(Objects.toString(request.getParameter("grant_type")));
     }
-    return !isFor(request, endpoints.getTokenIntrospectionEndpoint())
-        && !isFor(request, endpoints.getTokenRevocationEndpoint())
-        && !isFor(request, endpoints.getDeviceAuthorizationEndpoint())
-        && !isFor(request, endpoints.getPushedAuthorizationRequestEndpoint());
+    return isFor(request, endpoints.getTokenIntrospectionEndpoint())
+        || isFor(request, endpoints.getTokenRevocationEndpoint())
+        || isFor(request, endpoints.getDeviceAuthorizationEndpoint())
+        || isFor(request, endpoints.getPushedAuthorizationRequestEndpoint());
   }
 
   private static boolean isFor(HttpServletRequest request, String endpoint) {

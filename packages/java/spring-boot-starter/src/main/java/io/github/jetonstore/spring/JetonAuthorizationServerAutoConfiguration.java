@@ -3,6 +3,8 @@ package io.github.jetonstore.spring;
 import io.github.jetonstore.Pepper;
 import io.github.jetonstore.Tenant;
 import java.util.List;
+import java.util.Optional;
+import java.util.function.Supplier;
 import java.util.stream.Stream;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
@@ -18,6 +20,7 @@ import org.springframework.security.oauth2.server.authorization.OAuth2Authorizat
 import org.springframework.security.oauth2.server.authorization.client.RegisteredClientRepository;
 import org.springframework.security.oauth2.server.authorization.settings.AuthorizationServerSettings;
 import org.springframework.security.oauth2.server.authorization.token.OAuth2TokenCustomizer;
+import org.springframework.security.web.SecurityFilterChain;
 import org.springframework.util.StringUtils;
 import org.springframework.util.function.SingletonSupplier;
 
@@ -62,16 +65,34 @@ public final class JetonAuthorizationServerAutoConfiguration {
       ObjectProvider<JetonOAuth2AuthorizationService> authorizations,
       ObjectProvider<AuthorizationServerSettings> settings) {
     // Spring creates filters before most other beans, so look these up at the first request.
-    AuthorizationServerSettings defaults = AuthorizationServerSettings.builder().build();
     return new BrowserLoginFilter(
-        SingletonSupplier.of(() -> authorizations.getObject().tenant()),
-        SingletonSupplier.of(() -> settings.getIfUnique(() -> defaults)));
+        SingletonSupplier.of(() -> authorizations.getObject().tenant()), lazySettings(settings));
+  }
+
+  @Bean
+  @ConditionalOnSingleCandidate(JetonOAuth2AuthorizationService.class)
+  RememberMeFilter jetonRememberMeFilter(
+      ObjectProvider<SecurityFilterChain> chains,
+      ObjectProvider<JetonOAuth2AuthorizationService> authorizations,
+      ObjectProvider<AuthorizationServerSettings> settings) {
+    return new RememberMeFilter(
+        chains, () -> new RememberedLogins(authorizations.getObject()), lazySettings(settings));
+  }
+
+  private static Supplier<AuthorizationServerSettings> lazySettings(
+      ObjectProvider<AuthorizationServerSettings> settings) {
+    return SingletonSupplier.of(
+        () -> settings.getIfUnique(AuthorizationServerSettings.builder()::build));
   }
 
   @Bean
   @ConditionalOnMissingBean(OAuth2AuthorizationConsentService.class)
-  JetonOAuth2AuthorizationConsentService jetonAuthorizationConsentService(Tenant tenant) {
-    return new JetonOAuth2AuthorizationConsentService(tenant, secrets());
+  JetonOAuth2AuthorizationConsentService jetonAuthorizationConsentService(
+      Tenant tenant, Environment environment) {
+    var service = new JetonOAuth2AuthorizationConsentService(tenant, secrets());
+    Optional.ofNullable(environment.getProperty("jeton.owned-consents", Boolean.class))
+        .ifPresent(service::setOwned);
+    return service;
   }
 
   @Bean

@@ -5,13 +5,18 @@ import io.github.jetonstore.NewRecord;
 import io.github.jetonstore.Pepper;
 import io.github.jetonstore.RecordKey;
 import io.github.jetonstore.Refusal;
+import io.github.jetonstore.Roots;
 import io.github.jetonstore.Step;
 import io.github.jetonstore.StoredRecord;
 import io.github.jetonstore.Tenant;
 import io.github.jetonstore.Transaction;
+import io.github.jetonstore.TransactionResult;
 import java.nio.charset.StandardCharsets;
+import java.time.Duration;
+import java.time.Instant;
 import java.util.List;
 import java.util.Objects;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.stream.Collectors;
 import org.springframework.security.core.GrantedAuthority;
 import org.springframework.security.core.authority.SimpleGrantedAuthority;
@@ -20,15 +25,26 @@ import org.springframework.security.oauth2.server.authorization.OAuth2Authorizat
 import org.springframework.util.Assert;
 
 /**
- * Stores consents, in one record per user and client. The record reveals neither name, and survives
- * a logout everywhere.
+ * Stores consents, in one record per user and client. Unless you call {@link #setOwned}, the record
+ * reveals neither name, and survives a logout everywhere and an erasure.
  */
 public final class JetonOAuth2AuthorizationConsentService
     implements OAuth2AuthorizationConsentService {
   private static final String KIND = "spring:consent";
+  private static final String OWNERLESS_WARNING =
+      "Consents survive the erasure of their user. Set jeton.owned-consents to true to end them"
+          + " with her, or to false to keep them without this warning";
+
+  /** The lifetime of an owned consent, just below the cluster's limit for records with roots. */
+  private static final Duration OWNED_LIFETIME = Duration.ofDays(399);
+
+  /** A read renews an owned consent that has less than this time left. */
+  private static final Duration RENEWAL_THRESHOLD = Duration.ofDays(366);
 
   private final Tenant tenant;
   private final List<Pepper> secrets;
+  private final AtomicBoolean shouldWarn = new AtomicBoolean(true);
+  private volatile boolean isOwned;
 
   /**
    * Creates the service with one secret.
@@ -53,6 +69,18 @@ public final class JetonOAuth2AuthorizationConsentService
     this.secrets = List.copyOf(secrets);
   }
 
+  /**
+   * Sets whether consents belong to their user. An owned consent ends when its user is revoked or
+   * erased, at a restore, and after about a year without use. An older consent gets its owner at
+   * its next read, and earlier revocations apply to it.
+   *
+   * @param isOwned whether to store the user's name with each consent
+   */
+  public void setOwned(boolean isOwned) {
+    this.isOwned = isOwned;
+    shouldWarn.set(false);
+  }
+
   @Override
   public void save(OAuth2AuthorizationConsent consent) {
     Assert.notNull(consent, "authorizationConsent cannot be null");
@@ -61,8 +89,21 @@ public final class JetonOAuth2AuthorizationConsentService
             .map(GrantedAuthority::getAuthority)
             .collect(Collectors.joining("\n"));
     List<RecordKey> keys = keys(consent);
-    Step<Long> put = Step.putRecord(new NewRecord(keys.get(0)).value(authorities));
-    tenant.transact(deletionTransaction(keys.subList(1, keys.size())).then(put)).orElseThrow();
+    if (shouldWarn.getAndSet(false)) {
+      System.getLogger("jeton").log(System.Logger.Level.WARNING, OWNERLESS_WARNING);
+    }
+
+    String user = consent.getPrincipalName();
+    Transaction steps = deletionTransaction(keys);
+    // The first put fails if a revocation has overtaken this request. The second put drops the
+    // authentication again, because a required reauthentication must not end a consent.
+    BrowserRequest.currentPosition(user)
+        .map(position -> record(keys.get(0), user).authenticatedAt(position))
+        .ifPresent(guard -> steps.then(Step.putRecord(guard)));
+    steps.then(Step.putRecord(record(keys.get(0), user).value(authorities)));
+    if (tenant.transact(steps) instanceof TransactionResult.Stopped stopped) {
+      throw JetonOAuth2AuthorizationService.error(stopped.refusal());
+    }
   }
 
   @Override
@@ -76,26 +117,54 @@ public final class JetonOAuth2AuthorizationConsentService
     Assert.hasText(registeredClientId, "registeredClientId cannot be empty");
     Assert.hasText(principalName, "principalName cannot be empty");
     List<RecordKey> keys = keys(registeredClientId, principalName);
+    // A suspended user gets no codes anyway, and the application may want to remove her consent.
     StoredRecord found =
         keys.stream()
-            .map(tenant.records()::get)
+            .map(tenant.records().includingSuspended()::get)
             .filter(answer -> !answer.isRefusedWith(Refusal.Code.NOT_FOUND))
             .findFirst()
             .map(Answer::orElseThrow)
             .orElse(null);
-    if (found == null) {
+    if (found == null || !updateIfOutdated(found, keys.get(0), principalName)) {
       return null;
     }
 
-    if (!found.key().equals(keys.get(0))) {
-      // Migrate the consent to the primary secret. After a conflict, the next read tries again.
-      NewRecord moved = new NewRecord(keys.get(0)).value(found.value());
-      tenant.transact(new Transaction().then(Step.deleteRecord(found), Step.putRecord(moved)));
-    }
     String authorities = new String(found.value(), StandardCharsets.UTF_8);
     return OAuth2AuthorizationConsent.withId(registeredClientId, principalName)
         .authorities(all -> authorities.lines().map(SimpleGrantedAuthority::new).forEach(all::add))
         .build();
+  }
+
+  /**
+   * Gives a consent the primary secret's key, its owner and a new lifetime, as needed. After a
+   * conflict, the next read tries again. Returns false if an earlier revocation ends the consent.
+   */
+  private boolean updateIfOutdated(StoredRecord found, RecordKey key, String user) {
+    Instant threshold = Instant.now().plus(RENEWAL_THRESHOLD);
+    boolean needsRenewal = found.expiresAt().map(threshold::isAfter).orElse(isOwned);
+    if (found.key().equals(key) && !needsRenewal) {
+      return true;
+    }
+
+    NewRecord updated = record(key, user).value(found.value());
+    Transaction steps = new Transaction();
+    if (found.key().equals(key)) {
+      steps.then(
+          Step.putRecord(updated.ifVersion(found.version()).ifCreated(found.createdPosition())));
+    } else {
+      steps.then(Step.putRecord(updated.madeFrom(found.key())), Step.deleteRecord(found));
+    }
+    if (tenant.transact(steps) instanceof TransactionResult.Stopped stopped
+        && stopped.refusal().code() == Refusal.Code.REVOKED) {
+      tenant.records().delete(found);
+      return false;
+    }
+    return true;
+  }
+
+  private NewRecord record(RecordKey key, String user) {
+    NewRecord record = new NewRecord(key);
+    return isOwned ? record.roots(Roots.NONE.withSubject(user)).lifetime(OWNED_LIFETIME) : record;
   }
 
   private static Transaction deletionTransaction(List<RecordKey> keys) {

@@ -175,6 +175,11 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     this.storesOrigin = storesOrigin;
   }
 
+  /** Returns the address to store with a login, or "". */
+  String address() {
+    return storesOrigin ? CurrentRequest.address() : "";
+  }
+
   Tenant tenant() {
     return tenant;
   }
@@ -244,7 +249,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     RegisteredClient registered = client(authorization.getRegisteredClientId());
     String client = registered.getClientId();
     String refreshToken = refresh == null ? null : refresh.getToken().getTokenValue();
-    String address = storesOrigin ? CurrentRequest.address() : "";
+    String address = address();
     Optional<Long> authenticatedAt = authenticatedAt(authorization, readMark);
     Transaction steps = new Transaction();
     Step<Rotation<OpaqueToken>> rotation = null;
@@ -361,8 +366,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     }
 
     String user = authorization.getPrincipalName();
-    Optional<Long> ofRequest =
-        CurrentRequest.get().flatMap(request -> BrowserLoginFilter.authenticatedAt(request, user));
+    Optional<Long> ofRequest = BrowserRequest.currentPosition(user);
     if (isStored) {
       return Optional.of(Math.min(readMark.origin, ofRequest.orElse(readMark.origin)));
     }
@@ -618,7 +622,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   }
 
   /** Returns the value, or empty if it is missing, revoked, expired or suspended. */
-  private static <T> Optional<T> valueIfActive(Answer<T> answer) {
+  static <T> Optional<T> valueIfActive(Answer<T> answer) {
     return answer.isRefusedWith(Code.NOT_FOUND, Code.REVOKED, Code.EXPIRED, Code.SUSPENDED)
         ? Optional.empty()
         : Optional.of(answer.orElseThrow());
@@ -712,7 +716,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
         .expiresAt(capAtMaxLifetime(expiresAt));
   }
 
-  private static Instant capAtMaxLifetime(Instant expiresAt) {
+  static Instant capAtMaxLifetime(Instant expiresAt) {
     Instant latest = Instant.now().plus(LIFETIME_MAX);
     return expiresAt.isBefore(latest) ? expiresAt : latest;
   }
@@ -771,7 +775,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     return client;
   }
 
-  private static RuntimeException error(Refusal refusal) {
+  static RuntimeException error(Refusal refusal) {
     RefusedException cause = new RefusedException(refusal);
     return switch (refusal.code()) {
       case LIMIT_REACHED, INTEGRITY, UNRECOGNIZED -> cause;

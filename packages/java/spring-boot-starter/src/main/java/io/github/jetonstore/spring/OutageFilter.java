@@ -17,7 +17,7 @@ import org.springframework.security.oauth2.jwt.JwtDecoderInitializationException
  * the error page, which demands a login: the caller gets 401, and drops a token that may be valid.
  * If a retry can't help, the status is 500. Resource servers and authorization servers both use it.
  */
-@Order(-102) // Just before BrowserLoginFilter and Spring Security's filters.
+@Order(-103) // Just before BrowserLoginFilter and Spring Security's filters.
 final class OutageFilter implements Filter {
   private static final System.Logger LOG = System.getLogger("jeton");
   private static final long LOG_INTERVAL_NS = 10_000_000_000L;

@@ -3,11 +3,17 @@ package io.github.jetonstore.spring;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.github.jetonstore.AccessClaims;
 import io.github.jetonstore.DevNode;
+import io.github.jetonstore.JetonClient;
+import io.github.jetonstore.JetonException;
 import io.github.jetonstore.Tenant;
+import jakarta.servlet.FilterChain;
+import jakarta.servlet.http.HttpServletRequest;
+import java.net.HttpCookie;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.FutureTask;
@@ -17,10 +23,16 @@ import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.boot.health.contributor.Status;
 import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.mock.web.MockHttpServletRequest;
+import org.springframework.security.authentication.TestingAuthenticationToken;
+import org.springframework.security.core.context.SecurityContextImpl;
 import org.springframework.security.oauth2.jwt.Jwt;
 import org.springframework.security.oauth2.jwt.JwtDecoder;
+import org.springframework.security.oauth2.server.authorization.settings.AuthorizationServerSettings;
 
 /** Tests a real Spring authorization server, with the starter and with Spring's own storage. */
 @Timeout(300)
@@ -106,6 +118,146 @@ class AuthorizationServerTest {
     jeton("reauthenticate", "ivan");
     login.submit("/login", "username", "ivan", "password", Login.PASSWORD);
     assertEquals(200, login.tokens().status());
+  }
+
+  private static Login rememberedLogin(String path, String user) throws Exception {
+    Login login = new Login(server, user, "web");
+    login.submit(
+        path + "/login", "username", user, "password", Login.PASSWORD, "remember-me", "on");
+    return login;
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"", "/persistent"})
+  void rememberMeCookieEndsWithItsUser(String path) throws Exception {
+    Login bystander = rememberedLogin(path, "dave");
+    for (String command :
+        List.of("revoke --subject kim", "reauthenticate kim", "subject erase kim")) {
+      Login login = rememberedLogin(path, "kim");
+      assertEquals("kim", login.userAfterRestart(path, login.lastingCookies()));
+      assertEquals("kim", login.userAfterRestart(path, login.lastingCookies()));
+      List<HttpCookie> copy = login.lastingCookies();
+      jeton(command.split(" "));
+      assertEquals("nobody", login.user(), command);
+      assertEquals("nobody", login.userAfterRestart(path, copy), command);
+    }
+    assertEquals("dave", bystander.userAfterRestart(path, bystander.lastingCookies()));
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"", "/persistent"})
+  void rememberMeCookieReturnsAfterASuspension(String path) throws Exception {
+    Login login = rememberedLogin(path, "lena");
+    jeton("suspend", "--subject", "lena");
+    List<HttpCookie> cookies = login.lastingCookies();
+    assertEquals("nobody", login.userAfterRestart(path, cookies));
+    assertEquals("nobody", login.userAfterRestart(path, cookies));
+    jeton("resume", "--subject", "lena");
+    assertEquals("lena", login.userAfterRestart(path, login.lastingCookies()));
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"", "/persistent"})
+  void logoutEndsCopiesOfTheRememberMeCookie(String path) throws Exception {
+    Login login = rememberedLogin(path, "mia");
+    List<HttpCookie> copy = login.lastingCookies();
+    login.submit(path + "/logout");
+    assertEquals("nobody", login.userAfterRestart(path, copy));
+
+    login = rememberedLogin(path, "mia");
+    copy = login.lastingCookies();
+    assertEquals("302, logged out", login.logOut(login.tokens()));
+    assertEquals("nobody", login.userAfterRestart(path, copy));
+  }
+
+  @Test
+  void cookiesAndSessionsOfEarlierReleasesWorkUntilALogout() throws Exception {
+    Login login = new Login(server, "nina", "web");
+    login.open("/pages/downgrade");
+    assertEquals("nina", login.user());
+    login.open("/pages/downgrade");
+    tenant.logOut("nina");
+    assertEquals("nobody", login.user());
+
+    for (String user : List.of("nina", "olga")) {
+      Login old = new Login(serverWithoutStarter, user, "web");
+      old.submit("/login", "username", user, "password", Login.PASSWORD, "remember-me", "on");
+      assertEquals(
+          user.equals("nina") ? "nobody" : user, login.userAfterRestart("", old.lastingCookies()));
+    }
+  }
+
+  @Test
+  void logoutEndsALoginByGetEvenInProgress() throws Exception {
+    Login login = new Login(server, "dave", "web");
+    login.submit("/logout");
+    login.open("/pages/callback", "user", "paula", "overtaken", "yes");
+    assertThat(login.authorize().location()).endsWith("/login");
+    login.open("/pages/callback", "user", "paula");
+    assertEquals("paula", login.user());
+    tenant.logOut("paula");
+    assertEquals("nobody", login.user());
+  }
+
+  @Test
+  void suspensionHidesOnlyItsUserFromTheApplicationsPages() throws Exception {
+    Login staying = new Login(server, "rita", "web");
+    Login leaving = new Login(server, "rita", "web");
+    Login shared = new Login(server, "rita", "web");
+    tenant.logOut("sara");
+    jeton("suspend", "--subject", "rita");
+    assertEquals("nobody", staying.user());
+    leaving.submit("/logout");
+    shared.submit("/login", "username", "sara", "password", Login.PASSWORD);
+    jeton("resume", "--subject", "rita");
+    assertEquals("rita", staying.user());
+    assertEquals("nobody", leaving.user());
+    assertEquals("sara", shared.user());
+  }
+
+  @Test
+  void failedCheckKeepsALoginAtItsPositionAndIssuesNoCode() throws Exception {
+    Tenant failing = server.getBean(JetonClient.class).tenant("missing").strict();
+    var filter =
+        new BrowserLoginFilter(() -> failing, AuthorizationServerSettings.builder()::build);
+    var request = new MockHttpServletRequest("GET", "/pages/me");
+    var context = new SecurityContextImpl(new TestingAuthenticationToken("alice", ""));
+    request.getSession().setAttribute("SPRING_SECURITY_CONTEXT", context);
+    BrowserLogin.setAuthenticatedAt(request.getSession(), 7);
+    FilterChain saveAgain =
+        (wrapped, response) ->
+            ((HttpServletRequest) wrapped)
+                .getSession()
+                .setAttribute("SPRING_SECURITY_CONTEXT", context);
+    filter.doFilter(request, null, saveAgain);
+    assertThat(BrowserLogin.find(request).flatMap(BrowserLogin::authenticatedAt)).contains(7L);
+    request.setRequestURI("/oauth2/authorize");
+    assertThrows(JetonException.class, () -> filter.doFilter(request, null, saveAgain));
+  }
+
+  @Test
+  void impersonationEndsWithEitherUser() throws Exception {
+    Login login = new Login(server, "admin", "web");
+    login.submit("/login/impersonate", "username", "tina");
+    assertEquals("tina", login.user());
+    tenant.logOut("tina");
+    assertEquals("admin", login.user());
+    login.submit("/login/impersonate", "username", "tina");
+    assertEquals("tina", login.user());
+    tenant.logOut("admin");
+    login.submit("/logout/impersonate");
+    assertEquals("nobody", login.user());
+  }
+
+  @Test
+  void consentSurvivesAReauthenticationButNoErasure() throws Exception {
+    Login login = new Login(server, "uma", "asking");
+    String state = login.authorize().text("state");
+    login.submit("/oauth2/authorize", "client_id", "asking", "scope", "notes", "state", state);
+    jeton("reauthenticate", "uma");
+    assertEquals(200, new Login(server, "uma", "asking").tokens().status());
+    jeton("subject", "erase", "uma");
+    assertThat(new Login(server, "uma", "asking").authorize().body()).contains("Consent required");
   }
 
   @Test

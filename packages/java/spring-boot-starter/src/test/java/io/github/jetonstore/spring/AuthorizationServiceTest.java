@@ -407,6 +407,39 @@ class AuthorizationServiceTest {
   }
 
   @Test
+  void olderConsentGetsItsOwnerAtItsNextRead() {
+    var released = new JetonOAuth2AuthorizationConsentService(tenant, SECRET);
+    var owned = new JetonOAuth2AuthorizationConsentService(tenant, SECRET);
+    owned.setOwned(true);
+    var consent = OAuth2AuthorizationConsent.withId("registration", "vera").scope("notes").build();
+    released.save(consent);
+    tenant.logOut("vera");
+    assertEquals(consent, released.findById("registration", "vera"));
+    assertNull(owned.findById("registration", "vera"));
+
+    released.save(consent);
+    assertEquals(consent, owned.findById("registration", "vera"));
+    tenant.logOut("vera");
+    assertNull(released.findById("registration", "vera"));
+  }
+
+  @Test
+  void requestFromBeforeARevocationSavesNoConsent() {
+    var consents = new JetonOAuth2AuthorizationConsentService(tenant, SECRET);
+    var consent = OAuth2AuthorizationConsent.withId("registration", "wendy").scope("notes").build();
+    long position = tenant.position();
+    var request = new BrowserRequest(new MockHttpServletRequest(), () -> position, null);
+    tenant.revocations().revoke(Revocations.wholeTenant()).orElseThrow();
+    RequestContextHolder.setRequestAttributes(new ServletRequestAttributes(request));
+    try {
+      assertThrows(OAuth2AuthenticationException.class, () -> consents.save(consent));
+    } finally {
+      RequestContextHolder.resetRequestAttributes();
+    }
+    assertNull(consents.findById("registration", "wendy"));
+  }
+
+  @Test
   void consentsAreStoredForEachUserAndClient() {
     JetonOAuth2AuthorizationConsentService consents =
         new JetonOAuth2AuthorizationConsentService(tenant, SECRET);

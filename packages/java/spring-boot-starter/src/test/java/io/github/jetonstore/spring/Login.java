@@ -3,6 +3,7 @@ package io.github.jetonstore.spring;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.net.CookieManager;
+import java.net.HttpCookie;
 import java.net.URI;
 import java.net.URLEncoder;
 import java.net.http.HttpClient;
@@ -12,6 +13,7 @@ import java.net.http.HttpResponse;
 import java.net.http.HttpResponse.BodyHandlers;
 import java.nio.charset.StandardCharsets;
 import java.util.Base64;
+import java.util.List;
 import java.util.StringJoiner;
 import java.util.concurrent.Callable;
 import java.util.regex.Matcher;
@@ -36,8 +38,8 @@ final class Login {
 
   final URI server;
   private final String client;
-  private final HttpClient browser =
-      HttpClient.newBuilder().cookieHandler(new CookieManager()).build();
+  private final CookieManager cookies = new CookieManager();
+  private final HttpClient browser = HttpClient.newBuilder().cookieHandler(cookies).build();
 
   /** Creates a DPoP proof for each request to the token endpoint. Null disables DPoP. */
   Callable<String> proofs;
@@ -129,6 +131,29 @@ final class Login {
   /** Calls an endpoint as the OAuth client. */
   Response call(String endpoint, String... fields) throws Exception {
     return post(endpoint, form(fields));
+  }
+
+  /** Returns the name of the user whom the application's own pages see, or "nobody". */
+  String user() throws Exception {
+    return open("/pages/me").body();
+  }
+
+  List<HttpCookie> lastingCookies() {
+    return cookies.getCookieStore().getCookies().stream()
+        .filter(cookie -> cookie.getMaxAge() > 0)
+        .toList();
+  }
+
+  /**
+   * Restarts the browser with only these cookies, and returns the user at the pages below a path.
+   */
+  String userAfterRestart(String path, List<HttpCookie> kept) throws Exception {
+    cookies.getCookieStore().removeAll();
+    for (HttpCookie cookie : kept) {
+      cookie.setVersion(0);
+      cookies.getCookieStore().add(server, cookie);
+    }
+    return open(path + "/pages/me").body();
   }
 
   /** Opens a page in the browser. */

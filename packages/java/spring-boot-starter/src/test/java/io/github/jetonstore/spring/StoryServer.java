@@ -31,6 +31,8 @@ import org.springframework.security.oauth2.server.authorization.settings.TokenSe
 import org.springframework.security.oauth2.server.authorization.token.JwtEncodingContext;
 import org.springframework.security.oauth2.server.authorization.token.OAuth2TokenCustomizer;
 import org.springframework.security.web.SecurityFilterChain;
+import org.springframework.security.web.access.intercept.AuthorizationFilter;
+import org.springframework.security.web.authentication.switchuser.SwitchUserFilter;
 
 /** The users, OAuth clients and claims that the {@link Stories} need in a {@link TestServer}. */
 class StoryServer {
@@ -154,7 +156,11 @@ class StoryServer {
   }
 
   @Bean
-  SecurityFilterChain allEndpoints(HttpSecurity http) {
+  SecurityFilterChain allEndpoints(HttpSecurity http, UserDetailsService users) {
+    SwitchUserFilter switchUser = new SwitchUserFilter();
+    switchUser.setUserDetailsService(users);
+    switchUser.setTargetUrl("/");
+    switchUser.afterPropertiesSet();
     return http.oauth2AuthorizationServer(
             server ->
                 server
@@ -163,9 +169,12 @@ class StoryServer {
                     .deviceVerificationEndpoint(withDefaults())
                     .pushedAuthorizationRequestEndpoint(withDefaults()))
         .authorizeHttpRequests(
-            all -> all.requestMatchers("/error").permitAll().anyRequest().authenticated())
+            all ->
+                all.requestMatchers("/error", "/pages/*").permitAll().anyRequest().authenticated())
         .formLogin(withDefaults())
-        .csrf(csrf -> csrf.ignoringRequestMatchers("/login"))
+        .csrf(csrf -> csrf.ignoringRequestMatchers("/login/**", "/logout/**"))
+        .rememberMe(remember -> remember.key("the same for all instances"))
+        .addFilterAfter(switchUser, AuthorizationFilter.class)
         .build();
   }
 }

@@ -31,6 +31,7 @@ class TestServer {
     return startWith(
         "jeton.endpoints=" + String.join(",", endpoints),
         "jeton.tenant=" + tenant,
+        "jeton.owned-consents=true",
         "jeton.secret=a secret that all instances have");
   }
 
@@ -44,7 +45,7 @@ class TestServer {
   }
 
   private static ConfigurableApplicationContext startWith(String... settings) {
-    return new SpringApplicationBuilder(TestServer.class, StoryServer.class)
+    return new SpringApplicationBuilder(TestServer.class, StoryServer.class, LoginPages.class)
         .properties("server.address=127.0.0.1", "server.port=0")
         .properties(settings)
         .run();

@@ -11,7 +11,11 @@ import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.data.redis.serializer.GenericJacksonJsonRedisSerializer;
 import org.springframework.data.redis.serializer.RedisSerializer;
+import org.springframework.security.core.context.SecurityContextImpl;
 import org.springframework.security.jackson.SecurityJacksonModules;
+import org.springframework.security.oauth2.client.authentication.OAuth2AuthenticationToken;
+import org.springframework.security.oauth2.core.oidc.OidcIdToken;
+import org.springframework.security.oauth2.core.oidc.user.DefaultOidcUser;
 import org.springframework.web.bind.annotation.GetMapping;
 import org.springframework.web.bind.annotation.RestController;
 import tools.jackson.databind.JacksonModule;
@@ -26,6 +30,16 @@ class Shop {
     int things = session.getAttribute("things") instanceof Integer before ? before + 1 : 1;
     session.setAttribute("things", things);
     return user.getName() + " has " + things;
+  }
+
+  /** Replaces the session's login with one of bob, in the form that oauth2Login stores. */
+  @GetMapping("/federate")
+  String federate(HttpSession session) {
+    var bob =
+        new DefaultOidcUser(List.of(), OidcIdToken.withTokenValue("id").subject("bob").build());
+    var login = new OAuth2AuthenticationToken(bob, List.of(), "upstream");
+    session.setAttribute("SPRING_SECURITY_CONTEXT", new SecurityContextImpl(login));
+    return login.getName();
   }
 
   /** Serializes sessions as JSON, from which Jeton can read the user's name. */

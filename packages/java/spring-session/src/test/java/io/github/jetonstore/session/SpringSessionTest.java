@@ -24,7 +24,10 @@ import org.springframework.session.FindByIndexNameSessionRepository;
 @Timeout(300)
 class SpringSessionTest {
   private static final Map<String, String> SUBJECTS =
-      Map.of("JETON_REDIS_SUBJECTS", "authentication.principal.username");
+      Map.of(
+          "JETON_REDIS_SUBJECTS",
+          "prefix=spring:session: names=unique authentication.principal.username,"
+              + "prefix=spring:session: names=unique authentication.principal.idToken.claims.sub");
 
   @Test
   void instancesShareSessionsAcrossFailover() throws Exception {
@@ -76,6 +79,13 @@ class SpringSessionTest {
         try (JetonClient client = JetonClient.connect(cluster.endpoints().toArray(String[]::new))) {
           RevokeWhere alice = new RevokeWhere().subject("alice");
           client.tenant("acme").revocations().revoke(alice).orElseThrow();
+
+          Browser federated = new Browser();
+          federated.signIn(one);
+          assertEquals("bob", federated.open(one, "/federate"));
+          assertEquals("bob has 1", federated.open(other, "/"));
+          client.tenant("acme").logOut("bob");
+          assertEquals("to /login", federated.open(other, "/"));
         }
         assertEquals("to /login", browser.open(one, "/"));
         assertEquals("to /login", browser.open(other, "/"));

@@ -1,0 +1,84 @@
+package io.github.jetonstore.spring;
+
+import io.github.jetonstore.Access;
+import io.github.jetonstore.AccessClaims;
+import io.github.jetonstore.Digest;
+import io.github.jetonstore.NewRecord;
+import io.github.jetonstore.RecordKey;
+import io.github.jetonstore.Roots;
+import io.github.jetonstore.Step;
+import io.github.jetonstore.StoredRecord;
+import io.github.jetonstore.Tenant;
+import io.github.jetonstore.Transaction;
+import java.time.Duration;
+import java.time.Instant;
+import java.util.Optional;
+
+/**
+ * Stores a login record for each of Spring's remember-me cookies, which themselves stay unchanged.
+ *
+ * <p>A second record, without any personal data, marks the cookie as known. A known cookie without
+ * a login record has ended, even after an erasure has removed its user's revocation. An unknown
+ * cookie is from an earlier release or an outage, and counts as older than every revocation.
+ */
+final class RememberedLogins {
+  private static final String LOGIN_KIND = "spring:remember-me";
+  private static final String KNOWN_KIND = "spring:known-cookie";
+
+  private final JetonOAuth2AuthorizationService authorizations;
+  private final Tenant tenant;
+
+  RememberedLogins(JetonOAuth2AuthorizationService authorizations) {
+    this.authorizations = authorizations;
+    this.tenant = authorizations.tenant();
+  }
+
+  boolean isKnown(Digest cookie) {
+    return get(new RecordKey(KNOWN_KIND, cookie)).isPresent();
+  }
+
+  /** Returns a cookie's login if it is active or suspended. */
+  Optional<StoredRecord> find(Digest cookie) {
+    return get(new RecordKey(LOGIN_KIND, cookie));
+  }
+
+  private Optional<StoredRecord> get(RecordKey key) {
+    return JetonOAuth2AuthorizationService.valueIfActive(
+        tenant.records().includingSuspended().get(key));
+  }
+
+  /**
+   * Stores a cookie's login, unless the cluster refuses because the login has ended or is
+   * suspended.
+   *
+   * @param previous the login that the cookie continues, or null
+   */
+  void store(
+      Digest cookie, String user, long authenticatedAt, Duration lifetime, StoredRecord previous) {
+    RecordKey key = new RecordKey(LOGIN_KIND, cookie);
+    Instant end = JetonOAuth2AuthorizationService.capAtMaxLifetime(Instant.now().plus(lifetime));
+    NewRecord login =
+        new NewRecord(key)
+            .roots(Roots.NONE.withSubject(user))
+            .login(authorizations.address())
+            .authenticatedAt(authenticatedAt)
+            .expiresAt(end);
+    if (previous != null) {
+      login.madeFrom(previous.key());
+    }
+    NewRecord known = new NewRecord(new RecordKey(KNOWN_KIND, cookie)).expiresAt(end);
+    tenant.transact(new Transaction().then(Step.putRecord(login), Step.putRecord(known)));
+  }
+
+  Access check(String user, long authenticatedAt) {
+    return tenant
+        .access()
+        .check(AccessClaims.of(user, "").withPosition(authenticatedAt))
+        .orElseThrow();
+  }
+
+  void end(Digest cookie) {
+    // Read first, so that an invented cookie causes no write.
+    find(cookie).ifPresent(login -> tenant.records().delete(login.key()).orElseThrow());
+  }
+}

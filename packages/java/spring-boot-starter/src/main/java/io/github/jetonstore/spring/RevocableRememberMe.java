@@ -1,0 +1,172 @@
+package io.github.jetonstore.spring;
+
+import io.github.jetonstore.Access;
+import io.github.jetonstore.Digest;
+import io.github.jetonstore.JetonException;
+import io.github.jetonstore.RevocationCause;
+import io.github.jetonstore.StoredRecord;
+import jakarta.servlet.http.Cookie;
+import jakarta.servlet.http.HttpServletRequest;
+import jakarta.servlet.http.HttpServletResponse;
+import jakarta.servlet.http.HttpServletResponseWrapper;
+import java.net.URLDecoder;
+import java.nio.charset.StandardCharsets;
+import java.time.Duration;
+import java.util.Base64;
+import java.util.Objects;
+import org.springframework.aop.framework.AopProxyUtils;
+import org.springframework.beans.DirectFieldAccessor;
+import org.springframework.security.core.Authentication;
+import org.springframework.security.core.context.SecurityContextHolder;
+import org.springframework.security.web.authentication.RememberMeServices;
+import org.springframework.security.web.authentication.rememberme.AbstractRememberMeServices;
+import org.springframework.security.web.authentication.rememberme.PersistentTokenBasedRememberMeServices;
+import org.springframework.security.web.authentication.rememberme.TokenBasedRememberMeServices;
+import org.springframework.web.util.WebUtils;
+
+/** Accepts a cookie of the application's remember-me services only while its login is active. */
+final class RevocableRememberMe implements RememberMeServices {
+  private static final System.Logger LOG = System.getLogger("jeton");
+
+  private final AbstractRememberMeServices services;
+  private final RememberedLogins logins;
+  private final String cookieName;
+  private final int validitySeconds;
+
+  RevocableRememberMe(AbstractRememberMeServices services, RememberedLogins logins) {
+    this.services = services;
+    this.logins = logins;
+    // The accessors are protected. If Spring renames a field, the application fails at startup.
+    Object target =
+        Objects.requireNonNullElse(AopProxyUtils.getSingletonTarget(services), services);
+    DirectFieldAccessor fields = new DirectFieldAccessor(target);
+    this.cookieName = (String) fields.getPropertyValue("cookieName");
+    this.validitySeconds = (Integer) fields.getPropertyValue("tokenValiditySeconds");
+  }
+
+  String cookieName() {
+    return cookieName;
+  }
+
+  /** Throws {@link JetonException} during an outage, in which the browser keeps its cookie. */
+  @Override
+  public Authentication autoLogin(HttpServletRequest request, HttpServletResponse response) {
+    Cookie presented = WebUtils.getCookie(request, cookieName);
+    if (presented == null) {
+      return services.autoLogin(request, response);
+    }
+    boolean isKnown = logins.isKnown(id(presented));
+    StoredRecord login = logins.find(id(presented)).orElse(null);
+    if (isKnown && login == null) {
+      services.loginFail(request, response);
+      return null;
+    }
+
+    long origin = login == null ? BrowserRequest.OLDEST_POSITION : login.originPosition();
+    // Check before Spring rotates the cookie, or a suspended user's parallel requests look like
+    // theft.
+    if (login != null && isDenied(login.roots().subject(), origin, request, response)) {
+      return null;
+    }
+    RotationResponse rotation = new RotationResponse(response);
+    Authentication user = services.autoLogin(request, rotation);
+    if (user == null || login == null && isDenied(user.getName(), origin, request, response)) {
+      return null;
+    }
+    if (login == null || rotation.successor != null) {
+      Cookie cookie = Objects.requireNonNullElse(rotation.successor, presented);
+      logins.store(id(cookie), user.getName(), origin, lifetime(cookie), login);
+    }
+    return user;
+  }
+
+  /** Returns whether the user is suspended or was logged out. Only a logout deletes the cookie. */
+  private boolean isDenied(
+      String user, long origin, HttpServletRequest request, HttpServletResponse response) {
+    Access access = logins.check(user, origin);
+    if (access instanceof Access.Denied denial && denial.cause() != RevocationCause.SUSPENSION) {
+      services.loginFail(request, response);
+    }
+    return !access.isActive();
+  }
+
+  @Override
+  public void loginFail(HttpServletRequest request, HttpServletResponse response) {
+    services.loginFail(request, response);
+  }
+
+  @Override
+  public void loginSuccess(
+      HttpServletRequest request, HttpServletResponse response, Authentication user) {
+    services.loginSuccess(request, response, user);
+  }
+
+  /**
+   * Ends the login of a cookie that Spring deletes or replaces, and stores that of a new cookie.
+   */
+  void onSetCookie(HttpServletRequest request, Cookie cookie) {
+    Authentication user = SecurityContextHolder.getContext().getAuthentication();
+    boolean isDeleted = isDeletion(cookie);
+    if (user == null && !isDeleted) {
+      // This is a rotation, which autoLogin stores.
+      return;
+    }
+    try {
+      Cookie presented = WebUtils.getCookie(request, cookieName);
+      if (presented != null && (isDeleted || !id(presented).equals(id(cookie)))) {
+        logins.end(id(presented));
+      }
+      if (!isDeleted) {
+        long position =
+            BrowserRequest.currentPosition(user.getName()).orElse(BrowserRequest.OLDEST_POSITION);
+        logins.store(id(cookie), user.getName(), position, lifetime(cookie), null);
+      }
+    } catch (JetonException e) {
+      // An exception would skip the rest of Spring's logout, and leave the web session active.
+      LOG.log(System.Logger.Level.WARNING, "The change of a remember-me cookie was not stored", e);
+    }
+  }
+
+  private static boolean isDeletion(Cookie cookie) {
+    return cookie.getMaxAge() == 0 || cookie.getValue() == null;
+  }
+
+  private Duration lifetime(Cookie cookie) {
+    int seconds = Math.max(cookie.getMaxAge(), validitySeconds);
+    return Duration.ofSeconds(seconds > 0 ? seconds : AbstractRememberMeServices.TWO_WEEKS_S);
+  }
+
+  /** Identifies a cookie by its series or signature, because Spring accepts several encodings. */
+  private Digest id(Cookie cookie) {
+    String value = Objects.toString(cookie.getValue(), "");
+    try {
+      byte[] decoded = Base64.getDecoder().decode(value.replace("=", ""));
+      String[] parts = new String(decoded, StandardCharsets.UTF_8).split(":", -1);
+      if (services instanceof PersistentTokenBasedRememberMeServices) {
+        value = URLDecoder.decode(parts[0], StandardCharsets.UTF_8);
+      } else if (services.getClass() == TokenBasedRememberMeServices.class) {
+        value = URLDecoder.decode(parts[parts.length - 1], StandardCharsets.UTF_8);
+      }
+    } catch (IllegalArgumentException otherFormat) {
+      // The whole value identifies the cookie.
+    }
+    return Digest.of(cookieName + "=" + value);
+  }
+
+  /** Captures the cookie with which the services replace the presented one. */
+  private final class RotationResponse extends HttpServletResponseWrapper {
+    private Cookie successor;
+
+    RotationResponse(HttpServletResponse response) {
+      super(response);
+    }
+
+    @Override
+    public void addCookie(Cookie cookie) {
+      if (cookie.getName().equals(cookieName) && !isDeletion(cookie)) {
+        successor = cookie;
+      }
+      super.addCookie(cookie);
+    }
+  }
+}

@@ -1,0 +1,68 @@
+package io.github.jetonstore.spring;
+
+import io.github.jetonstore.Tenant;
+import java.security.Principal;
+import java.util.List;
+import org.springframework.beans.factory.ObjectProvider;
+import org.springframework.context.annotation.Bean;
+import org.springframework.core.annotation.Order;
+import org.springframework.security.authentication.UsernamePasswordAuthenticationToken;
+import org.springframework.security.config.annotation.web.builders.HttpSecurity;
+import org.springframework.security.core.context.SecurityContextImpl;
+import org.springframework.security.web.SecurityFilterChain;
+import org.springframework.security.web.authentication.rememberme.InMemoryTokenRepositoryImpl;
+import org.springframework.web.servlet.function.RouterFunction;
+import org.springframework.web.servlet.function.RouterFunctions;
+import org.springframework.web.servlet.function.ServerRequest;
+import org.springframework.web.servlet.function.ServerResponse;
+
+/** A {@link TestServer}'s own pages. Those below /persistent use remember-me with a repository. */
+class LoginPages {
+  @Bean
+  @Order(0)
+  SecurityFilterChain persistentRememberMe(HttpSecurity http) {
+    return http.securityMatcher("/persistent/**")
+        .formLogin(form -> form.loginProcessingUrl("/persistent/login"))
+        .logout(logout -> logout.logoutUrl("/persistent/logout"))
+        .rememberMe(
+            remember ->
+                remember
+                    .rememberMeCookieName("series")
+                    .tokenRepository(new InMemoryTokenRepositoryImpl()))
+        .csrf(csrf -> csrf.disable())
+        .build();
+  }
+
+  @Bean
+  RouterFunction<ServerResponse> pages(ObjectProvider<Tenant> tenant) {
+    return RouterFunctions.route()
+        .GET("/pages/me", LoginPages::showUser)
+        .GET("/persistent/pages/me", LoginPages::showUser)
+        .GET("/pages/callback", request -> logIn(request, tenant.getObject()))
+        .GET("/pages/downgrade", LoginPages::removePosition)
+        .build();
+  }
+
+  private static ServerResponse showUser(ServerRequest request) {
+    return ServerResponse.ok().body(request.principal().map(Principal::getName).orElse("nobody"));
+  }
+
+  /**
+   * Logs a user in by GET. With the parameter "overtaken", her logout comes just before the save.
+   */
+  private static ServerResponse logIn(ServerRequest request, Tenant tenant) {
+    String user = request.param("user").orElseThrow();
+    if (request.param("overtaken").isPresent()) {
+      tenant.logOut(user);
+    }
+    var login = UsernamePasswordAuthenticationToken.authenticated(user, null, List.of());
+    request.session().setAttribute("SPRING_SECURITY_CONTEXT", new SecurityContextImpl(login));
+    return ServerResponse.ok().build();
+  }
+
+  /** Makes the session look as release 0.3.0 has stored it. */
+  private static ServerResponse removePosition(ServerRequest request) {
+    request.session().removeAttribute("jeton.authenticated-at");
+    return ServerResponse.ok().build();
+  }
+}
