@@ -179,7 +179,7 @@ export class ReadSessions {
   async exists(id: string): Promise<boolean | undefined> {
     const options = { includeSuspended: true, timeoutMs: COOKIE_CHECK_TIMEOUT_MS };
     const current = await this.readValue(id, options).catch(() => undefined);
-    return current && current.text !== undefined;
+    return current === undefined ? undefined : current.text !== undefined;
   }
 
   /** Returns the owner of a session, or `undefined` if it has none or owners are turned off. */
