@@ -142,9 +142,7 @@ def suspend_and_resume(site):
     jeton("suspend", ada)
     yield expect("refreshes", [shop.refresh(it).outcome for it in logins], [REFUSED] * 2)
     yield expect("active access tokens", sum(map(shop.is_active, logins)), 0)
-    yield expect(
-        "her browser gets tokens", yields_tokens(shop, shop.authorize(browser.copy())), False
-    )
+    yield expect("her browser gets tokens", yields_tokens(shop, shop.authorize(browser)), False)
     yield expect("a new browser gets tokens", yields_tokens(shop, shop.authorize()), False)
     yield expect("her password gets tokens", shop.log_in_directly().outcome == OK, False)
     yield expect("another user", shop.log_in_directly("ben").outcome, OK)

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from actors.app import OFFLINE
 from actors.realm import Realm
 from actors.response import OK, REFUSED
+from actors.saml_app import SamlApp
 from actors.site import Site
 
 from runner.story import Observation, expect, story
@@ -53,6 +54,43 @@ def logouts_of_a_suspended_user(site: Site) -> Iterator[Observation]:
 @story()
 def logouts_at_a_suspended_client(site: Site) -> Iterator[Observation]:
     yield from end_logins_while_suspended(site, "client")
+
+
+@story()
+def saml_logouts_of_a_suspended_user(site: Site) -> Iterator[Observation]:
+    realm = Realm(site)
+    payroll = SamlApp(realm)
+    (client,) = realm.get("clients?clientId=payroll")
+    # Keycloak answers a logout without cookies by a redirect.
+    client["attributes"]["saml_single_logout_service_url_redirect"] = realm.shop.url
+    realm.admin("PUT", f"clients/{client['id']}", client)
+    ada = f"--subject={realm.user_id()}"
+    browsers = [realm.browser() for _ in range(3)]
+    pages = [browser.enter_password(browser.visit(payroll.login_url())) for browser in browsers]
+    site.deployment.jeton("suspend", ada)
+    browsers[0].copy().visit(payroll.logout_url(payroll.read(pages[0])))
+    realm.browser().visit(payroll.logout_url(payroll.read(pages[1])))
+    yield expect("a login meanwhile", browsers[2].visit(payroll.login_url()).page, "login")
+    site.deployment.jeton("resume", ada)
+    yield expect("signed in", list(map(realm.shop.recognizes, browsers)), [False, False, True])
+
+
+@story()
+def account_console_ends_a_suspended_client(site: Site) -> Iterator[Observation]:
+    realm = Realm(site)
+    app = realm.add_app(f"app-of-{realm.name}", consentRequired=True)
+    browser = realm.browser()
+    own = realm.shop.log_in(browser)
+    logins = [
+        app.redeem(device.consent(app.authorize(device, scope=scope, prompt="consent")))
+        for device, scope in [(browser, "openid"), (realm.browser(), OFFLINE)]
+    ]
+    site.deployment.jeton("suspend", f"--client={app.name}")
+    url = f"{realm.url}/account/applications/{app.name}/consent"
+    site.send("DELETE", url, bearer=own["access_token"]).succeeded()
+    site.deployment.jeton("resume", f"--client={app.name}")
+    yield expect("refreshes", [app.refresh(tokens).outcome for tokens in logins], [REFUSED] * 2)
+    yield expect("another client", realm.shop.refresh(own).outcome, OK)
 
 
 @story()

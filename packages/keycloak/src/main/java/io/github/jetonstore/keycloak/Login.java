@@ -37,8 +37,8 @@ final class Login {
   private final Map<String, ClientModel> clients = new HashMap<>();
 
   /**
-   * The login's OAuth clients that are suspended. The map stays empty unless the current request is
-   * one that can only end logins, such as a logout.
+   * The login's OAuth clients that are suspended. Only a request that can only end logins sees
+   * them.
    */
   private final Map<String, ClientModel> suspendedClients = new HashMap<>();
 
@@ -68,7 +68,10 @@ final class Login {
 
   /** Returns the OAuth client if it has a session in this login, or null. */
   ClientModel client(String id) {
-    ClientModel client = clients.getOrDefault(id, suspendedClients.get(id));
+    ClientModel client = clients.get(id);
+    if (client == null && store.includesSuspended()) {
+      client = suspendedClients.get(id);
+    }
     return document.lastValue().clients.containsKey(id) ? client : null;
   }
 
@@ -170,10 +173,7 @@ final class Login {
 
   private boolean removeIfEnded(UserSessionData data, ClientModel client, Access access) {
     if (access instanceof Access.Denied denial && denial.cause() == RevocationCause.SUSPENSION) {
-      if (store.includesSuspended()) {
-        suspendedClients.put(client.getId(), client);
-      }
-
+      suspendedClients.put(client.getId(), client);
       return false;
     }
     String id = client.getId();

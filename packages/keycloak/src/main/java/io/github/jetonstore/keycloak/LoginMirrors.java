@@ -150,7 +150,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
                     clientData.getValue().mirror == null
                         && !after.clients.containsKey(clientData.getKey()));
     List<Step<?>> steps = new ArrayList<>();
-    if (lacksFamily || after.state == State.LOGGING_OUT || after.state == State.LOGGED_OUT) {
+    if (lacksFamily || after.state != null && after.state != State.LOGGED_IN) {
       String kind = Logins.kind(before.offline).name();
       steps.add(Step.deleteRecord(store.records().key(kind, before.id)));
       endUnusedMirrors(before, null, steps);
