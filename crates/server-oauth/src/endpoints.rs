@@ -185,11 +185,12 @@ async fn admit_request(
         return Err(OAuthError::unsupported_media_type(FORM_TYPE));
     }
 
-    let timeout = json::request_timeout(&parts.headers).map_err(|_| OAuthError::deadline())?;
+    let timeout =
+        json::request_timeout(&parts.headers).map_err(|_| OAuthError::malformed_deadline())?;
     let deadline = received_at + timeout;
     let bytes = body::read(body, FORM_BYTES_MAX, deadline).await.map_err(|error| match error {
         BodyError::TooLarge => OAuthError::too_large(FORM_BYTES_MAX),
-        BodyError::Incomplete => OAuthError::incomplete(),
+        BodyError::Incomplete => OAuthError::incomplete_body(),
     })?;
     let form = Form::parse(&bytes).map_err(OAuthError::invalid_form)?;
 
@@ -284,7 +285,7 @@ async fn authenticate_by_assertion(
         || incoming.request.headers.contains_key(AUTHORIZATION)
         || form.get("client_assertion_type") != Some(assertion::ASSERTION_TYPE);
     if has_other_method {
-        return Err(OAuthError::two_methods());
+        return Err(OAuthError::conflicting_credentials());
     }
 
     let client = assertion::verify(incoming, assertion_jwt, assertion::AssertionSource::InForm)
@@ -293,7 +294,7 @@ async fn authenticate_by_assertion(
     // A `client_id` in the form must name the same client as the assertion (RFC 7521 §4.2).
     let is_other_client =
         form.get("client_id").is_some_and(|id| !id.is_empty() && *id != *client.id);
-    if is_other_client { Err(OAuthError::two_methods()) } else { Ok(client) }
+    if is_other_client { Err(OAuthError::conflicting_credentials()) } else { Ok(client) }
 }
 
 /// Records the outcome of authenticating a client, and returns `result` unchanged. An
@@ -395,6 +396,6 @@ impl ClientRequest {
         let failure = Failure::new(Code::PermissionDenied, reason::PERMISSION_DENIED, message);
         let access = &self.endpoints.dispatcher.services().access;
         access.audit_refusal("/oauth2/revoke", &self.caller, Some(&self.tenant), failure);
-        OAuthError::issued_to_another()
+        OAuthError::issued_to_another_client()
     }
 }

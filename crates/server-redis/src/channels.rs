@@ -37,6 +37,11 @@ pub(crate) use subscriptions::{Subscriptions, TopicKind};
 const NODE_BYTES_MAX: usize = 64 << 20;
 /// Maximum bytes of messages that are queued for one tenant's delivery task.
 const QUEUE_BYTES_MAX: usize = NODE_BYTES_MAX / 2;
+/// Replaces [`QUEUE_BYTES_MAX`] while too many bytes are queued on the whole node. A tenant whose
+/// messages are delivered promptly stays below even this limit.
+const CONGESTED_QUEUE_BYTES_MAX: usize = QUEUE_BYTES_MAX / 32;
+/// A tenant's delivery task pauses after this much work.
+const WORK_BETWEEN_PAUSES: Work = Work(Work::STEP.0 / 16);
 /// The estimated memory use of one subscription, not counting the topic's name.
 const SUBSCRIPTION_BYTES: usize = 512;
 
@@ -138,16 +143,22 @@ impl Channels {
             work += tenant_channels.subscriptions.lock().deliver(&Arc::new(message), &self.backlog);
             tenant_channels.last_delivered.send_replace(sequence_number);
 
-            // Disconnect the slowest subscribers until the mailboxes are within their limit. The
-            // backlog also includes `queued_bytes`, which don't count towards that limit.
-            while self.backlog.bytes() > self.queued_bytes.bytes() + NODE_BYTES_MAX
-                && self.close_slowest()
-            {}
+            self.enforce_mailbox_limit();
 
-            if work > Work(Work::STEP.0 / 16) {
+            if work > WORK_BETWEEN_PAUSES {
                 // Sleep for about as long as matching and delivering the messages took, so that
                 // other tasks can use the thread. One unit of `work` takes about a nanosecond.
                 tokio::time::sleep(Duration::from_nanos(std::mem::take(&mut work).0)).await;
+            }
+        }
+    }
+
+    /// Disconnects the slowest subscribers until all mailboxes together are within their limit.
+    fn enforce_mailbox_limit(&self) {
+        // The backlog also includes `queued_bytes`, which don't count towards the limit.
+        while self.backlog.bytes() > self.queued_bytes.bytes() + NODE_BYTES_MAX {
+            if !self.close_slowest() {
+                break;
             }
         }
     }
@@ -176,16 +187,19 @@ impl Channels {
             .map(|backlog| backlog.add(message.bytes()));
         tenant_channels.last_queued.store(sequence_number, Ordering::SeqCst);
 
-        // While too many bytes are queued on the whole node, shrink each tenant's queue limit to
-        // 1/32. A tenant whose messages are delivered promptly stays below even that limit, so only
-        // lagging tenants are affected.
-        let divisor = if self.queued_bytes.bytes() > NODE_BYTES_MAX { 32 } else { 1 };
-        let fits_in_queue = tenant_channels.queued_bytes.bytes() <= QUEUE_BYTES_MAX / divisor;
+        let is_node_congested = self.queued_bytes.bytes() > NODE_BYTES_MAX;
+        let bytes_max = if is_node_congested { CONGESTED_QUEUE_BYTES_MAX } else { QUEUE_BYTES_MAX };
+        let fits_in_queue = tenant_channels.queued_bytes.bytes() <= bytes_max;
         if !fits_in_queue || tenant_channels.queue.send((message, backlog_guards)).is_err() {
-            self.tenants.lock().remove(tenant);
-            for mailbox in
-                self.mailboxes.lock().values().filter(|mailbox| mailbox.tenant == *tenant)
-            {
+            self.disconnect_tenant(tenant);
+        }
+    }
+
+    /// Disconnects all subscribers of a tenant, because they would miss a message.
+    fn disconnect_tenant(&self, tenant: &TenantId) {
+        self.tenants.lock().remove(tenant);
+        for mailbox in self.mailboxes.lock().values() {
+            if mailbox.tenant == *tenant {
                 mailbox.close("its tenant publishes faster than the node can deliver");
             }
         }

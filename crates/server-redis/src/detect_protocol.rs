@@ -139,10 +139,10 @@ fn is_redis(start: &[u8]) -> Option<bool> {
     // An inline command is a known command name followed by whitespace, but not by an HTTP path.
     // Anything else is Redis only if it begins with `*`.
     let is_command = RedisCommandSpec::find(&name).is_some() || is_redis_command(&name);
-    if !bytes_after_name.first()?.is_ascii_whitespace()
-        || !is_command
-        || bytes_after_name.starts_with(b" /")
-    {
+    let next_byte = bytes_after_name.first()?;
+    let has_http_path = bytes_after_name.starts_with(b" /");
+    let may_be_inline_command = is_command && next_byte.is_ascii_whitespace() && !has_http_path;
+    if !may_be_inline_command {
         return Some(start[0] == b'*');
     }
 

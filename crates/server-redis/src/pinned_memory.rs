@@ -1,6 +1,6 @@
 //! Limits "pinned" memory, which a client can keep allocated for a long time: incomplete requests,
 //! open transactions, watched keys, subscriptions, and waiting scripts with their replies. Each
-//! such use holds a [`PinnedMemoryReservation`], also called a claim.
+//! such use holds a [`PinnedMemoryReservation`].
 //!
 //! Each use has its own limit, but a tenant can have thousands of connections, so large
 //! reservations also count towards a node-wide limit. A tenant may use at most half of the memory
@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 /// quarter of this value.
 const PINNED_BYTES_MAX: usize = 256 << 20;
 /// Memory reservations up to this size always succeed, and don't count towards the node's limit.
-const SMALL_CLAIM_BYTES: usize = 16 * 1024;
+const SMALL_RESERVATION_BYTES: usize = 16 * 1024;
 
 /// Tracks the memory that each tenant's Redis connections keep allocated on this node, such as for
 /// open transactions and subscriptions.
@@ -61,14 +61,14 @@ impl PinnedMemory {
 
 impl MemoryUsage {
     fn charge(&mut self, tenant: &Option<TenantId>, bytes: usize) {
-        if bytes > SMALL_CLAIM_BYTES {
+        if bytes > SMALL_RESERVATION_BYTES {
             *self.by_tenant.entry(tenant.clone()).or_default() += bytes;
             self.bytes += bytes;
         }
     }
 
     fn release(&mut self, tenant: &Option<TenantId>, bytes: usize) {
-        if bytes > SMALL_CLAIM_BYTES
+        if bytes > SMALL_RESERVATION_BYTES
             && let Some(tenant_bytes) = self.by_tenant.get_mut(tenant)
         {
             *tenant_bytes -= bytes;
@@ -104,16 +104,17 @@ impl PinnedMemoryReservation {
         bytes: usize,
     ) -> Result<(), RedisError> {
         let tenant = tenant.cloned();
-        if bytes.max(self.bytes) > SMALL_CLAIM_BYTES {
+        if bytes.max(self.bytes) > SMALL_RESERVATION_BYTES {
             let mut usage = self.memory_pool.usage.lock();
             usage.release(&self.tenant, self.bytes);
 
             // A tenant may use at most half of the memory that other tenants leave free. In other
             // words, its new total must not exceed the memory that would remain free.
             let tenant_bytes = usage.by_tenant.get(&tenant).copied().unwrap_or_default();
-            if bytes > SMALL_CLAIM_BYTES
-                && tenant_bytes + usage.bytes + 2 * bytes > self.memory_pool.bytes_max
-            {
+            let new_tenant_bytes = tenant_bytes + bytes;
+            let remaining_bytes = self.memory_pool.bytes_max.saturating_sub(usage.bytes + bytes);
+            if bytes > SMALL_RESERVATION_BYTES && new_tenant_bytes > remaining_bytes {
+                // Restore the charge that was released above.
                 usage.charge(&self.tenant, self.bytes);
                 let message = format!(
                     "ERR this node cannot reserve {bytes} more bytes, because large requests, \
@@ -134,7 +135,7 @@ impl PinnedMemoryReservation {
 
 impl Drop for PinnedMemoryReservation {
     fn drop(&mut self) {
-        if self.bytes > SMALL_CLAIM_BYTES {
+        if self.bytes > SMALL_RESERVATION_BYTES {
             self.memory_pool.usage.lock().release(&self.tenant, self.bytes);
         }
     }
@@ -175,7 +176,7 @@ mod tests {
             (refusal.limit(), second_tenant_reservations[0].bytes()),
             (Some("PINNED_BYTES_MAX"), 1 << 20)
         );
-        assert!(reserve("first", SMALL_CLAIM_BYTES).is_ok());
+        assert!(reserve("first", SMALL_RESERVATION_BYTES).is_ok());
 
         drop((first_tenant_reservations, second_tenant_reservations));
         let usage = memory_pool.usage.lock();

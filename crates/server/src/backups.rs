@@ -189,7 +189,7 @@ impl Backups {
 
         if passphrase != self.keys.passphrase {
             self.keys.passphrase = passphrase;
-            self.inventory.forget_findings();
+            self.inventory.forget_check_results();
         }
         Ok(())
     }

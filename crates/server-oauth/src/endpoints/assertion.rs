@@ -60,12 +60,10 @@ pub(super) async fn verify(
     let UnauthenticatedRequest { endpoints, tenant, request, .. } = incoming;
 
     // Read `sub` before verifying the signature. It is used only to select the client's keys.
-    let unverified_claims = decode_unverified_claims(assertion);
-    let claimed_client_id = unverified_claims
-        .as_ref()
-        .and_then(|claims| claims.get("sub")?.as_str())
-        .unwrap_or_default();
+    let unverified_claims = Claims(decode_unverified_claims(assertion).unwrap_or_default());
+    let claimed_client_id = unverified_claims.text("sub").unwrap_or_default();
 
+    // Several tenants may have a client with this id. Find the client whose key has signed.
     let verified = endpoints.clients.with_keys(tenant, claimed_client_id).find_map(|client| {
         match endpoints.clients.keys.verify(&client.keys_name(), assertion) {
             Verification::Signed { kind, claims } => {
@@ -126,7 +124,10 @@ fn is_assertion_type(kind: Option<&str>, source: AssertionSource) -> bool {
 /// of [`CLOCK_SKEW_S`].
 fn validity_if_current(claims: &Claims, now: f64) -> Option<Range<f64>> {
     let Ok(Some(expires_at)) = claims.claim_seconds("exp") else { return None };
-    let claimed_start = claims.claim_seconds("nbf").ok()?.or(claims.claim_seconds("iat").ok()?);
+    let not_before = claims.claim_seconds("nbf").ok()?;
+    let issued_at = claims.claim_seconds("iat").ok()?;
+    let claimed_start = not_before.or(issued_at);
+
     // An assertion counts as valid for at most the maximum lifetime before its expiry. So an
     // assertion that expires too far in the future is not valid yet.
     let valid_from = claimed_start.unwrap_or(0.0).max(expires_at - ASSERTION_LIFETIME_S_MAX);
@@ -181,10 +182,10 @@ fn has_valid_audience(
         read_state(&endpoints.dispatcher.services().node, |rows, _| issuer::load(rows, &tenant))?;
     let Some(stored) = stored else { return Ok(false) };
 
-    let accepted_urls =
-        [stored.issuer.url.to_string(), format!("{}{path}", stored.issuer.endpoints)];
-    let accepted_urls = accepted_urls.map(|url| url.trim_end_matches('/').to_owned());
-    Ok(claims
-        .audiences()
-        .any(|aud| accepted_urls.iter().any(|url| url == aud.trim_end_matches('/'))))
+    let issuer_url = stored.issuer.url.to_string();
+    let endpoint_url = format!("{}{path}", stored.issuer.endpoints);
+    let accepted_urls = [issuer_url.trim_end_matches('/'), endpoint_url.trim_end_matches('/')];
+    let is_accepted =
+        claims.audiences().any(|audience| accepted_urls.contains(&audience.trim_end_matches('/')));
+    Ok(is_accepted)
 }

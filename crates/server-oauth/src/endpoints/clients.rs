@@ -175,7 +175,7 @@ impl Clients {
             // Clients of several tenants match, so the caller must name the tenant. This can happen
             // with a public client's id or with a certificate, which, unlike a secret, tenants may
             // share.
-            _ => Err(OAuthError::which_tenant()),
+            _ => Err(OAuthError::ambiguous_tenant()),
         }
     }
 }
@@ -189,7 +189,7 @@ fn parse_credentials(
     let header = values.next();
     let second_header = values.next();
     if second_header.is_some() {
-        return Err(OAuthError::two_methods());
+        return Err(OAuthError::conflicting_credentials());
     }
 
     let id = form.get("client_id");
@@ -201,7 +201,7 @@ fn parse_credentials(
     };
 
     if secret.is_some() {
-        return Err(OAuthError::two_methods());
+        return Err(OAuthError::conflicting_credentials());
     }
     let mut candidates =
         parse_basic_auth(header.as_bytes()).ok_or_else(OAuthError::invalid_client)?;
@@ -209,7 +209,7 @@ fn parse_credentials(
     // Some clients also send their id in the form. It must match the id in the header.
     candidates.retain(|credentials| id.is_none_or(|id| id == credentials.id.as_str()));
     if candidates.is_empty() {
-        return Err(OAuthError::two_methods());
+        return Err(OAuthError::conflicting_credentials());
     }
     Ok(candidates)
 }

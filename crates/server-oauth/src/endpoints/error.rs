@@ -66,17 +66,17 @@ impl OAuthError {
         Self::new(StatusCode::UNAUTHORIZED, "invalid_client", message)
     }
 
-    pub(super) fn incomplete() -> Self {
+    pub(super) fn incomplete_body() -> Self {
         Self::invalid_request("the body did not arrive in time, or was cut off")
     }
 
     /// The deadline header is malformed.
-    pub(super) fn deadline() -> Self {
+    pub(super) fn malformed_deadline() -> Self {
         Self::invalid_request("the header Jeton-Deadline-Ms is malformed: send milliseconds")
     }
 
     /// The token has surrounding characters, such as quotes or the prefix `Bearer`.
-    pub(super) fn pasted() -> Self {
+    pub(super) fn token_with_extra_characters() -> Self {
         Self::invalid_request(
             "the parameter token has more than a token: send it without quotes, blanks, line end \
              and 'Bearer'; nothing was revoked",
@@ -84,7 +84,7 @@ impl OAuthError {
     }
 
     /// The request uses two authentication methods, or contains two different client ids.
-    pub(super) fn two_methods() -> Self {
+    pub(super) fn conflicting_credentials() -> Self {
         Self::invalid_request(
             "the client authenticates in two ways, or under two names: use the header \
              Authorization or client_id and client_secret in the form, not both",
@@ -92,7 +92,7 @@ impl OAuthError {
     }
 
     /// The credentials match clients of several tenants.
-    pub(super) fn which_tenant() -> Self {
+    pub(super) fn ambiguous_tenant() -> Self {
         Self::invalid_request(
             "several tenants have a client of this name: call /t/ and the tenant's name, and then \
              the same path",
@@ -111,7 +111,7 @@ impl OAuthError {
     }
 
     /// This signed token can't be revoked (RFC 7009 §2.2.1).
-    pub(super) fn signed_token() -> Self {
+    pub(super) fn unrevocable_signed_token() -> Self {
         Self::new(
             StatusCode::BAD_REQUEST,
             "unsupported_token_type",
@@ -121,7 +121,7 @@ impl OAuthError {
     }
 
     /// The token belongs to another client (RFC 7009 §2.1).
-    pub(super) fn issued_to_another() -> Self {
+    pub(super) fn issued_to_another_client() -> Self {
         Self::new(
             StatusCode::BAD_REQUEST,
             "invalid_grant",

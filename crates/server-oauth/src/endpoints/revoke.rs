@@ -49,10 +49,10 @@ pub(super) async fn revoke(request: &ClientRequest) -> Result<Response, OAuthErr
     // No stored token matches, but the text has quotes or a prefix such as `Bearer`. The token
     // inside may still be valid, so report an error instead of success.
     if !was_stored && request.token_has_paste_artifacts() {
-        return Err(OAuthError::pasted());
+        return Err(OAuthError::token_with_extra_characters());
     }
     match signed_outcome? {
-        RevocationOutcome::MaybeValid if !was_stored => Err(OAuthError::signed_token()),
+        RevocationOutcome::MaybeValid if !was_stored => Err(OAuthError::unrevocable_signed_token()),
         RevocationOutcome::OtherClient if !was_stored => Err(request.refuse_foreign_token()),
         _ => Ok(NO_CACHE_HEADERS.into_response()),
     }
@@ -97,7 +97,7 @@ async fn revoke_stored(
         Some(Outcome::Result(result)) => Ok(result != i32::from(v1::RevocationResult::Unknown)),
         Some(Outcome::Refusal(refusal)) => match refusal.code() {
             // Executing the operation has already written this refusal to the audit log.
-            Code::ClientMismatch => Err(OAuthError::issued_to_another()),
+            Code::ClientMismatch => Err(OAuthError::issued_to_another_client()),
             Code::NotFound | Code::TenantUnknown => Ok(false),
             _ => Err(OAuthError::server()),
         },

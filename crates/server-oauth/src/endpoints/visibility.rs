@@ -28,7 +28,8 @@ impl Claims {
         // Check `iat` only for signed tokens, because it decides whether a revocation applies to
         // them. For a reference token, the position of its record decides that.
         let checks_iat = form == TokenForm::Signed && self.0.contains_key("iat");
-        if !checks_iat && !["exp", "nbf"].iter().any(|name| self.0.contains_key(*name)) {
+        let has_validity_period = self.0.contains_key("exp") || self.0.contains_key("nbf");
+        if !checks_iat && !has_validity_period {
             return Ok(true);
         }
 

@@ -101,13 +101,7 @@ pub(crate) fn from_pem(
             rsa_to_stored_form(key.secret_pkcs1_der(), Algorithm::RS256, requested_algorithm)?
         }
         PrivateKeyDer::Sec1(key) => {
-            let parse_key_on_curve =
-                |curve| EcdsaKeyPair::from_private_key_der(curve, key.secret_sec1_der()).ok();
-            let key =
-                CURVES.into_iter().find_map(|curve| parse_key_on_curve(curve)?.to_pkcs8v1().ok());
-            let key =
-                key.ok_or_else(|| key_file_error("is damaged, or on an unsupported curve"))?;
-            pkcs8_to_stored_form(key.as_ref(), requested_algorithm)?
+            sec1_to_stored_form(key.secret_sec1_der(), requested_algorithm)?
         }
         key => pkcs8_to_stored_form(key.secret_der(), requested_algorithm)?,
     };
@@ -153,6 +147,21 @@ fn read_pem(text: &str) -> Result<PrivateKeyDer<'static>, SigningError> {
         pem::Error::Base64Decode(_) => signing_error("is damaged: its base64 is invalid"),
         _ => key_file_error("has a damaged BEGIN or END line"),
     })
+}
+
+/// Converts a SEC 1 elliptic curve key to the form that is stored. Tries each supported curve.
+fn sec1_to_stored_form(
+    der: &[u8],
+    requested_algorithm: Option<Algorithm>,
+) -> Result<Zeroizing<Vec<u8>>, SigningError> {
+    for curve in CURVES {
+        if let Ok(pair) = EcdsaKeyPair::from_private_key_der(curve, der)
+            && let Ok(document) = pair.to_pkcs8v1()
+        {
+            return pkcs8_to_stored_form(document.as_ref(), requested_algorithm);
+        }
+    }
+    Err(key_file_error("is damaged, or on an unsupported curve"))
 }
 
 /// Converts a PKCS #8 key to the form that is stored.
@@ -216,7 +225,8 @@ fn algorithm_mismatch_error(declared: Algorithm, requested: Algorithm) -> Signin
 /// Returns the size of a PKCS #1 RSA key, which begins with its version and modulus (RFC 8017
 /// §A.1.2).
 fn modulus_bits(key: &[u8]) -> der::Result<usize> {
-    let mut fields = SliceReader::new(AnyRef::decode(&mut SliceReader::new(key)?)?.value())?;
+    let sequence = AnyRef::decode(&mut SliceReader::new(key)?)?;
+    let mut fields = SliceReader::new(sequence.value())?;
     let _version: u8 = fields.decode()?;
     let modulus: UintRef<'_> = fields.decode()?;
     let leading_zero_bits =

@@ -82,7 +82,7 @@ pub(crate) struct MatchedMessage {
     pub(crate) message: Arc<QueuedMessage>,
     pub(crate) pattern: Option<Bytes>,
     /// Counts the message in the backlogs of the mailbox and of the node until it is dropped.
-    _shares: [BacklogGuard; 2],
+    _backlog_guards: [BacklogGuard; 2],
 }
 
 /// The queue of messages that have yet to be sent to one connection.
@@ -117,11 +117,11 @@ impl Mailbox {
         }
 
         if let Ok(queue) = &mut *self.queue.lock() {
-            let _shares =
+            let _backlog_guards =
                 [self.backlog.add(message.bytes()), node_backlog.add(size_of::<MatchedMessage>())];
             let message = Arc::clone(message);
             let pattern = pattern.cloned();
-            queue.push_back(MatchedMessage { message, pattern, _shares });
+            queue.push_back(MatchedMessage { message, pattern, _backlog_guards });
             self.changed.notify_one();
         }
     }

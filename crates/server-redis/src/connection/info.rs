@@ -36,6 +36,7 @@ const SECTIONS: [&str; 8] =
 /// The work budget for counting one database's keys, enough for about 1,000 small keys. The count
 /// of a larger database is extrapolated from that sample.
 const SAMPLE_WORK: Work = Work::rows(1_500);
+/// The number of rows that are read between two checks of [`SAMPLE_WORK`].
 const SAMPLE_ROWS: usize = 16;
 /// How long `INFO` without arguments reuses a key count that was expensive to compute. All
 /// connections of an app may send `INFO` at once.
@@ -44,19 +45,7 @@ const KEY_COUNT_TTL: Duration = Duration::from_secs(5);
 /// Handles `CONFIG`.
 pub(super) fn config(subcommand: &str, args: &[Bytes]) -> CommandResult {
     match (subcommand, args) {
-        ("get", patterns) => {
-            let patterns: Vec<_> =
-                patterns.iter().map(|glob| to_lowercase(glob).into_bytes()).collect();
-            // Bound the work: any client may send this command, and it is not rate limited.
-            let budget = Budget::new(Work::pattern(100_000));
-            let is_match = |name: &str| {
-                patterns.iter().any(|glob| pattern::matches(glob, name.as_bytes(), &budget))
-            };
-            let matching_settings = SETTINGS.into_iter().filter(|(name, _)| is_match(name));
-            let settings_reply =
-                map_reply(matching_settings.map(|(name, value)| (name, text(value))));
-            if budget.is_spent() { Err(RedisError::TooCostly) } else { Ok(settings_reply) }
-        }
+        ("get", patterns) => config_get(patterns),
         ("resetstat", _) => Ok(RedisAnswer::Ok),
         ("set", [name, flags]) if to_lowercase(name) == KEYSPACE_EVENTS_SETTING => {
             let message = "ERR CONFIG SET failed: Jeton sends only the keyspace events del and \
@@ -68,6 +57,25 @@ pub(super) fn config(subcommand: &str, args: &[Bytes]) -> CommandResult {
             "ERR CONFIG SET isn't supported by Jeton: its own settings are in its file",
         )),
     }
+}
+
+/// Handles `CONFIG GET`: returns the settings whose names match one of the glob `patterns`.
+fn config_get(patterns: &[Bytes]) -> CommandResult {
+    let patterns: Vec<_> = patterns.iter().map(|glob| to_lowercase(glob).into_bytes()).collect();
+    // Bound the work: any client may send this command, and it is not rate limited.
+    let budget = Budget::new(Work::pattern(100_000));
+
+    let mut matching_settings = Vec::new();
+    for (name, value) in SETTINGS {
+        if patterns.iter().any(|glob| pattern::matches(glob, name.as_bytes(), &budget)) {
+            matching_settings.push((name, text(value)));
+        }
+    }
+
+    if budget.is_spent() {
+        return Err(RedisError::TooCostly);
+    }
+    Ok(map_reply(matching_settings))
 }
 
 impl RedisConnectionState {

@@ -1,4 +1,7 @@
 //! `JETON.OWNER key`: reports a key's owner, or why it has none.
+//!
+//! The owner is the user whose revocation ends the key. Operators use this command to check that
+//! the setting `redis_subjects` finds the user in their sessions.
 
 use bytes::Bytes;
 use jeton_core::command::RedisError;

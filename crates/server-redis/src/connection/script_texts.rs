@@ -25,6 +25,13 @@ const SCRIPTS_KEY: Bytes = Bytes::from_static(b"scripts");
 /// cached.
 const STORED_SCRIPTS_MAX: i64 = 1_000;
 
+/// Whether commands change the stored scripts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StoreAccess {
+    Read,
+    Write,
+}
+
 fn get_script(digest: &str) -> RedisCommand {
     HashCommand::Get { name: SCRIPTS_KEY, field: digest.to_owned().into() }.into()
 }
@@ -41,19 +48,17 @@ impl RedisConnectionState {
     /// Looks up a script's source in this node's cache and state.
     pub(super) fn local_source(&self, tenant: &TenantId, digest: &str) -> Option<Bytes> {
         let cached_script = self.server.scripts.cache.lock().get(tenant, digest);
-        cached_script.or_else(|| {
-            let query_result = self.server.services().ok()?.node.query(|rows, meta| {
-                redis::run_reads(
-                    rows,
-                    meta.clock,
-                    tenant,
-                    RunKeys::SCRIPTS_DB,
-                    &[get_script(digest)],
-                    true,
-                )
-            });
-            into_text(query_result.ok()?.ok()?)
-        })
+        if cached_script.is_some() {
+            return cached_script;
+        }
+
+        let node = &self.server.services().ok()?.node;
+        let commands = [get_script(digest)];
+        let query_result = node.query(|rows, meta| {
+            redis::run_reads(rows, meta.clock, tenant, RunKeys::SCRIPTS_DB, &commands, true)
+        });
+        let Ok(Ok(replies)) = query_result else { return None };
+        into_text(replies)
     }
 
     /// Looks up a script's source locally, and then with a linearizable read, which also finds a
@@ -68,24 +73,25 @@ impl RedisConnectionState {
         }
 
         let permit = self.admit_operation(tenant).await?;
-        self.run_on_script_store(&permit, tenant, vec![get_script(digest)], false)
+        self.run_on_script_store(&permit, tenant, vec![get_script(digest)], StoreAccess::Read)
             .await
             .map(into_text)
     }
 
     /// Runs commands in the internal Redis database in which `SCRIPT LOAD` stores scripts. Returns
-    /// no replies if the cluster's level doesn't support stored scripts yet.
+    /// no replies if the cluster's [`Level`] doesn't support stored scripts yet.
     async fn run_on_script_store(
         &self,
         permit: &Permit,
         tenant: &TenantId,
         steps: Vec<RedisCommand>,
-        writes: bool,
+        access: StoreAccess,
     ) -> Result<Vec<RedisAnswer>, RedisError> {
         if cluster_level(&self.server.services()?.node) < Level::OF_STORED_SCRIPTS {
             return Ok(Vec::new());
         }
         let run = RunKeys { db: RunKeys::SCRIPTS_DB, steps, whole: true, ..RunKeys::default() };
+        let writes = access == StoreAccess::Write;
         Ok(self.run_keys(permit, tenant, run, writes).await?.unwrap_or_default())
     }
 
@@ -93,33 +99,46 @@ impl RedisConnectionState {
     pub(super) async fn script_command(&self, tenant: &TenantId, args: &[Bytes]) -> CommandResult {
         let [subcommand, args @ ..] = args else { return Err(RedisError::arity("script")) };
         let permit = self.admit_operation(tenant).await?;
-        let cache = &self.server.scripts.cache;
         match (&*to_lowercase(subcommand), args) {
             ("load", [text]) => self.load(&permit, tenant, text).await,
-            ("exists", digests) => {
-                let steps =
-                    digests.iter().map(|digest| has_script(&to_lowercase(digest))).collect();
-                let mut loaded =
-                    self.run_on_script_store(&permit, tenant, steps, false).await?.into_iter();
-                let exists = |digest: &Bytes| {
-                    let is_cached = cache.lock().get(tenant, &to_lowercase(digest)).is_some();
-                    (loaded.next() == Some(true.into()) || is_cached).into()
-                };
-                Ok(RedisAnswer::List(digests.iter().map(exists).collect()))
-            }
-            ("flush", _) => {
-                let delete = AnyCommand::Delete { names: vec![SCRIPTS_KEY] }.into();
-                self.run_on_script_store(&permit, tenant, vec![delete], true).await?;
-                cache.lock().flush(tenant);
-                // The leader may confirm the deletion before this node has applied it. A
-                // linearizable read without commands waits until this node has applied it, too.
-                self.run_on_script_store(&permit, tenant, Vec::new(), false)
-                    .await
-                    .map(|_| RedisAnswer::Ok)
-            }
+            ("exists", digests) => self.scripts_exist(&permit, tenant, digests).await,
+            ("flush", _) => self.flush_scripts(&permit, tenant).await,
             ("kill", _) => Err(RedisError::new("NOTBUSY No scripts in execution right now.")),
             _ => Err(RedisError::new("ERR unknown subcommand of SCRIPT")),
         }
+    }
+
+    /// Handles `SCRIPT EXISTS`: reports for each digest whether its script is stored or cached.
+    async fn scripts_exist(
+        &self,
+        permit: &Permit,
+        tenant: &TenantId,
+        digests: &[Bytes],
+    ) -> CommandResult {
+        let queries = digests.iter().map(|digest| has_script(&to_lowercase(digest))).collect();
+        let store_replies =
+            self.run_on_script_store(permit, tenant, queries, StoreAccess::Read).await?;
+
+        let cache = &self.server.scripts.cache;
+        let mut replies = Vec::new();
+        for (index, digest) in digests.iter().enumerate() {
+            let is_stored = store_replies.get(index) == Some(&RedisAnswer::from(true));
+            let is_cached = cache.lock().get(tenant, &to_lowercase(digest)).is_some();
+            replies.push(RedisAnswer::from(is_stored || is_cached));
+        }
+        Ok(RedisAnswer::List(replies))
+    }
+
+    /// Handles `SCRIPT FLUSH`: deletes the tenant's scripts from the store and this node's cache.
+    async fn flush_scripts(&self, permit: &Permit, tenant: &TenantId) -> CommandResult {
+        let delete = AnyCommand::Delete { names: vec![SCRIPTS_KEY] }.into();
+        self.run_on_script_store(permit, tenant, vec![delete], StoreAccess::Write).await?;
+        self.server.scripts.cache.lock().flush(tenant);
+
+        // The leader may confirm the deletion before this node has applied it. A linearizable read
+        // without commands waits until this node has applied it, too.
+        self.run_on_script_store(permit, tenant, Vec::new(), StoreAccess::Read).await?;
+        Ok(RedisAnswer::Ok)
     }
 
     /// Handles `SCRIPT LOAD`: stores the script in the cluster if possible, and otherwise caches it
@@ -127,8 +146,8 @@ impl RedisConnectionState {
     async fn load(&self, permit: &Permit, tenant: &TenantId, text: &Bytes) -> CommandResult {
         let digest = sha1(text);
         let queries = vec![has_script(&digest), HashCommand::Count { name: SCRIPTS_KEY }.into()];
-        let has_capacity = match self.run_on_script_store(permit, tenant, queries, false).await?[..]
-        {
+        let replies = self.run_on_script_store(permit, tenant, queries, StoreAccess::Read).await?;
+        let has_capacity = match replies[..] {
             // The script is already stored.
             [RedisAnswer::Int(1), _] => return Ok(RedisAnswer::Text(digest.into())),
             [_, RedisAnswer::Int(..STORED_SCRIPTS_MAX)] => text.len() <= KEY_VALUE_BYTES_MAX,
@@ -137,21 +156,31 @@ impl RedisConnectionState {
 
         self.check_syntax(permit, tenant, text).await?;
 
-        let field = digest.clone().into();
-        let value = text.clone();
-        let store_commands = vec![HashCommand::SetNew { name: SCRIPTS_KEY, field, value }.into()];
-        let is_stored = has_capacity
-            && match self.run_on_script_store(permit, tenant, store_commands, true).await {
-                // If the disk is full, cache the script instead of storing it. Clients can then
-                // still run scripts that read or delete keys.
-                Err(error) if error.to_string().starts_with("OOM") => false,
-                stored => !stored?.is_empty(),
-            };
-
+        let is_stored =
+            has_capacity && self.try_store_script(permit, tenant, &digest, text).await?;
         if !is_stored {
             self.server.scripts.cache.lock().put(tenant, &digest.as_str().into(), text);
         }
         Ok(RedisAnswer::Text(digest.into()))
+    }
+
+    /// Stores a script in the cluster. Returns `false` if the caller should cache it instead.
+    async fn try_store_script(
+        &self,
+        permit: &Permit,
+        tenant: &TenantId,
+        digest: &str,
+        text: &Bytes,
+    ) -> Result<bool, RedisError> {
+        let field = digest.to_owned().into();
+        let value = text.clone();
+        let commands = vec![HashCommand::SetNew { name: SCRIPTS_KEY, field, value }.into()];
+        match self.run_on_script_store(permit, tenant, commands, StoreAccess::Write).await {
+            Ok(replies) => Ok(!replies.is_empty()),
+            // The disk is full. With a cached script, clients can still read or delete keys.
+            Err(error) if error.to_string().starts_with("OOM") => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     /// Checks a script's syntax by running it with a `return` prepended, so that it is compiled but
@@ -163,7 +192,8 @@ impl RedisConnectionState {
         tenant: &TenantId,
         text: &Bytes,
     ) -> Result<(), RedisError> {
-        let text = [&b"do return end; "[..], &shebang::parse(text)?.0].concat().into();
+        let (source, _is_read_only) = shebang::parse(text)?;
+        let text = [&b"do return end; "[..], &source[..]].concat().into();
         let script = Item::Script(Script { text, only_reads: true, ..Script::default() });
         match self.run_scripts(permit, tenant, vec![script], Vec::new()).await?.as_deref() {
             Some([RedisAnswer::Error(error)]) => Err(error.clone()),

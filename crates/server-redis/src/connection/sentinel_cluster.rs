@@ -48,6 +48,13 @@ impl NodeAddress {
         ])
     }
 
+    fn to_nodes_line(&self, flags: &str, slots: &str) -> String {
+        let Self { id, host, port } = self;
+        // Clients expect a port for the cluster bus. The offset is Redis' convention.
+        let bus_port = port + 10_000;
+        format!("{id} {host}:{port}@{bus_port} {flags} 0 0 1 connected{slots}\n")
+    }
+
     fn to_sentinel_entry(&self, name: &str, flags: &str, other_sentinels: usize) -> RedisAnswer {
         map_reply([
             ("name", text(name)),
@@ -111,16 +118,13 @@ impl RedisConnectionState {
                 ])])
             }
             "nodes" => {
-                let format_node_line = |node: &NodeAddress, flags: &str, slots: &str| {
-                    let NodeAddress { id, host, port } = node;
-                    // By Redis' convention, the cluster bus port is the client port plus 10,000.
-                    format!("{id} {host}:{port}@{} {flags} 0 0 1 connected{slots}\n", port + 10_000)
-                };
-                let all_slots = format!(" 0-{}", HASH_SLOTS - 1);
-                let local_line = format_node_line(&local, "myself,master -", &all_slots);
-                let flags = format!("slave {}", local.id);
-                let replica_lines = others.iter().map(|node| format_node_line(node, &flags, ""));
-                text(std::iter::once(local_line).chain(replica_lines).collect::<String>())
+                let slot_range = format!(" 0-{}", HASH_SLOTS - 1);
+                let mut lines = local.to_nodes_line("myself,master -", &slot_range);
+                let replica_flags = format!("slave {}", local.id);
+                for node in &others {
+                    lines.push_str(&node.to_nodes_line(&replica_flags, ""));
+                }
+                text(lines)
             }
             "info" => text(format!(
                 "cluster_state:ok\r\ncluster_slots_assigned:{HASH_SLOTS}\r\n\

@@ -43,15 +43,7 @@ impl RedisConnectionState {
             Some((label, explanation)) => {
                 (label, format!("ERR unknown command '{name}': {explanation}"))
             }
-            None => {
-                let args = args.iter().take(3).map(|arg| &arg[..arg.len().min(32)]);
-                let args: String =
-                    args.map(|arg| format!("'{}' ", String::from_utf8_lossy(arg))).collect();
-                let name = &name[..name.floor_char_boundary(128)];
-                let message =
-                    format!("ERR unknown command '{name}', with args beginning with: {args}");
-                ("other", message)
-            }
+            None => ("other", unknown_command_message(name, args)),
         };
 
         self.record_refusal(label, name);
@@ -85,4 +77,19 @@ impl RedisConnectionState {
             );
         }
     }
+}
+
+/// Returns Redis' message for an unknown command, which quotes the start of the request.
+fn unknown_command_message(name: &str, args: &[Bytes]) -> String {
+    const NAME_BYTES_MAX: usize = 128;
+    const ARGS_MAX: usize = 3;
+    const ARG_BYTES_MAX: usize = 32;
+
+    let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX)];
+    let mut message = format!("ERR unknown command '{name}', with args beginning with: ");
+    for arg in args.iter().take(ARGS_MAX) {
+        let start = String::from_utf8_lossy(&arg[..arg.len().min(ARG_BYTES_MAX)]);
+        message.push_str(&format!("'{start}' "));
+    }
+    message
 }

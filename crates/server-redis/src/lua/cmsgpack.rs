@@ -1,6 +1,6 @@
 //! `cmsgpack`, the library with which scripts read and write MessagePack.
 
-use mlua::{IntoLuaMulti as _, MultiValue, Table, Value};
+use mlua::{IntoLuaMulti as _, LuaString, MultiValue, Table, Value};
 
 use super::arguments::{Arguments, LibraryFunction};
 use super::budget::ScriptBudget;
@@ -9,9 +9,9 @@ use super::values::VALUE_STEPS;
 
 pub(super) const FUNCTIONS: &[(&str, LibraryFunction)] = &[
     ("pack", pack),
-    ("unpack", |call| unpack(call, |_| Ok((0, 0)))),
-    ("unpack_one", |call| unpack(call, |call| Ok((1, call.next_count(0)?)))),
-    ("unpack_limit", |call| unpack(call, |call| Ok((call.next_count(0)?, call.next_count(0)?)))),
+    ("unpack", unpack),
+    ("unpack_one", unpack_one),
+    ("unpack_limit", unpack_limit),
 ];
 /// Maximum nesting of tables when packing. As in Redis, deeper tables are written as nil.
 const WRITTEN_DEPTH_MAX: usize = 16;
@@ -68,6 +68,11 @@ impl MessagePackEncoder<'_> {
         self.budget.append(&mut self.bytes, &number.to_be_bytes()[8 - bytes..])
     }
 
+    /// Writes a type marker that no number follows.
+    fn put_marker(&mut self, marker: u8) -> mlua::Result<()> {
+        self.put(marker, 0, 0)
+    }
+
     /// Writes the header of a string, array or map. A length below `short_limit` is stored in the
     /// low bits of the marker `short`. A larger length follows the marker `long` as 16 bits, or
     /// `long + 1` as 32 bits.
@@ -78,7 +83,7 @@ impl MessagePackEncoder<'_> {
         long: u8,
     ) -> mlua::Result<()> {
         match len {
-            _ if len < short_limit => self.put(short | len as u8, 0, 0),
+            _ if len < short_limit => self.put_marker(short | len as u8),
             ..=0xffff => self.put(long, len as u64, 2),
             _ => self.put(long + 1, len as u64, 4),
         }
@@ -87,7 +92,7 @@ impl MessagePackEncoder<'_> {
     fn write_value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
         self.budget.spend(VALUE_STEPS)?;
         match value {
-            Value::Boolean(flag) => self.put(if *flag { TRUE } else { FALSE }, 0, 0),
+            Value::Boolean(flag) => self.put_marker(if *flag { TRUE } else { FALSE }),
             Value::Integer(number) => self.write_number(*number as f64),
             Value::Number(number) => self.write_number(*number),
             Value::String(text) => {
@@ -98,7 +103,7 @@ impl MessagePackEncoder<'_> {
                 self.budget.append(&mut self.bytes, &text.as_bytes())
             }
             Value::Table(table) if depth < WRITTEN_DEPTH_MAX => self.write_table(table, depth + 1),
-            _ => self.put(NIL, 0, 0),
+            _ => self.put_marker(NIL),
         }
     }
 
@@ -106,7 +111,7 @@ impl MessagePackEncoder<'_> {
         let integer = if number.fract() == 0.0 { i64::try_from(number as i128).ok() } else { None };
         // Choose the shortest encoding. A small integer is its own marker.
         let (marker, integer, bits) = match integer {
-            Some(integer @ -32..=127) => return self.put(integer as u8, 0, 0),
+            Some(integer @ -32..=127) => return self.put_marker(integer as u8),
             Some(integer @ 0..) => (UINT_8, integer, 64 - integer.leading_zeros()),
             Some(integer) => (INT_8, integer, 65 - integer.leading_ones()),
             None if f64::from(number as f32) == number => {
@@ -150,13 +155,34 @@ impl MessagePackEncoder<'_> {
     }
 }
 
-/// Decodes values. `read_range` reads the count and offset arguments; `(0, 0)` means all values.
-fn unpack(
-    call: &mut Arguments<'_>,
-    read_range: fn(&mut Arguments<'_>) -> mlua::Result<(usize, usize)>,
-) -> mlua::Result<MultiValue> {
+/// `cmsgpack.unpack(data)`: decodes all values.
+fn unpack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
     let data = call.next_string()?;
-    let (count, offset) = read_range(call)?;
+    unpack_values(call, &data, 0, 0)
+}
+
+/// `cmsgpack.unpack_one(data, offset)`: decodes one value.
+fn unpack_one(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
+    let data = call.next_string()?;
+    let offset = call.next_count(0)?;
+    unpack_values(call, &data, 1, offset)
+}
+
+/// `cmsgpack.unpack_limit(data, count, offset)`: decodes up to `count` values.
+fn unpack_limit(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
+    let data = call.next_string()?;
+    let count = call.next_count(0)?;
+    let offset = call.next_count(0)?;
+    unpack_values(call, &data, count, offset)
+}
+
+/// Decodes up to `count` values from the byte `offset` on. If both are 0, decodes all values.
+fn unpack_values(
+    call: &Arguments<'_>,
+    data: &LuaString,
+    count: usize,
+    offset: usize,
+) -> mlua::Result<MultiValue> {
     let data = data.as_bytes();
     let unpacks_all_values = (count, offset) == (0, 0);
     let unread_bytes =

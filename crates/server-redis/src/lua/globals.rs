@@ -132,13 +132,13 @@ fn install_wrappers(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<(Funct
     };
 
     let spend_budget = Rc::clone(budget);
-    let weigh_budget = Rc::clone(budget);
+    let values_budget = Rc::clone(budget);
     let error_budget = Rc::clone(budget);
     let spend_steps = move |_: &Lua, steps: f64| spend_budget.spend(steps as usize);
     let charge_for_values = move |_: &Lua, values: MultiValue| {
         let texts = values.iter().filter_map(Value::as_string);
         let bytes: usize = texts.map(|text| text.as_bytes().len()).sum();
-        weigh_budget.spend(values.len() + bytes / DIGITS_PER_STEP)
+        values_budget.spend(values.len() + bytes / DIGITS_PER_STEP)
     };
     let convert_error = move |lua: &Lua, raised| to_script_error(lua, &error_budget, raised);
 

@@ -49,6 +49,12 @@ struct PatternCursor {
     repeats: usize,
 }
 
+impl PatternCursor {
+    fn after_repetition(self) -> Self {
+        Self { repeats: self.repeats + 1, ..self }
+    }
+}
+
 /// Matches one pattern against one text.
 pub(super) struct Matcher<'a> {
     text: &'a [u8],
@@ -216,9 +222,7 @@ impl<'a> Matcher<'a> {
 
         // Backtrack from the longest repetition to the shortest.
         for offset in (from..end + 1).rev() {
-            if let Some(end) =
-                self.match_rest(offset, PatternCursor { repeats: next.repeats + 1, ..next })?
-            {
+            if let Some(end) = self.match_rest(offset, next.after_repetition())? {
                 return Ok(Some(end));
             }
         }
@@ -232,9 +236,7 @@ impl<'a> Matcher<'a> {
         let failing_offsets = self.known_failures(next);
         let mut offset = from;
         while offset < failing_offsets.start || failing_offsets.end <= offset {
-            if let Some(end) =
-                self.match_rest(offset, PatternCursor { repeats: next.repeats + 1, ..next })?
-            {
+            if let Some(end) = self.match_rest(offset, next.after_repetition())? {
                 return Ok(Some(end));
             }
             if !self.matches_class(offset, class)? {

@@ -52,7 +52,8 @@ impl ScriptCache {
         let scripts = self.tenants.get_mut(tenant)?;
         let (last_use, text) = scripts.by_digest.get_mut(digest)?;
         self.use_counter += 1;
-        let digest = scripts.by_use.remove(&std::mem::replace(last_use, self.use_counter))?;
+        let previous_use = std::mem::replace(last_use, self.use_counter);
+        let digest = scripts.by_use.remove(&previous_use)?;
         scripts.by_use.insert(self.use_counter, digest);
         Some(text.clone())
     }

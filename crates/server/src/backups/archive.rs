@@ -1,5 +1,5 @@
 //! Writes, reads and deletes the backups at a [`Destination`]. Each step has a deadline, and leaves
-//! enough disk space for the node's log and base files.
+//! enough disk space for the node's log and base files (the snapshots of its state).
 //!
 //! What a crash leaves behind depends on when it happens:
 //!
@@ -81,10 +81,15 @@ impl BackupStorage {
             Destination::Folder(folder) => self.run_on_path(folder, list_folder).await?,
         };
 
-        let backups = files
-            .into_iter()
-            .filter_map(|(name, version)| Some((BackupName::parse(&name)?, version)));
-        Ok(backups.filter(|(name, _)| name.cluster == cluster).collect())
+        let mut backups = BackupVersions::new();
+        for (file_name, version) in files {
+            if let Some(name) = BackupName::parse(&file_name)
+                && name.cluster == cluster
+            {
+                backups.insert(name, version);
+            }
+        }
+        Ok(backups)
     }
 
     pub(super) async fn remove(&self, name: BackupName) -> Result<(), BackupError> {
@@ -106,16 +111,16 @@ impl BackupStorage {
         name: BackupName,
         keys: &BackupKeys,
     ) -> Result<BackupCheckResult, BackupError> {
-        let (created, finding) = match &self.destination {
+        let (created, check_result) = match &self.destination {
             Destination::Folder(folder) => {
                 // `create_backup` verifies the file in its final location, so no second read is
                 // needed.
                 let created_backup = self.create_backup(node, folder, name, keys).await?;
-                let finding = BackupCheckResult::Intact {
+                let check_result = BackupCheckResult::Intact {
                     checked_at: Instant::now(),
                     with_current_key: true,
                 };
-                (created_backup, finding)
+                (created_backup, check_result)
             }
             Destination::Bucket(bucket) => {
                 let upload = async {
@@ -137,11 +142,11 @@ impl BackupStorage {
             }
         };
 
-        if finding.opens_with_current_key() {
+        if check_result.opens_with_current_key() {
             let key = created.key.map(tracing::field::display);
             info!(%name, bytes = created.bytes, key, "made a backup");
         }
-        Ok(finding)
+        Ok(check_result)
     }
 
     /// Reads and verifies a whole stored backup.
@@ -180,7 +185,7 @@ impl BackupStorage {
 
         let check = move || match keys.find_key(&header) {
             Ok(_) => BackupCheckResult::HasKey,
-            Err(finding) => finding,
+            Err(check_result) => check_result,
         };
         self.step_runner.run_file_io(Path::new(&name), NO_TRANSFER, check).await
     }
@@ -302,9 +307,11 @@ impl BackupStorage {
         let file = self.scratch_dir.join(&name);
         let (sender, chunks) = mpsc::channel(4);
         let receive = async move {
-            while let Some(chunk) = download.next().await
-                && sender.send(chunk).await.is_ok()
-            {}
+            while let Some(chunk) = download.next().await {
+                if sender.send(chunk).await.is_err() {
+                    break;
+                }
+            }
         };
         let target = file.clone();
         let save = run_detached(BACKUP_THREAD_NAME, move || save_download(chunks, &target, bytes));
@@ -374,12 +381,9 @@ fn check_space_with_reserve(
 ) -> io::Result<()> {
     let is_same_device = dir.metadata()?.dev() == data_dir.metadata()?.dev();
     let location_hint = if is_same_device { " beside the node's log" } else { "" };
-    check_free_space(
-        &RealDisk,
-        dir,
-        bytes.saturating_add(if is_same_device { needed_bytes } else { 0 }),
-    )
-    .map_err(|error| io::Error::other(format!("no space for a backup{location_hint}: {error}")))
+    let reserved_bytes = if is_same_device { needed_bytes } else { 0 };
+    check_free_space(&RealDisk, dir, bytes.saturating_add(reserved_bytes))
+        .map_err(|error| io::Error::other(format!("no space for a backup{location_hint}: {error}")))
 }
 
 /// Lists the files in a folder, each with its size and modification time.

@@ -89,14 +89,14 @@ impl Inventory {
         self.listing = listing;
     }
 
-    pub(super) fn forget_findings(&mut self) {
-        for finding in self.check_results.values_mut() {
-            *finding = BackupCheckResult::Unread(None);
+    pub(super) fn forget_check_results(&mut self) {
+        for result in self.check_results.values_mut() {
+            *result = BackupCheckResult::Unread(None);
         }
     }
 
-    pub(super) fn record(&mut self, name: BackupName, finding: BackupCheckResult) {
-        if matches!(finding, BackupCheckResult::Damaged { .. }) {
+    pub(super) fn record(&mut self, name: BackupName, result: BackupCheckResult) {
+        if matches!(result, BackupCheckResult::Damaged { .. }) {
             // Whatever damaged this backup may also have damaged older backups, so discard their
             // verification results.
             for (_, older) in self.check_results.range_mut(..name) {
@@ -105,7 +105,7 @@ impl Inventory {
                 }
             }
         }
-        self.check_results.insert(name, finding);
+        self.check_results.insert(name, result);
     }
 
     pub(super) fn remove(&mut self, name: BackupName) {
@@ -123,21 +123,22 @@ impl Inventory {
     /// Returns the unread backups, oldest first, since those most likely need an old key. Backups
     /// whose last read failed come last.
     pub(super) fn unchecked_backups(&self) -> Vec<BackupName> {
-        let unchecked_backups =
-            self.check_results.iter().filter_map(|(name, finding)| match finding {
-                BackupCheckResult::Unread(last_attempt) => Some((*last_attempt, *name)),
-                _ => None,
-            });
         // The set sorts by the last attempt, with `None` first, and then by name.
-        BTreeSet::from_iter(unchecked_backups).into_iter().map(|(_, name)| name).collect()
+        let mut unread = BTreeSet::new();
+        for (name, result) in &self.check_results {
+            if let BackupCheckResult::Unread(last_attempt) = result {
+                unread.insert((*last_attempt, *name));
+            }
+        }
+        unread.into_iter().map(|(_, name)| name).collect()
     }
 
     /// Returns the newest backup that passed verification within `max_age`.
     pub(super) fn newest_verified(&self, max_age: Duration) -> Option<BackupName> {
-        let is_verified = |status: &BackupCheckResult| {
-            matches!(status, BackupCheckResult::Intact { .. }) && status.is_fresh(max_age)
+        let is_verified = |result: &BackupCheckResult| {
+            matches!(result, BackupCheckResult::Intact { .. }) && result.is_fresh(max_age)
         };
-        self.check_results.iter().rfind(|(_, finding)| is_verified(finding)).map(|(name, _)| *name)
+        self.check_results.iter().rfind(|(_, result)| is_verified(result)).map(|(name, _)| *name)
     }
 
     /// Returns the backups that may be deleted, oldest first. `verified` names a backup that is
@@ -153,7 +154,7 @@ impl Inventory {
 
         let older_backups = self.check_results.range(..=verified).rev();
         let mut undamaged_backups = older_backups
-            .filter(|(_, finding)| !matches!(finding, BackupCheckResult::Damaged { .. }));
+            .filter(|(_, result)| !matches!(result, BackupCheckResult::Damaged { .. }));
         let Some((oldest_kept, _)) = undamaged_backups.nth(keep - 1) else { return Vec::new() };
         self.check_results.range(..*oldest_kept).map(|(name, _)| *name).collect()
     }
@@ -163,10 +164,10 @@ impl Inventory {
         let mut undecryptable_backups = self
             .check_results
             .iter()
-            .filter(|(_, status)| matches!(status, BackupCheckResult::NeedsKey(_)));
+            .filter(|(_, result)| matches!(result, BackupCheckResult::NeedsKey(_)));
         let count = undecryptable_backups.clone().count();
-        let (name, finding) = undecryptable_backups.next_back()?;
-        Some(format!("it lacks the key for {count} of the backups: {name} {finding}"))
+        let (name, result) = undecryptable_backups.next_back()?;
+        Some(format!("it lacks the key for {count} of the backups: {name} {result}"))
     }
 }
 

@@ -56,7 +56,7 @@ impl BackupKeys {
     ) -> Result<BackupCheckResult, BackupError> {
         let key = match self.find_key(header) {
             Ok(key) => key,
-            Err(finding) => return Ok(finding),
+            Err(check_result) => return Ok(check_result),
         };
 
         match offline::verify(file, key) {

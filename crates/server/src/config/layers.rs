@@ -194,20 +194,7 @@ impl Layers {
             apply_file(&mut report, path, text);
         }
 
-        for known in KEYS {
-            let name = Config::env_name(known.name);
-            if let Some((_, text)) = self.environment.iter().find(|(variable, _)| *variable == name)
-            {
-                let origin = Origin::Environment(name);
-                match env_value_problem(known.name, text) {
-                    Some(why) => {
-                        let key = known.name.to_owned();
-                        report.faults.push(ConfigError::Damaged { key, origin, why });
-                    }
-                    None => apply_text(&mut report, known.name, text, origin),
-                }
-            }
-        }
+        apply_environment(&mut report, &self.environment);
 
         for (flag, text) in &self.flags {
             let key = flag.replace('-', "_");
@@ -250,6 +237,22 @@ fn apply_file(report: &mut ConfigReport, path: &Path, text: &str) {
     for (key, value) in &table {
         let result = report.config.set_toml(key, value);
         report.record(key, result, Origin::File(path.to_owned()));
+    }
+}
+
+fn apply_environment(report: &mut ConfigReport, environment: &[(String, String)]) {
+    for key in KEYS {
+        let variable = Config::env_name(key.name);
+        let Some((_, text)) = environment.iter().find(|(name, _)| *name == variable) else {
+            continue;
+        };
+
+        let origin = Origin::Environment(variable);
+        if let Some(why) = env_value_problem(key.name, text) {
+            report.faults.push(ConfigError::Damaged { key: key.name.to_owned(), origin, why });
+        } else {
+            apply_text(report, key.name, text, origin);
+        }
     }
 }
 

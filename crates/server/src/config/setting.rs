@@ -66,7 +66,7 @@ pub(super) use keyword_enum;
 
 keyword_enum!(LogFormat: "text" = Text, "json" = Json);
 
-fn found(value: &toml::Value) -> String {
+fn describe(value: &toml::Value) -> String {
     format!("the {} {value}", value.type_str())
 }
 
@@ -82,7 +82,7 @@ macro_rules! scalar_settings {
         impl Setting for $type {
             fn from_toml(value: &toml::Value) -> Result<Self, SettingError> {
                 let read: fn(&toml::Value) -> Option<$type> = $read;
-                read(value).ok_or_else(|| SettingError { want: $want, found: found(value) })
+                read(value).ok_or_else(|| SettingError { want: $want, found: describe(value) })
             }
 
             fn from_text(text: &str) -> Result<Self, SettingError> {
@@ -134,7 +134,8 @@ macro_rules! string_settings {
         impl Setting for $type {
             fn from_toml(value: &toml::Value) -> Result<Self, SettingError> {
                 let text = value.as_str();
-                let text = text.ok_or_else(|| SettingError { want: $want, found: found(value) })?;
+                let text =
+                    text.ok_or_else(|| SettingError { want: $want, found: describe(value) })?;
                 Self::from_text(text)
             }
 
@@ -238,7 +239,7 @@ impl<T: Entry> Setting for Vec<T> {
 
 impl Setting for Vec<String> {
     fn from_toml(value: &toml::Value) -> Result<Self, SettingError> {
-        let type_error = || SettingError { want: "an array of strings", found: found(value) };
+        let type_error = || SettingError { want: "an array of strings", found: describe(value) };
         let items = value.as_array().ok_or_else(type_error)?;
         items.iter().map(|item| item.as_str().map(str::to_owned).ok_or_else(type_error)).collect()
     }

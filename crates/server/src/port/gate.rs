@@ -195,9 +195,8 @@ async fn handle_after_catch_up(
 /// has read it.
 fn handle_with_backpressure(port: &Port, request: Request<Body>) -> ResponseFuture {
     let path = request.uri().path();
-    if request.extensions().get::<Arc<ConnectionSlot>>().is_none()
-        || unread_responses::is_stream(path)
-    {
+    let has_connection = request.extensions().get::<Arc<ConnectionSlot>>().is_some();
+    if !has_connection || unread_responses::is_stream(path) {
         return port.handle(request);
     }
 

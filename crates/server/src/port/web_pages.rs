@@ -45,7 +45,8 @@ impl OriginPolicy {
     pub(crate) fn check<B>(&self, request: &Request<B>) -> Result<(), Failure> {
         let headers = request.headers();
         let origin = headers.get(ORIGIN).map(|value| String::from_utf8_lossy(value.as_bytes()));
-        if (origin.is_none() && !is_from_browser(headers)) || is_exempt_path(request.uri().path()) {
+        let may_be_from_page = origin.is_some() || is_from_browser(headers);
+        if !may_be_from_page || is_exempt_path(request.uri().path()) {
             return Ok(());
         }
 
@@ -88,12 +89,10 @@ impl OriginPolicy {
 
     /// Returns whether a host name is safe from DNS rebinding.
     fn is_trusted_host(&self, name: &str) -> bool {
-        name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
-            || name.eq_ignore_ascii_case("localhost")
-            || self
-                .advertised_address
-                .as_ref()
-                .is_some_and(|address| address.host().eq_ignore_ascii_case(name))
+        let is_ip_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+        let advertised_host = self.advertised_address.as_ref().map(Authority::host);
+        let is_advertised = advertised_host.is_some_and(|host| host.eq_ignore_ascii_case(name));
+        is_ip_address || is_advertised || name.eq_ignore_ascii_case("localhost")
     }
 }
 

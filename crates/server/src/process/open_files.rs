@@ -25,7 +25,9 @@ pub(crate) fn raise_limit() -> usize {
 pub(crate) fn connections_max(wanted: usize, files: usize) -> usize {
     // Even if the file descriptor limit is very low, client connections may use a quarter of the
     // descriptors.
-    wanted.min(files.saturating_sub(RESERVED_DESCRIPTORS).max(files / 4)).max(1)
+    let unreserved = files.saturating_sub(RESERVED_DESCRIPTORS);
+    let available = unreserved.max(files / 4);
+    wanted.min(available).max(1)
 }
 
 /// Returns how many connections the node accepts beyond its connection limit, for health checks and

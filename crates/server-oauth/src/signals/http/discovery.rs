@@ -44,20 +44,18 @@ pub(super) async fn serve_discovery_document(
     let host = host.or(request.uri().host()).unwrap_or_default();
 
     let mut issuers = read_state(&transmitter.services.node, |rows, _| issuer::load_all(rows))?;
-    let host_and_path = |issuer: &Issuer| {
-        let url = issuer.url.split_once("://").map_or(&*issuer.url, |(_, rest)| rest);
-        let (host, path) = url.split_at(url.find('/').unwrap_or(url.len()));
-        (host.to_owned(), path.to_owned())
-    };
-    let matches_path = |issuer: &Issuer| {
-        host_and_path(issuer).1.trim_end_matches('/') == path.trim_end_matches('/')
-    };
-    issuers.retain(|(_, stored)| matches_path(&stored.issuer));
+    issuers.retain(|(_, stored)| {
+        let (_, issuer_path) = host_and_path(&stored.issuer);
+        issuer_path.trim_end_matches('/') == path.trim_end_matches('/')
+    });
 
     // Use the `Host` header only to choose between several issuers whose URLs have this path.
     // Otherwise ignore the header, because a proxy may have replaced it.
     if issuers.len() > 1 {
-        issuers.retain(|(_, stored)| host_and_path(&stored.issuer).0.eq_ignore_ascii_case(host));
+        issuers.retain(|(_, stored)| {
+            let (issuer_host, _) = host_and_path(&stored.issuer);
+            issuer_host.eq_ignore_ascii_case(host)
+        });
     }
     let [(tenant, stored)] = &issuers[..] else {
         let message = "no issuer has this address: see `jeton issuer list`. Proxies must keep the \
@@ -87,6 +85,13 @@ pub(super) async fn serve_discovery_document(
         "critical_subject_members": ["session", "application", "device"],
     });
     Ok(cacheable_response("application/json", KEY_SET_MAX_AGE_S, metadata.to_string()))
+}
+
+/// Splits the issuer's URL into its host, with any port, and its path.
+fn host_and_path(issuer: &Issuer) -> (&str, &str) {
+    let without_scheme = issuer.url.split_once("://").map_or(&*issuer.url, |(_, rest)| rest);
+    let path_start = without_scheme.find('/').unwrap_or(without_scheme.len());
+    without_scheme.split_at(path_start)
 }
 
 fn cacheable_response(

@@ -26,13 +26,8 @@ impl CredentialsFile {
         let bytes = run_detached(BACKUP_THREAD_NAME, move || text::read_bytes(&path)).await??;
         let text = text::decode(&bytes).map_err(io::Error::other)?;
 
-        // Collect the `name = value` lines between the profile's heading and the next heading.
         let section = format!("[{}]", self.profile);
-        let lines = text.lines().map(str::trim).skip_while(|line| *line != section).skip(1);
-        let pairs =
-            lines.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once('='));
-        let values: BTreeMap<_, _> =
-            pairs.map(|(name, value)| (name.trim().to_ascii_lowercase(), value.trim())).collect();
+        let values = section_values(&text, &section);
 
         let value = |name: &str| match values.get(name) {
             Some(value) if super::clouds::is_header_safe(value) => Ok((*value).to_owned()),
@@ -45,6 +40,21 @@ impl CredentialsFile {
             token: if has_token { Some(value("aws_session_token")?) } else { None },
         })
     }
+}
+
+/// Parses the `name = value` lines between `heading` and the next heading. Lowercases the names.
+fn section_values<'a>(text: &'a str, heading: &str) -> BTreeMap<String, &'a str> {
+    let lines_from_heading = text.lines().map(str::trim).skip_while(|line| *line != heading);
+    let mut values = BTreeMap::new();
+    for line in lines_from_heading.skip(1) {
+        if line.starts_with('[') {
+            break;
+        }
+        if let Some((name, value)) = line.split_once('=') {
+            values.insert(name.trim().to_ascii_lowercase(), value.trim());
+        }
+    }
+    values
 }
 
 #[tonic::async_trait]

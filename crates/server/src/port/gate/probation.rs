@@ -46,23 +46,12 @@ const KEEP_ALIVE_BYTES_MAX: usize = 16 * 1024;
 pub(super) async fn handle(
     gate: Gate,
     slot: Arc<ConnectionSlot>,
-    mut request: Request<Body>,
+    request: Request<Body>,
 ) -> Result<Response<Body>, Infallible> {
     let probation = slot.probation();
     let is_open_to_all = !gate.access.is_enabled();
 
-    // Try to identify the caller. With access control, that requires credentials. Without access
-    // control, a caller counts as identified once its whole request has arrived, or immediately if
-    // its connection is beyond the connection limit.
-    if !is_open_to_all {
-        gate.access.recognize(&access::caller(request.extensions()));
-    } else if request.body().is_end_stream() || !slot.is_within_limit() {
-        slot.remote.mark_identified();
-    } else {
-        let remote = Arc::clone(&slot.remote);
-        request =
-            request.map(|body| BodyWithEndCallback::wrap(body, move || remote.mark_identified()));
-    }
+    let request = identify_caller(&gate, &slot, request);
 
     let stream_memory_guard =
         (request.version() >= Version::HTTP_2).then(|| StreamMemoryGuard::new(probation));
@@ -102,6 +91,29 @@ pub(super) async fn handle(
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     Ok(response)
+}
+
+/// Tries to identify the caller, and returns the request to handle.
+///
+/// With access control, that requires credentials. Without access control, a caller counts as
+/// identified once its whole request has arrived, or immediately if its connection is beyond the
+/// connection limit.
+fn identify_caller(
+    gate: &Gate,
+    slot: &Arc<ConnectionSlot>,
+    request: Request<Body>,
+) -> Request<Body> {
+    if gate.access.is_enabled() {
+        gate.access.recognize(&access::caller(request.extensions()));
+        return request;
+    }
+    if request.body().is_end_stream() || !slot.is_within_limit() {
+        slot.remote.mark_identified();
+        return request;
+    }
+
+    let remote = Arc::clone(&slot.remote);
+    request.map(|body| BodyWithEndCallback::wrap(body, move || remote.mark_identified()))
 }
 
 /// A guard that counts one HTTP/2 stream towards its connection's memory limit, until the guard is
