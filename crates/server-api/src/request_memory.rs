@@ -36,7 +36,8 @@ pub struct RequestMemory {
     callers: PerOwnerSemaphores<u64>,
 }
 
-/// The memory reserved for one request. It is released on drop.
+/// The memory reserved for one request: a permit from its caller's share, and a permit from the
+/// whole pool. Both are released on drop.
 pub(crate) type MemoryReservation = [OwnedSemaphorePermit; 2];
 
 fn to_kib(bytes: usize) -> u32 {

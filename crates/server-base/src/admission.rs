@@ -31,7 +31,7 @@ use self::permit::AuditEntry;
 pub use self::permit::{Permit, Submission};
 use crate::access::{Access, Caller};
 use crate::calls::failures;
-use crate::limits::{CallerShare, Limits};
+use crate::limits::{CallerShare, InFlightGuard, Limits};
 
 /// A caller together with the state of its rate limits, which is looked up once per call or stream.
 #[derive(Default)]
@@ -99,22 +99,7 @@ impl Admission {
         let caller = &*requester.caller;
         self.check_permission(caller, tenant, action).map_err(Denial::Forbidden)?;
 
-        let limit_guard = match action.limit_policy {
-            LimitPolicy::Never => None,
-            policy => {
-                let identity_guards = &caller.remote.identity_guards;
-                let tenant = tenant.unwrap_or_default();
-                let is_revocation = caller.is_revocation || policy == LimitPolicy::AsRevocation;
-                let acquire_result = self.limits.try_acquire(
-                    &requester.share,
-                    identity_guards,
-                    tenant,
-                    is_revocation,
-                );
-                acquire_result
-                    .map_err(|refusal| Denial::Limited(refusal.failure, refusal.respond_at))?
-            }
-        };
+        let limit_guard = self.count_against_limits(requester, tenant, action)?;
 
         if !action.is_served_while_draining {
             self.check_not_draining().map_err(Denial::Unavailable)?;
@@ -152,6 +137,27 @@ impl Admission {
         result.map_err(|denial| {
             self.access.audit_refusal(action.method, caller, tenant, denial.into())
         })
+    }
+
+    /// Counts an action against the limits of its caller and tenant, or fails if one is reached.
+    /// The returned guard, if any, counts the action as in flight.
+    fn count_against_limits(
+        &self,
+        requester: &Requester,
+        tenant: Option<&str>,
+        action: Action,
+    ) -> Result<Option<Arc<InFlightGuard>>, Box<Denial>> {
+        if action.limit_policy == LimitPolicy::Never {
+            return Ok(None);
+        }
+
+        let caller = &*requester.caller;
+        let tenant = tenant.unwrap_or_default();
+        let is_revocation =
+            caller.is_revocation || action.limit_policy == LimitPolicy::AsRevocation;
+        self.limits
+            .try_acquire(&requester.share, &caller.remote.identity_guards, tenant, is_revocation)
+            .map_err(|refusal| Box::new(Denial::Limited(refusal.failure, refusal.respond_at)))
     }
 
     fn check_permission(

@@ -70,9 +70,9 @@ impl Services {
         }
 
         let exceeded_limit = self.metrics.limit.get().and_then(|limit| limit.exceeded_limit());
-        let to_exhaustion_problem =
-            |connections_max| Problem::ConnectionsExhausted { connections_max };
-        status.problems.extend(exceeded_limit.map(to_exhaustion_problem));
+        if let Some(connections_max) = exceeded_limit {
+            status.problems.push(Problem::ConnectionsExhausted { connections_max });
+        }
         status.problems.extend(shared_settings::find_problems(&status));
         status
     }

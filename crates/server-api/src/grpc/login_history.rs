@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join;
-use jeton_core::ids::{FamilyId, SessionId, SubjectId, TenantId};
-use jeton_core::read;
+use jeton_core::ids::{FamilyId, SessionId, SubjectId, TenantId, UnixMs};
+use jeton_core::read::{self, FamilyView};
 use jeton_core::reply::Refusal;
 use jeton_core::text::hex;
+use jeton_raft::Node;
 use jeton_server_base::audit;
 use jeton_server_base::calls::failures::state_unreadable;
 use jeton_server_base::calls::{local_state, relay};
@@ -44,34 +45,17 @@ pub(super) async fn get_login_history(
 
     // The history is indexed by subject, so a family or session must be resolved to its subject
     // first. That is no longer possible once the login's row has been removed.
-    let find_family = |family: FamilyId| {
-        let result = node.query(|rows, _| read::past_family(rows, now, &tenant, family));
-        match result.map_err(|error| state_unreadable(&error))? {
-            Ok(view) => Ok(Some(view)),
-            Err(Refusal::NotFound) => Ok(None),
-            Err(refused) => Err(refusal::failure(refused)),
-        }
-    };
-
     let subject = match &selector {
         // This selector requests the reuse events of the whole tenant, so it has no subject.
         Whose::Reuses(_) => {
-            let mut merged_history = query_all_members(
-                &call.services,
-                &tenant,
-                parse_subject(&selector)?,
-                call.deadline,
-            )
-            .await;
-            keep_newest(&mut merged_history.events);
-            for event in &mut merged_history.events {
-                event.family_id.clear();
-            }
-            return Ok(merged_history);
+            // Refuse `reuses: false`.
+            parse_subject(&selector)?;
+            return Ok(list_reuse_events(&call.services, &tenant, call.deadline).await);
         }
         Whose::Subject(_) => parse_subject(&selector)?,
         Whose::FamilyId(family) => {
-            find_family(check::family("family_id", family)?)?.map(|view| view.subject)
+            find_family(node, now, &tenant, check::family("family_id", family)?)?
+                .map(|view| view.subject)
         }
         Whose::Session(session) => {
             let session = SessionId::new(session)
@@ -98,13 +82,44 @@ pub(super) async fn get_login_history(
         families.insert(family);
     }
     for family in families {
-        if let Some(mut view) = find_family(check::family("family_id", &family)?)? {
+        if let Some(mut view) =
+            find_family(node, now, &tenant, check::family("family_id", &family)?)?
+        {
             view.payload = Bytes::new();
             view.attributes = Vec::new();
             merged_history.logins.push(token::family::encode(view)?);
         }
     }
     Ok(merged_history)
+}
+
+/// Returns the newest reuse events of a whole tenant, without their family ids.
+async fn list_reuse_events(
+    services: &Services,
+    tenant: &TenantId,
+    deadline: Instant,
+) -> v1::GetLoginHistoryResponse {
+    let mut history = query_all_members(services, tenant, None, deadline).await;
+    keep_newest(&mut history.events);
+    for event in &mut history.events {
+        event.family_id.clear();
+    }
+    history
+}
+
+/// Reads a family, even one that is revoked or expired. Returns `None` if it is not stored.
+fn find_family(
+    node: &Node,
+    now: UnixMs,
+    tenant: &TenantId,
+    family: FamilyId,
+) -> Result<Option<FamilyView>, Failure> {
+    let result = node.query(|rows, _| read::past_family(rows, now, tenant, family));
+    match result.map_err(|error| state_unreadable(&error))? {
+        Ok(view) => Ok(Some(view)),
+        Err(Refusal::NotFound) => Ok(None),
+        Err(refused) => Err(refusal::failure(refused)),
+    }
 }
 
 /// Shortens a list that is sorted oldest first to its newest [`EVENTS_MAX`] events.
@@ -175,18 +190,22 @@ pub(super) async fn query_all_members(
     }
     merged.members.sort_by_key(|member| member.node_id);
 
-    // Most events are reported by several members, so remove the duplicates.
-    merged.events.sort_by_cached_key(|event| (event.position, event.encode_to_vec()));
-    merged.events.dedup();
+    sort_and_deduplicate(&mut merged.events);
+    merged
+}
+
+/// Sorts events by position, and removes duplicates. Most events are reported by several members.
+fn sort_and_deduplicate(events: &mut Vec<v1::LoginEvent>) {
+    events.sort_by_cached_key(|event| (event.position, event.encode_to_vec()));
+    events.dedup();
 
     // Members of release 0.2.0 omit the family id from tenant-wide reuse events. Drop such an event
     // if another member has reported it with the id.
-    let with_family = merged.events.iter().filter(|event| !event.family_id.is_empty());
+    let with_family = events.iter().filter(|event| !event.family_id.is_empty());
     let positions_with_family: BTreeSet<u64> = with_family.map(|event| event.position).collect();
-    merged.events.retain(|event| {
+    events.retain(|event| {
         !event.family_id.is_empty() || !positions_with_family.contains(&event.position)
     });
-    merged
 }
 
 /// Serves another member's query for this node's history.

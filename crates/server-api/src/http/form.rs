@@ -30,10 +30,11 @@ impl Form {
             }
 
             let mut name_and_value = part.splitn(2, |b| *b == b'=');
-            let name = decode(name_and_value.next().unwrap_or_default())
-                .ok_or(UrlEncodedFormError::Encoding)?;
-            let value = decode(name_and_value.next().unwrap_or_default())
-                .ok_or(UrlEncodedFormError::Encoding)?;
+            let encoded_name = name_and_value.next().unwrap_or_default();
+            let encoded_value = name_and_value.next().unwrap_or_default();
+            let name = decode(encoded_name).ok_or(UrlEncodedFormError::Encoding)?;
+            let value = decode(encoded_value).ok_or(UrlEncodedFormError::Encoding)?;
+
             if parameters.iter().any(|(known, _)| *known == name) {
                 return Err(UrlEncodedFormError::Duplicate);
             }

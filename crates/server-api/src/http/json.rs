@@ -61,8 +61,7 @@ pub(crate) struct JsonMethodHandler {
     /// The method's gRPC path.
     path: PathAndQuery,
     request_schema: &'static MessageSchema,
-    /// The schema of the response.
-    output: &'static MessageSchema,
+    response_schema: &'static MessageSchema,
     route: Route,
 }
 
@@ -91,7 +90,7 @@ impl JsonMethodHandler {
             api: Arc::clone(api),
             path: path.parse().expect("protobuf names are valid in a URI path"),
             request_schema,
-            output: transcode::schema(method.output().full_name()),
+            response_schema: transcode::schema(method.output().full_name()),
             route,
         }
     }
@@ -185,7 +184,7 @@ impl JsonMethodHandler {
         let timeout_ms = call.timeout_ms()?;
         let received_at = call.received_at;
         let execution = unary::execute(dispatcher, kind, request, timeout_ms, received_at, &queue);
-        to_json(self.output, &execution.await?)
+        to_json(self.response_schema, &execution.await?)
     }
 
     async fn call_batch(
@@ -206,7 +205,7 @@ impl JsonMethodHandler {
 
         let mut encoded = Vec::new();
         pipeline::encode_response(&response, &mut encoded);
-        to_json(self.output, &encoded)
+        to_json(self.response_schema, &encoded)
     }
 
     async fn call_service(
@@ -217,7 +216,7 @@ impl JsonMethodHandler {
         request_id::fill_message(self.request_schema, &mut parsed, call.headers)?;
         let services = self.api.grpc.on_behalf_of(&call.extensions());
         let result = services.unary(&self.path, parsed.bytes.into(), call.deadline).await?;
-        to_json(self.output, &result)
+        to_json(self.response_schema, &result)
     }
 }
 

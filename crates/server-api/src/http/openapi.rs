@@ -216,7 +216,13 @@ fn fixed_paths() -> Map<String, Value> {
     let endpoints = endpoints.into_iter().map(|(path, item)| (path.to_owned(), item));
     let mut paths: Map<_, _> = endpoints.collect();
 
-    // Each OAuth endpoint exists with and without a tenant in its path.
+    add_oauth_paths(&mut paths);
+    signals::add_paths(&mut paths);
+    paths
+}
+
+/// Describes each OAuth endpoint twice: with and without a tenant in its path.
+fn add_oauth_paths(paths: &mut Map<String, Value>) {
     let tenant = json!({
         "name": "tenant", "in": "path", "required": true, "schema": { "type": "string" },
     });
@@ -232,9 +238,6 @@ fn fixed_paths() -> Map<String, Value> {
         let in_tenant = oauth_path(&id, description, &success, json!([tenant, deadline]));
         paths.insert(format!("/t/{{tenant}}/oauth2/{name}"), in_tenant);
     }
-
-    signals::add_paths(&mut paths);
-    paths
 }
 
 /// Describes the watch endpoint, which streams server-sent events.

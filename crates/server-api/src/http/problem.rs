@@ -88,26 +88,32 @@ fn http_status(code: Code) -> StatusCode {
     }
 }
 
+/// Builds the JSON body of a problem, except for its retry delay.
+fn problem_details(status: StatusCode, failure: &Failure) -> Value {
+    let mut problem = json!({
+        "type": "about:blank",
+        "title": status.canonical_reason().unwrap_or_default(),
+        "status": status.as_u16(),
+        "detail": failure.message,
+        "reason": failure.reason,
+        "notExecuted": failure.not_executed,
+    });
+    if !failure.violations.is_empty() {
+        let violations = failure.violations.iter();
+        problem["violations"] =
+            violations.map(|v| json!({ "field": v.field, "description": v.description })).collect();
+    }
+    if !failure.metadata.is_empty() {
+        problem["metadata"] = json!(failure.metadata);
+    }
+
+    problem
+}
+
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let Self { status, failure, is_invalid_token } = self;
-        let mut problem = json!({
-            "type": "about:blank",
-            "title": status.canonical_reason().unwrap_or_default(),
-            "status": status.as_u16(),
-            "detail": failure.message,
-            "reason": failure.reason,
-            "notExecuted": failure.not_executed,
-        });
-        if !failure.violations.is_empty() {
-            let violations = failure.violations.iter();
-            problem["violations"] = violations
-                .map(|v| json!({ "field": v.field, "description": v.description }))
-                .collect();
-        }
-        if !failure.metadata.is_empty() {
-            problem["metadata"] = json!(failure.metadata);
-        }
+        let mut problem = problem_details(status, &failure);
 
         // The body has the retry delay in milliseconds. The header needs whole seconds.
         let mut retry_after_secs = None;

@@ -81,14 +81,15 @@ fn generate_id(
 fn parse_idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Violation> {
     let mut values = headers.get_all(IDEMPOTENCY_KEY_HEADER).iter();
     let Some(first) = values.next() else { return Ok(None) };
-    let text = first.to_str().ok().map(|text| text.trim().trim_matches('"'));
-    match text.filter(|text| !text.is_empty() && text.len() <= KEY_BYTES_MAX) {
-        Some(text) if values.next().is_none() => Ok(Some(text)),
-        _ => Err(Violation::new(
-            "Idempotency-Key",
-            "must be sent once, with 1 to 255 visible characters",
-        )),
+    let is_repeated = values.next().is_some();
+
+    // A value that is not visible ASCII is refused like an empty one.
+    let key = first.to_str().unwrap_or_default().trim().trim_matches('"');
+    if is_repeated || key.is_empty() || key.len() > KEY_BYTES_MAX {
+        let problem = "must be sent once, with 1 to 255 visible characters";
+        return Err(Violation::new("Idempotency-Key", problem));
     }
+    Ok(Some(key))
 }
 
 #[cfg(test)]

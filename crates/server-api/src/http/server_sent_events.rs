@@ -346,12 +346,7 @@ impl EventWatch {
                 biased;
                 received = self.responses.message() => received?,
                 () = sleep_until(self.next_probe_at) => {
-                    self.next_probe_at = Instant::now() + PROBE_INTERVAL;
-                    let heartbeat = v1::WatchProbe { nonce: self.elapsed_ms() };
-                    let request = Some(v1::watch_request::Request::Probe(heartbeat));
-                    // If the channel is full, drop this heartbeat request: enough earlier ones are
-                    // still waiting.
-                    let _ = self.requests.try_send(v1::WatchRequest { request });
+                    self.send_probe();
                     let needs_keep_alive = !self.has_sent;
                     self.has_sent = false;
                     if needs_keep_alive {
@@ -362,26 +357,43 @@ impl EventWatch {
             };
 
             self.has_sent = true;
-            let text = match received.and_then(|message| message.response) {
-                Some(WatchReply::Event(event)) => {
-                    let cursor = event.at.as_ref().ok_or_else(interrupted_error)?;
-                    format_event("revocation", Some(&event_id(cursor)), &event_json(&event)?)
-                }
-                Some(WatchReply::Echo(echo)) => {
-                    let cursor = echo.at.as_ref().ok_or_else(interrupted_error)?;
-                    let mut data = position_json(cursor);
-                    let age_ms = self.elapsed_ms().saturating_sub(echo.nonce);
-                    data["ageMs"] = age_ms.to_string().into();
-                    data["horizonUnixMs"] = echo.horizon_unix_ms.to_string().into();
-                    data["horizonPosition"] = echo.horizon_position.to_string().into();
-                    data["formedUnixMs"] = echo.formed_unix_ms.to_string().into();
-                    data["incomplete"] = echo.incomplete.into();
-                    format_event("fresh", Some(&event_id(cursor)), &data.to_string())
-                }
-                Some(WatchReply::Started(_)) | None => return Err(interrupted_error()),
-            };
-            return Ok(text);
+            let reply = received.and_then(|message| message.response);
+            return self.format_reply(reply);
         }
+    }
+
+    /// Sends a heartbeat request to the watch service, and schedules the next one.
+    fn send_probe(&mut self) {
+        self.next_probe_at = Instant::now() + PROBE_INTERVAL;
+        let heartbeat = v1::WatchProbe { nonce: self.elapsed_ms() };
+        let request = Some(v1::watch_request::Request::Probe(heartbeat));
+        // If the channel is full, drop this heartbeat request: enough earlier ones are
+        // still waiting.
+        let _ = self.requests.try_send(v1::WatchRequest { request });
+    }
+
+    /// Formats a revocation, or the response to a heartbeat request, as a server-sent event. Fails
+    /// on any other message, and at the end of the stream.
+    fn format_reply(&self, reply: Option<WatchReply>) -> Result<String, Status> {
+        let text = match reply {
+            Some(WatchReply::Event(event)) => {
+                let cursor = event.at.as_ref().ok_or_else(interrupted_error)?;
+                format_event("revocation", Some(&event_id(cursor)), &event_json(&event)?)
+            }
+            Some(WatchReply::Echo(echo)) => {
+                let cursor = echo.at.as_ref().ok_or_else(interrupted_error)?;
+                let mut data = position_json(cursor);
+                let age_ms = self.elapsed_ms().saturating_sub(echo.nonce);
+                data["ageMs"] = age_ms.to_string().into();
+                data["horizonUnixMs"] = echo.horizon_unix_ms.to_string().into();
+                data["horizonPosition"] = echo.horizon_position.to_string().into();
+                data["formedUnixMs"] = echo.formed_unix_ms.to_string().into();
+                data["incomplete"] = echo.incomplete.into();
+                format_event("fresh", Some(&event_id(cursor)), &data.to_string())
+            }
+            Some(WatchReply::Started(_)) | None => return Err(interrupted_error()),
+        };
+        Ok(text)
     }
 }
 
@@ -428,10 +440,9 @@ fn parse_event_id(text: &str) -> Option<v1::FeedPosition> {
     let timestamp_text = parts.next()?;
     let cluster: [u8; size_of::<ClusterId>()] = hex::decode_array(cluster)?;
 
-    let is_well_formed = parts.next().is_none()
-        && [position, timestamp_text]
-            .iter()
-            .all(|number| number.bytes().all(|b| b.is_ascii_digit()));
+    let has_only_digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
+    let is_well_formed =
+        parts.next().is_none() && has_only_digits(position) && has_only_digits(timestamp_text);
     if !is_well_formed {
         return None;
     }

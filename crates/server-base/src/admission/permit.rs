@@ -98,10 +98,7 @@ impl Permit {
 
         let Submission { mut command, received_at, deadline, tag, sink } = submission;
         // A revocation must also work during an upgrade, when the identity can't be stored yet.
-        if self.revoker.is_some()
-            && read_state(node, |rows, _| level::in_force(rows))
-                .is_ok_and(|level| level >= Level::OF_REVOKERS)
-        {
+        if self.revoker.is_some() && can_store_revokers(node) {
             command.caller.clone_from(&self.revoker);
         }
         node.submit(command, received_at, deadline, tag, sink);
@@ -213,6 +210,13 @@ impl Permit {
             _ => Err(reply::internal_error("an update got an unexpected kind of reply")),
         }
     }
+}
+
+/// Returns whether the cluster can store which identity made a revocation. That depends on its
+/// [`Level`]: the version of stored data and commands that all members support.
+fn can_store_revokers(node: &Node) -> bool {
+    let level_in_force = read_state(node, |rows, _| level::in_force(rows));
+    level_in_force.is_ok_and(|level| level >= Level::OF_REVOKERS)
 }
 
 /// A command with its deadline and the sink for its reply.

@@ -27,6 +27,23 @@ struct AggregationKey {
     is_success: bool,
 }
 
+impl AggregationKey {
+    fn new(event: &AuditEvent<'_>) -> Self {
+        let reason = match event.outcome {
+            Outcome::Failure { reason, .. } => Some(reason.to_owned()),
+            Outcome::Success | Outcome::Unknown => None,
+        };
+        // Group the events by IP address alone, by setting the port to 0. A port of 0 is omitted
+        // from the audit line.
+        let from = event.actor.from.map(|from| (from.ip(), 0).into());
+        let actor = Actor { name: event.actor.name.clone(), from, trace: None };
+        let tenant = event.tenant.map(|tenant| truncate_field(tenant).to_owned());
+        let action = truncate_field(event.action).to_owned();
+        let is_success = matches!(event.outcome, Outcome::Success);
+        Self { actor, tenant, action, reason, is_success }
+    }
+}
+
 /// Counts the audit lines of the current second, and aggregates the events beyond the quota.
 #[derive(Default)]
 pub(super) struct LineQuota {
@@ -43,22 +60,9 @@ impl LineQuota {
             return true;
         }
 
-        let reason = match event.outcome {
-            Outcome::Failure { reason, .. } => Some(reason.to_owned()),
-            Outcome::Success | Outcome::Unknown => None,
-        };
-        // Group the events by IP address alone, by setting the port to 0. A port of 0 is omitted
-        // from the audit line.
-        let from = event.actor.from.map(|from| (from.ip(), 0).into());
-        let actor = Actor { name: event.actor.name.clone(), from, trace: None };
-        let tenant = event.tenant.map(|tenant| truncate_field(tenant).to_owned());
-        let action = truncate_field(event.action).to_owned();
-        let is_success = matches!(event.outcome, Outcome::Success);
-        let mut key = AggregationKey { actor, tenant, action, reason, is_success };
-
-        if self.suppressed_event_counts.len() >= AGGREGATION_KEYS_MAX
-            && !self.suppressed_event_counts.contains_key(&key)
-        {
+        let mut key = AggregationKey::new(event);
+        let is_full = self.suppressed_event_counts.len() >= AGGREGATION_KEYS_MAX;
+        if is_full && !self.suppressed_event_counts.contains_key(&key) {
             key.actor.from = None;
             key.tenant = None;
             key.action = String::new();
@@ -70,9 +74,8 @@ impl LineQuota {
 
     /// Calls `write` with one event for each aggregation key.
     pub(super) fn for_each_aggregate(self, write: impl Fn(&AuditEvent<'_>)) {
-        for (AggregationKey { actor, tenant, action, reason, is_success }, count) in
-            self.suppressed_event_counts
-        {
+        for (key, count) in self.suppressed_event_counts {
+            let AggregationKey { actor, tenant, action, reason, is_success } = key;
             let message = "refused so often that these calls share a line";
             let outcome = match &reason {
                 Some(reason) => Outcome::Failure { reason, message },

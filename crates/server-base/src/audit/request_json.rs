@@ -50,23 +50,30 @@ pub fn operation_to_json(request: v1::operation::Request) -> Option<Json> {
 }
 
 fn fields_to_json(message: &DynamicMessage) -> Json {
-    let fields = message.fields().filter_map(|(field, value)| {
-        let name = field.json_name().to_owned();
-        if field.full_name() == TOKEN_TEXT_FIELD {
-            return None;
+    let mut members = Map::new();
+    for (field, value) in message.fields() {
+        if let Some(json) = field_to_json(&field, value) {
+            members.insert(field.json_name().to_owned(), json);
         }
-        if field.full_name() == GUESSED_ID_FIELD {
-            let beginning = value.as_bytes()?.get(..GUESSED_ID_BYTES)?;
-            return Some((name, format!("{}…", hex::encode(beginning)).into()));
-        }
-        if let Some(bytes) = value.as_bytes()
-            && LOGGED_ID_FIELDS.contains(&field.name())
-        {
-            return Some((name, hex::encode(bytes).into()));
-        }
-        Some((name, value_to_json(&field, value)?))
-    });
-    Json::Object(fields.collect::<Map<_, _>>())
+    }
+    Json::Object(members)
+}
+
+/// Returns the part of a field that may be logged, or `None` if the field must be omitted.
+fn field_to_json(field: &FieldDescriptor, value: &prost_reflect::Value) -> Option<Json> {
+    if field.full_name() == TOKEN_TEXT_FIELD {
+        return None;
+    }
+    if field.full_name() == GUESSED_ID_FIELD {
+        let prefix = value.as_bytes()?.get(..GUESSED_ID_BYTES)?;
+        return Some(format!("{}…", hex::encode(prefix)).into());
+    }
+    if let Some(bytes) = value.as_bytes()
+        && LOGGED_ID_FIELDS.contains(&field.name())
+    {
+        return Some(hex::encode(bytes).into());
+    }
+    value_to_json(field, value)
 }
 
 fn value_to_json(field: &FieldDescriptor, value: &prost_reflect::Value) -> Option<Json> {

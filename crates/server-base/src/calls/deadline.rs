@@ -68,8 +68,8 @@ pub fn has_expired(headers: &HeaderMap) -> bool {
 
 /// Returns the deadline of a call that arrives now, at most `timeout_max` away.
 pub fn from_headers_capped(headers: &HeaderMap, timeout_max: Duration) -> Instant {
-    Instant::now()
-        + header_timeout(headers).map_or(timeout_max, subtract_response_margin).min(timeout_max)
+    let timeout = header_timeout(headers).map_or(timeout_max, subtract_response_margin);
+    Instant::now() + timeout.min(timeout_max)
 }
 
 /// Returns the failure for a deadline that passed before anything was executed.

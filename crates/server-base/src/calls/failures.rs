@@ -21,6 +21,8 @@
 //! | does not lead | `UNAVAILABLE` | `NOT_LEADER` | yes |
 //! | does not serve | `UNAVAILABLE` | `STORAGE_FAILED` | reads: yes, commands: no |
 //!
+//! A *level* is a version of stored data and commands. It rises once all members are upgraded.
+//!
 //! If another node may be able to serve the request, `ErrorInfo.metadata["leader"]` contains the
 //! leader's client address. It is omitted if this node is the leader, or doesn't know the leader.
 

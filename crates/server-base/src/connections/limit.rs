@@ -158,12 +158,13 @@ impl PermitClaim {
     /// or is closed.
     fn store_permit(&self, permit: Option<OwnedSemaphorePermit>) {
         let mut current_permit = self.permit.lock();
-        if permit.is_some() && !self.probation.has_passed() {
-            self.probation.pass(self.connections_max);
-            // Keep the permit only if the call to `pass` above took effect. It doesn't if the
-            // connection is already closed, and a closed connection must not hold a permit.
-            *current_permit = if self.probation.has_passed() { permit } else { None };
+        if permit.is_none() || self.probation.has_passed() {
+            return;
         }
+
+        self.probation.pass(self.connections_max);
+        // `pass` has no effect on a closed connection, which must not hold a permit.
+        *current_permit = if self.probation.has_passed() { permit } else { None };
     }
 }
 

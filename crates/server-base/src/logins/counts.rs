@@ -88,37 +88,42 @@ impl LoginCounts {
             let read_point = node.read_point(Consistency::AtLeast(Position(0)), deadline).await;
             let Ok(read_point) = read_point else { continue };
 
-            // Run steps on a background thread until all written rows are evaluated.
-            loop {
-                let step_start = Instant::now();
-                let is_backlogged =
-                    counter.as_ref().is_some_and(|counter| counter.backlog() > BACKLOG_MAX);
-                let counts =
-                    count_step_in_background(&mut counter, &node, read_point.now, is_backlogged)
-                        .await;
-
-                match counts {
-                    Ok(Some(counts)) => {
-                        *login_counts.0.write() = Some(counts);
-                        counted_at = Some(Instant::now());
-                        interval = (step_start.elapsed() * COUNT_INTERVAL_FACTOR)
-                            .clamp(COUNT_INTERVAL_MIN, COUNT_INTERVAL_MAX);
-                        break;
-                    }
-                    Ok(None) => {}
-                    Err(error) => {
-                        tracing::debug!(%error, "active logins can't be counted");
-                        counter = None;
-                        break;
-                    }
+            match count_until_done(&mut counter, &node, read_point.now, counted_at).await {
+                Ok((counts, last_step_duration)) => {
+                    *login_counts.0.write() = Some(counts);
+                    counted_at = Some(Instant::now());
+                    interval = (last_step_duration * COUNT_INTERVAL_FACTOR)
+                        .clamp(COUNT_INTERVAL_MIN, COUNT_INTERVAL_MAX);
                 }
-
-                let is_stale = counted_at.is_none_or(|at| at.elapsed() > STALENESS_THRESHOLD);
-                if !is_backlogged {
-                    let delay_factor = if is_stale { 1 } else { STEP_DELAY_FACTOR };
-                    sleep(step_start.elapsed() * delay_factor).await;
+                Err(error) => {
+                    tracing::debug!(%error, "active logins can't be counted");
+                    counter = None;
                 }
             }
+        }
+    }
+}
+
+/// Runs counting steps until all written rows are evaluated. Returns the counts, and the duration
+/// of the last step. `counted_at` is when the previous count finished.
+async fn count_until_done(
+    counter: &mut Option<LoginCounter>,
+    node: &Node,
+    now: UnixMs,
+    counted_at: Option<Instant>,
+) -> Result<(CountResult, Duration), TablesError> {
+    loop {
+        let step_start = Instant::now();
+        let is_backlogged = counter.as_ref().is_some_and(|counter| counter.backlog() > BACKLOG_MAX);
+        if let Some(counts) = count_step_in_background(counter, node, now, is_backlogged).await? {
+            return Ok((counts, step_start.elapsed()));
+        }
+
+        // Pause between steps, to leave time for applying commands.
+        if !is_backlogged {
+            let is_stale = counted_at.is_none_or(|at| at.elapsed() > STALENESS_THRESHOLD);
+            let delay_factor = if is_stale { 1 } else { STEP_DELAY_FACTOR };
+            sleep(step_start.elapsed() * delay_factor).await;
         }
     }
 }

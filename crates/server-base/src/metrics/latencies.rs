@@ -22,12 +22,12 @@ impl Latencies {
         self.0[kind as usize].add(received.elapsed());
     }
 
-    /// Returns the latency histogram of each kind of operation. Each histogram is paired with
-    /// `true` if its operation can wait for a lock that another caller holds.
-    pub(super) fn histograms(&self) -> impl Iterator<Item = (&DurationHistogram, bool)> {
+    /// Returns the latency histograms of the operations that never wait for a lock.
+    pub(super) fn histograms_without_lock_waits(&self) -> impl Iterator<Item = &DurationHistogram> {
         Kind::ALL
             .iter()
-            .map(|kind| (&self.0[*kind as usize], matches!(kind, Kind::Acquire | Kind::Await)))
+            .filter(|kind| !matches!(kind, Kind::Acquire | Kind::Await))
+            .map(|kind| &self.0[*kind as usize])
     }
 
     /// Writes the histograms of all kinds that have occurred.

@@ -21,6 +21,7 @@ use super::tally::Tally;
 /// The number of counters for each kind of operation. Counter 0 counts successes, and counter n
 /// counts refusals with the code n. Higher codes share the last counter.
 const OUTCOME_CELLS: usize = 96;
+const SUCCESS_OUTCOME: usize = 0;
 /// The metric labels for the outcomes of a `Rotate` operation that was not refused.
 const ROTATION_OUTCOMES: [&str; 4] = ["rotated", "replayed", "adopted", "superseded"];
 
@@ -57,6 +58,11 @@ impl OperationCounters {
         self.failures.total()
     }
 
+    /// Returns the counter for `outcome`, which is [`SUCCESS_OUTCOME`] or a refusal's code.
+    fn counter(&self, kind: Kind, outcome: usize) -> &AtomicU64 {
+        &self.outcome_counters[kind as usize * OUTCOME_CELLS + outcome.min(OUTCOME_CELLS - 1)]
+    }
+
     fn count_one(&self, response: &Response) {
         let Some((kind, refusal)) = operation::outcome(response) else {
             if let Response::Failure(failure) = response {
@@ -65,12 +71,17 @@ impl OperationCounters {
             return;
         };
 
-        let code =
-            refusal.map_or(0, |refusal| usize::try_from(refusal.code).unwrap_or(OUTCOME_CELLS));
-        let counter_index = kind as usize * OUTCOME_CELLS + code.min(OUTCOME_CELLS - 1);
-        self.outcome_counters[counter_index].fetch_add(1, Ordering::Relaxed);
+        let outcome = match refusal {
+            None => SUCCESS_OUTCOME,
+            Some(refusal) => usize::try_from(refusal.code).unwrap_or(OUTCOME_CELLS),
+        };
+        self.counter(kind, outcome).fetch_add(1, Ordering::Relaxed);
 
-        // Also count the outcomes of rotations, including rotations within a transaction.
+        self.count_rotations_in(response);
+    }
+
+    /// Counts the outcomes of a response's rotations, including those within a transaction.
+    fn count_rotations_in(&self, response: &Response) {
         match response {
             Response::Rotate(rotated) => self.count_rotation(rotated),
             Response::Transact(transacted) => {
@@ -109,9 +120,8 @@ impl OperationCounters {
         page.write_header(&list::OPERATIONS);
         for kind in Kind::ALL {
             for outcome in 0..OUTCOME_CELLS {
-                let count = self.outcome_counters[*kind as usize * OUTCOME_CELLS + outcome]
-                    .load(Ordering::Relaxed);
-                if count > 0 || outcome == 0 {
+                let count = self.counter(*kind, outcome).load(Ordering::Relaxed);
+                if count > 0 || outcome == SUCCESS_OUTCOME {
                     page.write_sample(
                         &list::OPERATIONS,
                         &[kind.label(), &outcome_name(outcome)],
@@ -129,7 +139,7 @@ impl OperationCounters {
 
 /// Returns the label for an outcome, such as `revoked` for `CODE_REVOKED`.
 fn outcome_name(outcome: usize) -> String {
-    if outcome == 0 {
+    if outcome == SUCCESS_OUTCOME {
         return "ok".to_owned();
     }
     let code = i32::try_from(outcome).ok().and_then(|code| Code::try_from(code).ok());

@@ -101,15 +101,12 @@ fn totals(metrics: &Metrics) -> TrafficSample {
         ..TrafficSample::default()
     };
 
-    for (durations, may_wait) in
-        metrics.latencies.histograms().chain([(&metrics.redis.latencies, false)])
-    {
+    // Operations that wait for locks would distort the percentiles.
+    let histograms = metrics.latencies.histograms_without_lock_waits();
+    for durations in histograms.chain([&metrics.redis.latencies]) {
         let calls = durations.count();
         let buckets = durations.cumulative_counts().map(|(_, calls)| calls);
-        // Leave out the latencies of operations that wait for locks, which would distort the
-        // percentiles.
-        let calls_by_duration =
-            if may_wait { Vec::new() } else { buckets.chain([calls]).collect() };
+        let calls_by_duration = buckets.chain([calls]).collect();
         let histogram_sample = TrafficSample { calls_by_duration, ..TrafficSample::default() };
         combine(&mut total, &histogram_sample, u64::saturating_add);
     }

@@ -47,7 +47,7 @@ use crate::operations::reads::{PendingRead, ReadExecutor, local, relayed};
 use crate::operations::response_queue::{
     OperationReply, QueueMetrics, ReadyBatch, ResponseQueue, Slot, operation_result,
 };
-use crate::operations::responses::{self, ReplyConversion, ResponseWriter};
+use crate::operations::responses::{self, ReplyConversion, ResponseBuilder};
 use crate::operations::{caep, minting, revocation_counts};
 use crate::services::Services;
 use crate::traces::context::{self, Trace};
@@ -61,7 +61,7 @@ pub struct Dispatcher {
     mac_keys: Arc<MacKeys>,
     lock_waiters: Arc<LockWaiters>,
     reader: Arc<ReadExecutor>,
-    responses: ResponseWriter,
+    responses: ResponseBuilder,
 }
 
 impl Dispatcher {
@@ -77,7 +77,7 @@ impl Dispatcher {
             pacer: Arc::clone(&services.read_pacer),
             over_limit: Arc::clone(&services.metrics.over_limit),
         });
-        let responses = ResponseWriter { mac_keys: Arc::clone(&mac_keys) };
+        let responses = ResponseBuilder { mac_keys: Arc::clone(&mac_keys) };
         Arc::new(Self { services, spans, mac_keys, lock_waiters, reader, responses })
     }
 
@@ -294,10 +294,7 @@ impl Dispatcher {
             CheckedRequest::Write(mut write) => {
                 // Client libraries always send hints. Remove them while the cluster's level doesn't
                 // support them, so that these requests keep working during an upgrade.
-                if write.command.operation.has_hints()
-                    && read_state(&self.services.node, |rows, _| level::in_force(rows))?
-                        < Level::OF_HINTS
-                {
+                if write.command.operation.has_hints() && !self.cluster_supports_hints()? {
                     write.command.operation = write.command.operation.without_hints();
                 }
 
@@ -308,6 +305,13 @@ impl Dispatcher {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether commands may contain hints. That depends on the cluster's [`Level`]: the
+    /// version of stored data and commands that all members support.
+    fn cluster_supports_hints(&self) -> Result<bool, Failure> {
+        let level_in_force = read_state(&self.services.node, |rows, _| level::in_force(rows))?;
+        Ok(level_in_force >= Level::OF_HINTS)
     }
 
     /// Verifies the tokens, if there are any, and submits the command to the node.
@@ -479,14 +483,19 @@ impl Dispatcher {
         }
 
         self.services.metrics.operations.count(&results);
-        for call in queue.traced.finish_calls(&results) {
+        self.finish_traces(&results, queue);
+        results
+    }
+
+    /// Exports the spans of the traced calls among `results`, and logs the slow and failed calls.
+    fn finish_traces(&self, results: &[v1::OperationResult], queue: &ResponseQueue) {
+        for call in queue.traced.finish_calls(results) {
             let latency = call.ended_at.duration_since(call.received_at);
             context::log_if_slow_or_failed(call.trace, call.kind, latency, call.failure.as_ref());
             if let Some(spans) = &self.spans {
                 spans.add(call);
             }
         }
-        results
     }
 
     /// Converts the state machine's reply into a response. Returns `None` if more work is needed
@@ -506,7 +515,7 @@ impl Dispatcher {
             Ok(ReplyConversion::KeyUnknown(reply)) => {
                 let responses = self.responses.clone();
                 queue.complete_later(pending.clone(), async move {
-                    responses.write_after_catch_up(&pending, reply).await
+                    responses.build_after_catch_up(&pending, reply).await
                 });
                 None
             }

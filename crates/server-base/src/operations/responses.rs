@@ -2,8 +2,7 @@
 //! transaction may issue several.
 //!
 //! A *reply* comes from the state machine, and a *response* goes to the caller. A *part* is one
-//! operation of a transaction. The functions named `write_…` only build responses, and send
-//! nothing.
+//! operation of a transaction.
 
 use std::sync::Arc;
 
@@ -22,7 +21,7 @@ use crate::operations::pending::{Followup, IssuedSecret, PendingOperation, Trans
 
 /// Converts the node's replies into responses, with the MACs of new tokens.
 #[derive(Clone)]
-pub(crate) struct ResponseWriter {
+pub(crate) struct ResponseBuilder {
     pub(crate) mac_keys: Arc<MacKeys>,
 }
 
@@ -43,7 +42,7 @@ enum IssuedMac {
     KeyUnknown,
 }
 
-impl ResponseWriter {
+impl ResponseBuilder {
     /// Converts the state machine's reply into a response. Returns [`ReplyConversion::KeyUnknown`]
     /// if the reply issues a token whose MAC key this node doesn't know yet.
     pub(crate) fn build_response(
@@ -52,7 +51,7 @@ impl ResponseWriter {
         reply: Reply,
     ) -> Result<ReplyConversion, Failure> {
         let mac = match &pending.followup {
-            Followup::Macs(parts) => return self.write_transaction(parts, reply),
+            Followup::Macs(parts) => return self.build_transaction_response(parts, reply),
             Followup::Mac(secret) => match self.mac_for(secret, &reply)? {
                 IssuedMac::Computed(mac) => Some(mac),
                 IssuedMac::NotNeeded => None,
@@ -71,7 +70,7 @@ impl ResponseWriter {
     /// Waits until this node has applied the reply's position, and then converts the reply into a
     /// response. Used when the token's MAC key was created by a command that this node had not yet
     /// applied.
-    pub(crate) async fn write_after_catch_up(
+    pub(crate) async fn build_after_catch_up(
         &self,
         pending: &PendingOperation,
         reply: Reply,
@@ -89,7 +88,7 @@ impl ResponseWriter {
         }
     }
 
-    fn write_transaction(
+    fn build_transaction_response(
         &self,
         parts: &TransactionParts,
         reply: Reply,

@@ -45,26 +45,29 @@ fn physical_memory() -> Option<u64> {
 /// Returns the lowest memory limit of the process's cgroups and their ancestors. `groups` is the
 /// content of `/proc/self/cgroup`, and `root` is where cgroups are mounted.
 fn cgroup_limit(groups: &str, root: &Path) -> Option<u64> {
-    let limits = groups.lines().filter_map(|line| {
-        let (_, group) = line.split_once(':')?;
-        let (controllers, group_path) = group.split_once(":/")?;
+    groups.lines().filter_map(|line| hierarchy_limit(line, root)).min()
+}
 
-        // cgroup v2 has one tree and lists no controllers. cgroup v1 has a separate tree for
-        // memory.
-        let (tree, file) = match controllers {
-            "" => (root.to_owned(), "memory.max"),
-            _ if controllers.split(',').any(|controller| controller == "memory") => {
-                (root.join("memory"), "memory.limit_in_bytes")
-            }
-            _ => return None,
-        };
+/// Returns the lowest memory limit of one cgroup and its ancestors. `line` names the cgroup, in the
+/// form `hierarchy:controllers:/path`.
+fn hierarchy_limit(line: &str, root: &Path) -> Option<u64> {
+    let (_, group) = line.split_once(':')?;
+    let (controllers, group_path) = group.split_once(":/")?;
 
-        Path::new(group_path)
-            .ancestors()
-            .filter_map(|group| read_limit(&tree.join(group).join(file)))
-            .min()
-    });
-    limits.min()
+    // cgroup v2 has one tree and lists no controllers. cgroup v1 has a separate tree for
+    // memory.
+    let (tree, file) = match controllers {
+        "" => (root.to_owned(), "memory.max"),
+        _ if controllers.split(',').any(|controller| controller == "memory") => {
+            (root.join("memory"), "memory.limit_in_bytes")
+        }
+        _ => return None,
+    };
+
+    Path::new(group_path)
+        .ancestors()
+        .filter_map(|group| read_limit(&tree.join(group).join(file)))
+        .min()
 }
 
 fn read_limit(file: &Path) -> Option<u64> {

@@ -46,6 +46,9 @@ struct PacerState {
     throttled_tenants: BTreeMap<TenantId, ThrottledTenant>,
 }
 
+/// Identifies reads that are throttled together: a caller's id, and the kind of operation.
+type ReaderKey = (u64, &'static str);
+
 /// The cost of a read step that was expensive enough to cause throttling.
 struct CostlyRead {
     work: Work,
@@ -59,7 +62,7 @@ struct ThrottledTenant {
     debt: WorkDebt,
     /// The pairs of caller id and operation kind that have run expensive reads in this tenant. Only
     /// reads that match a pair are throttled.
-    readers: BTreeSet<(u64, &'static str)>,
+    readers: BTreeSet<ReaderKey>,
     /// Makes the tenant's throttled reads run one at a time.
     queue: Arc<tokio::sync::Mutex<()>>,
 }
@@ -89,7 +92,7 @@ pub(crate) type ReadPermit = Option<OwnedMutexGuard<()>>;
 impl ReadPacer {
     /// Adds the cost of an expensive read step to the tenant's [`WorkDebt`]. Further reads with the
     /// same `reader` (caller id and operation kind) wait until that debt has drained.
-    fn charge(&self, tenant: &TenantId, reader: (u64, &'static str), step: &CostlyRead) {
+    fn charge(&self, tenant: &TenantId, reader: ReaderKey, step: &CostlyRead) {
         let PacerState { recent_tenants, throttled_tenants: tenants } = &mut *self.0.lock();
         let now = Instant::now();
         tenants.retain(|id, state| id == tenant || state.is_busy(now));
@@ -111,7 +114,7 @@ impl ReadPacer {
     fn queue_if_throttled(
         &self,
         tenant: &TenantId,
-        reader: (u64, &'static str),
+        reader: ReaderKey,
     ) -> Option<Arc<tokio::sync::Mutex<()>>> {
         let mut state = self.0.lock();
         let now = Instant::now();
@@ -127,7 +130,7 @@ impl ReadPacer {
     async fn acquire(
         &self,
         tenant: &TenantId,
-        reader: (u64, &'static str),
+        reader: ReaderKey,
         deadline: Instant,
     ) -> Option<ReadPermit> {
         let Some(queue) = self.queue_if_throttled(tenant, reader) else {

@@ -62,8 +62,25 @@ struct RecentEntriesCache {
     last_wake: u64,
 }
 
-/// The entries that one read returned, and the node's applied position and clock at that read.
-type FeedRead = (Vec<FeedEntry>, Position, FeedClock);
+impl RecentEntriesCache {
+    /// Returns the next cached entries after the position `after`, which must not precede `from`.
+    fn read_after(&self, after: Position) -> FeedReadOutcome {
+        let start = self.entries.partition_point(|entry| entry.position <= after);
+        let entries: Vec<_> = self.entries.range(start..).take(ROWS_PER_STEP).cloned().collect();
+        if entries.is_empty() {
+            return FeedReadOutcome::CaughtUp(self.read_to.max(after), self.clock);
+        }
+        FeedReadOutcome::Entries(entries)
+    }
+}
+
+/// The result of one read of a feed from the state.
+struct FeedRead {
+    entries: Vec<FeedEntry>,
+    /// This node's applied position at the read.
+    position: Position,
+    clock: FeedClock,
+}
 
 /// The result of reading a feed from a watcher's cursor.
 pub enum FeedReadOutcome {
@@ -168,16 +185,7 @@ impl Feed {
         }
 
         if after >= recent_entries.from {
-            let start = recent_entries.entries.partition_point(|entry| entry.position <= after);
-            let entries: Vec<_> =
-                recent_entries.entries.range(start..).take(ROWS_PER_STEP).cloned().collect();
-            if !entries.is_empty() {
-                return Ok(FeedReadOutcome::Entries(entries));
-            }
-            return Ok(FeedReadOutcome::CaughtUp(
-                recent_entries.read_to.max(after),
-                recent_entries.clock,
-            ));
+            return Ok(recent_entries.read_after(after));
         }
 
         drop(recent_entries);
@@ -190,7 +198,7 @@ impl Feed {
         self.metrics.count_read();
         node.view(|tables, meta| {
             let entries = feed::entries(tables, &self.tenant, after, ROWS_PER_STEP)?;
-            Ok((entries, meta.position, FeedClock::load(tables, meta)?))
+            Ok(FeedRead { entries, position: meta.position, clock: FeedClock::load(tables, meta)? })
         })
     }
 
@@ -202,7 +210,7 @@ impl Feed {
         after: Position,
         cursor_time: UnixMs,
     ) -> Result<FeedReadOutcome, TablesError> {
-        let (entries, position, clock) = self.read_rows(node, after)?;
+        let FeedRead { entries, position, clock } = self.read_rows(node, after)?;
 
         // Check whether entries that the watcher needs have already been removed from the feed.
         // This check must follow the read, or entries could be removed unnoticed between the two.
@@ -220,7 +228,7 @@ impl Feed {
     fn refresh(&self, node: &Node, tail: &mut RecentEntriesCache) -> Result<(), TablesError> {
         loop {
             let last_read_position = tail.read_to;
-            let (entries, position, clock) = self.read_rows(node, last_read_position)?;
+            let FeedRead { entries, position, clock } = self.read_rows(node, last_read_position)?;
             let has_more = entries.len() == ROWS_PER_STEP;
 
             tail.read_to = match entries.last() {

@@ -184,13 +184,7 @@ impl SpanExporter {
                     json!({ "code": STATUS_CODE_ERROR, "message": failure.reason });
             }
 
-            let (service, method) = path.split_once('/').unwrap_or_default();
-            let rpc_attributes =
-                [("rpc.system", "grpc"), ("rpc.service", service), ("rpc.method", method)];
-            let position = call.position.map(|position| position.to_string());
-            let position = position.as_deref().map(|position| ("jeton.position", position));
-            server_span["attributes"] =
-                position.into_iter().chain(rpc_attributes).map(attribute).collect();
+            server_span["attributes"] = server_span_attributes(path, call.position);
             spans.push(server_span);
 
             let step_timings =
@@ -228,6 +222,20 @@ impl SpanExporter {
         let resource = json!({ "attributes": attributes });
         json!({ "resourceSpans": [{ "resource": resource, "scopeSpans": [scope] }] })
     }
+}
+
+/// Returns the attributes of a call's span. `path` has the form `service/method`.
+fn server_span_attributes(path: &str, position: Option<Position>) -> Value {
+    let mut attributes = Vec::new();
+    if let Some(position) = position {
+        attributes.push(attribute(("jeton.position", position.to_string().as_str())));
+    }
+
+    let (service, method) = path.split_once('/').unwrap_or_default();
+    attributes.push(attribute(("rpc.system", "grpc")));
+    attributes.push(attribute(("rpc.service", service)));
+    attributes.push(attribute(("rpc.method", method)));
+    Value::Array(attributes)
 }
 
 fn attribute((key, value): (&str, &str)) -> Value {

@@ -33,9 +33,13 @@ pub(super) async fn set_local_checks(
 ) -> MethodResult<pb::SetLocalChecksResponse> {
     let kinds = requested_kinds(&call.request)?;
     let local_checks = kinds.as_deref().map(to_pb);
-    let set_local_checks =
-        Operation::SetLocalChecks(kinds.map_or(SetLocalChecks::Off, SetLocalChecks::On));
-    call.permit.execute_operation(&call.services.node, set_local_checks, call.deadline).await?;
+    let setting = match kinds {
+        Some(kinds) => SetLocalChecks::On(kinds),
+        None => SetLocalChecks::Off,
+    };
+
+    let operation = Operation::SetLocalChecks(setting);
+    call.permit.execute_operation(&call.services.node, operation, call.deadline).await?;
     Ok(pb::SetLocalChecksResponse { local_checks })
 }
 

@@ -27,13 +27,14 @@ use crate::grpc::method_table::{Call, MethodResult, MethodTable};
 const DELETION_TIME_SLICE: Duration = Duration::from_millis(500);
 
 pub fn methods(table: MethodTable) -> MethodTable {
-    let table = table
+    table
         .method(create_tenant)
         .method(set_tenant)
         .method(delete_tenant)
-        .method_in_tenant(|request| Some(&request.tenant), get_tenant);
-    let table = table.method(list_tenants).method(rotate_tenant_key).method(mark_key_compromised);
-    table
+        .method_in_tenant(|request| Some(&request.tenant), get_tenant)
+        .method(list_tenants)
+        .method(rotate_tenant_key)
+        .method(mark_key_compromised)
         .method(set_record_kind)
         .method_in_tenant(|request| Some(&request.tenant), list_record_kinds)
 }

@@ -59,6 +59,7 @@ impl TenantReader {
         rows: &MeteredRows<'_, '_>,
         login: &FamilyView,
     ) -> Result<LoginSummary, Error> {
+        let was_rotated = login.generation.0 > 0;
         Ok(LoginSummary {
             id: login.family.to_string(),
             subject: login.subject.to_string(),
@@ -67,7 +68,7 @@ impl TenantReader {
             session: string_or_empty(login.session.as_ref()),
             ip: string_or_empty(login.ip.as_ref()),
             created_at_unix_ms: login.created_at.0,
-            used_at_unix_ms: if login.generation.0 == 0 { 0 } else { login.rotated_at.0 },
+            used_at_unix_ms: if was_rotated { login.rotated_at.0 } else { 0 },
             attributes: string_pairs(&login.attributes).collect(),
             ..self.summarize_state(
                 rows,
@@ -83,13 +84,12 @@ impl TenantReader {
         rows: &MeteredRows<'_, '_>,
         session: &SessionView,
     ) -> Result<LoginSummary, Error> {
+        let ip_attribute = string_pairs(&session.attributes).find(|(name, _)| name == "ip");
         Ok(LoginSummary {
             id: session.session.to_string(),
             subject: session.subject.to_string(),
             device: string_or_empty(session.device.as_ref()),
-            ip: string_or_empty(
-                string_pairs(&session.attributes).find(|(name, _)| name == "ip").map(|(_, ip)| ip),
-            ),
+            ip: ip_attribute.map(|(_, ip)| ip).unwrap_or_default(),
             created_at_unix_ms: session.created_at.0,
             used_at_unix_ms: session.touched_at.0,
             attributes: string_pairs(&session.attributes).collect(),

@@ -111,11 +111,9 @@ struct ParseState {
 
 impl ParseState {
     fn count_element<E: Error>(&self) -> Result<(), E> {
-        let remaining_elements = self
-            .remaining_elements
-            .get()
-            .checked_sub(1)
-            .ok_or_else(|| E::custom(TOO_MANY_ELEMENTS))?;
+        let Some(remaining_elements) = self.remaining_elements.get().checked_sub(1) else {
+            return Err(E::custom(TOO_MANY_ELEMENTS));
+        };
         self.remaining_elements.set(remaining_elements);
         Ok(())
     }
@@ -334,13 +332,16 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
 
         match &self.field.kind {
             FieldType::Text => Ok(self.write_bytes(text.as_bytes())),
-            FieldType::Bytes => decode_base64(text)
-                .map(|decoded| self.write_bytes(&decoded))
-                .ok_or_else(Self::type_error),
-            FieldType::Uint32 | FieldType::Uint64 | FieldType::Sint64 | FieldType::Int32 => text
-                .parse()
-                .map_err(|_| Self::type_error())
-                .and_then(|number| self.write_integer(number)),
+            FieldType::Bytes => match decode_base64(text) {
+                Some(bytes) => Ok(self.write_bytes(&bytes)),
+                None => Err(Self::type_error()),
+            },
+            FieldType::Uint32 | FieldType::Uint64 | FieldType::Sint64 | FieldType::Int32 => {
+                match text.parse::<i128>() {
+                    Ok(number) => self.write_integer(number),
+                    Err(_) => Err(Self::type_error()),
+                }
+            }
             FieldType::Enum(variants) => match variants.numbers.get(text) {
                 Some(number) => self.write_integer((*number).into()),
                 None => Err(Self::type_error()),

@@ -66,22 +66,8 @@ impl BlockWriter {
 
         if matches!(event.kind, Some(Kind::Reused(_))) {
             // Store a second copy of a reuse event, indexed only by tenant, so that all token
-            // reuses of a tenant can be listed. Erasing a subject doesn't remove this copy, so the
-            // copy omits the fields that identify the subject. It keeps the family id, which
-            // reveals the subject only through the replicated state.
-            let v1::LoginEvent { position, at_unix_ms, client, kind, release, family_id, .. } =
-                event;
-            let defaults = v1::LoginEvent::default();
-            let event = v1::LoginEvent {
-                position,
-                at_unix_ms,
-                client,
-                kind,
-                release,
-                family_id,
-                ..defaults
-            };
-            self.append(&secrets.hash(&tenant, None), &event);
+            // reuses of a tenant can be listed.
+            self.append(&secrets.hash(&tenant, None), &without_personal_data(event));
         }
     }
 
@@ -171,4 +157,12 @@ impl BlockWriter {
         }
         Ok(())
     }
+}
+
+/// Returns the tenant-wide copy of a reuse event. Erasing a subject doesn't remove this copy, so it
+/// omits the fields that identify the subject. It keeps the family id, which reveals the subject
+/// only through the replicated state.
+fn without_personal_data(event: v1::LoginEvent) -> v1::LoginEvent {
+    let v1::LoginEvent { position, at_unix_ms, client, kind, release, family_id, .. } = event;
+    v1::LoginEvent { position, at_unix_ms, client, kind, release, family_id, ..Default::default() }
 }
