@@ -86,6 +86,17 @@ fn every_field_of_the_api_is_described() {
     assert!(violations.is_empty(), "without a comment:\n{}", violations.join("\n"));
 }
 
+/// Returns each quoted name that begins a line of `source`, and is followed by `suffix`.
+fn quoted_names_before<'a>(source: &'a str, suffix: &str) -> Vec<&'a str> {
+    let names: Vec<&str> = source
+        .lines()
+        .filter_map(|line| line.trim_start().strip_prefix('"')?.split_once('"'))
+        .filter_map(|(name, rest)| rest.starts_with(suffix).then_some(name))
+        .collect();
+    assert!(!names.is_empty(), "no name before `{suffix}`: has the notation changed?");
+    names
+}
+
 /// The codec recognises some types by their serde name, so each must fix its name with
 /// `#[serde(rename)]`. Otherwise, renaming the type would change its stored form without a compile
 /// error.
@@ -97,13 +108,8 @@ fn type_names_used_by_the_codec_are_pinned_with_serde_rename() {
     // Extract the type names from the codec's tables.
     let since_rs_source = read(&core.join("codec/since.rs"));
     let old_rs_source = read(&core.join("codec/old.rs"));
-    let structures =
-        since_rs_source.lines().filter(|line| line.contains(": OF_") && !line.contains("cfg"));
-    let structures = structures.filter_map(|line| line.split('"').nth(1));
-    let enumerations = old_rs_source.lines().filter(|line| line.contains("\" => Doubled"));
-    let enumerations = enumerations.filter_map(|line| line.split('"').nth(1));
-    let names: Vec<&str> = structures.chain(enumerations).collect();
-    assert!(names.len() >= 20, "only {names:?}: has the notation changed?");
+    let mut names = quoted_names_before(&since_rs_source, " {");
+    names.extend(quoted_names_before(&old_rs_source, " => AlternateTags"));
 
     let folders = [core, super::root().join("crates/types/src")];
     let files = folders.iter().flat_map(|folder| super::files(folder, "rs"));
