@@ -24,6 +24,7 @@ use crate::host::worker;
 use crate::replica::Replica;
 use crate::store::stores::state_dir;
 use crate::types::NodeId;
+use crate::types::node_health::Health;
 
 const CHUNK_BYTES: u64 = 256 << 10;
 /// How long a node waits until it has applied the entries that a downloaded base file covers.
@@ -113,13 +114,7 @@ pub(crate) async fn stream_base(
     to: NodeId,
     index_min: u64,
 ) -> io::Result<BoxStream<'static, io::Result<Bytes>>> {
-    if !replica.leadership().has_member(to) {
-        return Err(io::Error::other(format!("node {to} is not a member")));
-    }
-    // The state of a node that doesn't serve may differ from the cluster's.
-    if let Some(reason) = replica.not_serving_reason() {
-        return Err(io::Error::other(reason.to_string()));
-    }
+    check_may_send(replica, to)?;
 
     let recent_base = || replica.state().base().filter(|base| base.marker.index >= index_min);
     if recent_base().is_none() && replica.applied_index() >= index_min {
@@ -133,6 +128,11 @@ pub(crate) async fn stream_base(
     let disk = Arc::clone(replica.disk());
     let file_bytes = base.bytes;
     let file = worker::run("base-open", move || disk.open(&base.path)).await??;
+
+    // During a long build, this node may have been fenced, or the member removed.
+    check_may_send(replica, to)?;
+    tracing::warn!(peer = to, "sending the whole state to a member that requests it for a repair");
+
     let offsets = (0..file_bytes).step_by(CHUNK_BYTES as usize);
     let chunks = stream::iter(offsets).then(move |offset| {
         let file = Arc::clone(&file);
@@ -144,4 +144,20 @@ pub(crate) async fn stream_base(
         async move { worker::run("base-read", read).await.flatten() }
     });
     Ok(chunks.boxed())
+}
+
+/// Fails unless `to` is a member and this node serves.
+fn check_may_send(replica: &Replica, to: NodeId) -> io::Result<()> {
+    if !replica.leadership().has_member(to) {
+        return Err(io::Error::other(format!("node {to} is not a member")));
+    }
+    // The state of a node that doesn't serve may differ from the cluster's.
+    if let Some(reason) = replica.not_serving_reason() {
+        return Err(io::Error::other(reason.to_string()));
+    }
+    // A shutdown overwrites the health, so a stopping node may have been fenced.
+    if matches!(replica.health(), Health::Stopping) {
+        return Err(io::Error::other("it is shutting down"));
+    }
+    Ok(())
 }

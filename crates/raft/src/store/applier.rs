@@ -20,7 +20,7 @@ use jeton_core::machine::{ApplyError, Machine};
 use jeton_core::planted::Fault;
 use jeton_core::reply::{Event, KeyNotice, LeaseNotice, LoginEvent, Replies, Reply, StateDigest};
 use jeton_core::text::error_chain;
-use jeton_storage::state::{Changes, Marker, State, StateError};
+use jeton_storage::state::{Changes, Marker, RowsError, State, StateError};
 use openraft::storage::EntryResponder;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -361,6 +361,9 @@ impl Applier {
                 self.progress.levels.record_unsupported(unsupported);
                 return Err(io::Error::other(unsupported));
             }
+            Ok(Err(ApplyError::Tables(error))) if error.0.is::<RowsError>() => {
+                return Err(self.report_unreadable_state(id, &error_chain(&error)));
+            }
             Ok(Err(error)) => {
                 return Err(self.report_failure(id, &batch, &error_chain(&error)));
             }
@@ -372,6 +375,20 @@ impl Applier {
         output.sets_local_checks =
             operations.any(|operation| matches!(operation, Operation::SetLocalChecks(_)));
         Ok(())
+    }
+
+    /// Returns the error for a failed read of this node's files. It names no command, because
+    /// skipping one would lose a write and repair nothing.
+    #[cold]
+    fn report_unreadable_state(&self, id: LogId, reason: &str) -> io::Error {
+        if let Some(watchdog) = &self.watchdog {
+            watchdog.abandon_entry();
+        }
+        io::Error::other(format!(
+            "the state's files can't be read at entry {}: {reason}. Check the disk, and restart \
+             the node, which repairs damaged files",
+            id.index()
+        ))
     }
 
     /// Logs the command at which the state machine failed, and returns the error.

@@ -139,6 +139,16 @@ impl ApplyWatchdog {
         }
     }
 
+    /// Forgets an entry that failed through no fault of its commands, so that neither the watchdog
+    /// nor the next start suspects one of them.
+    pub(crate) fn abandon_entry(&self) {
+        *self.entry.lock() = None;
+        let mut replay = self.replay.lock();
+        if let Some(cursor) = replay.as_mut() {
+            cursor.write(None);
+        }
+    }
+
     /// Records that the entry at `index` has taken effect. Call this before sending its replies.
     pub(crate) fn record_applied(&self, index: u64) {
         self.applied_file.advance(index, self.is_replaying.load(Ordering::Relaxed));
