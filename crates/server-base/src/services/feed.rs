@@ -13,6 +13,7 @@
 //! references.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use jeton_core::feed::{self, Change, FeedClock, FeedEntry};
@@ -45,6 +46,8 @@ pub struct Feed {
     tenant: TenantId,
     /// Counts the notifications of new entries.
     wakes: watch::Sender<u64>,
+    /// Counts the snapshots that the node has installed.
+    snapshot_count: AtomicU64,
     recent_entries: Mutex<RecentEntriesCache>,
     metrics: Arc<WatchMetrics>,
 }
@@ -60,9 +63,25 @@ struct RecentEntriesCache {
     clock: FeedClock,
     /// The value of `Feed::wakes` when the cache was last refreshed.
     last_wake: u64,
+    /// The value of `Feed::snapshot_count` before the cache was last refreshed.
+    snapshot_count: u64,
 }
 
 impl RecentEntriesCache {
+    /// Restarts the cache at the position of `read` if the node has installed a snapshot, which
+    /// may lack entries that the cache never received. Watchers then read from the state, which
+    /// checks their cursors against the retention. Returns whether the cache was restarted.
+    fn restart_after_snapshot(&mut self, snapshot_count: u64, read: &FeedRead) -> bool {
+        if snapshot_count == self.snapshot_count {
+            return false;
+        }
+        self.entries.clear();
+        self.read_to = self.read_to.max(read.position);
+        self.from = self.read_to;
+        self.clock = read.clock;
+        true
+    }
+
     /// Returns the next cached entries after the position `after`, which must not precede `from`.
     fn read_after(&self, after: Position) -> FeedReadOutcome {
         let start = self.entries.partition_point(|entry| entry.position <= after);
@@ -114,13 +133,19 @@ impl Feeds {
             read_to: from,
             clock,
             last_wake: 0,
+            snapshot_count: 0,
         };
 
         let tenant = tenant.clone();
         let wakes = watch::Sender::new(0);
         let metrics = Arc::clone(metrics);
-        let feed =
-            Arc::new(Feed { tenant, wakes, recent_entries: Mutex::new(recent_entries), metrics });
+        let feed = Arc::new(Feed {
+            tenant,
+            wakes,
+            snapshot_count: AtomicU64::new(0),
+            recent_entries: Mutex::new(recent_entries),
+            metrics,
+        });
         feeds.insert(feed.tenant.clone(), Arc::downgrade(&feed));
         Ok(feed)
     }
@@ -146,8 +171,11 @@ impl Feeds {
 
     /// Wakes all watchers after a snapshot was installed, which may have added entries to any feed.
     pub(crate) fn wake_all(&self) {
-        let tenants: Vec<TenantId> = self.feeds.lock().keys().cloned().collect();
-        tenants.iter().for_each(|tenant| self.wake(tenant));
+        let feeds: Vec<Arc<Feed>> = self.feeds.lock().values().filter_map(Weak::upgrade).collect();
+        for feed in feeds {
+            feed.snapshot_count.fetch_add(1, Ordering::SeqCst);
+            feed.wakes.send_modify(|wakes| *wakes += 1);
+        }
     }
 
     fn wake(&self, tenant: &TenantId) {
@@ -228,7 +256,15 @@ impl Feed {
     fn refresh(&self, node: &Node, tail: &mut RecentEntriesCache) -> Result<(), TablesError> {
         loop {
             let last_read_position = tail.read_to;
-            let FeedRead { entries, position, clock } = self.read_rows(node, last_read_position)?;
+            let count_before_read = self.snapshot_count.load(Ordering::SeqCst);
+            let read = self.read_rows(node, last_read_position)?;
+            if tail.restart_after_snapshot(self.snapshot_count.load(Ordering::SeqCst), &read) {
+                // A snapshot that arrived during the read must restart the cache once more.
+                tail.snapshot_count = count_before_read;
+                return Ok(());
+            }
+
+            let FeedRead { entries, position, clock } = read;
             let has_more = entries.len() == ROWS_PER_STEP;
 
             tail.read_to = match entries.last() {
@@ -248,5 +284,37 @@ impl Feed {
                 return Ok(());
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_cursor_leaves_the_cache_only_after_a_snapshot() {
+        let tables = jeton_core::tables::MemTables::new();
+        let clock_at = |clock: UnixMs| {
+            let meta = jeton_core::machine::Meta { clock, ..Default::default() };
+            FeedClock::load(&tables, &meta).expect("readable tables")
+        };
+        let cursor = Position(1);
+        let mut tail = RecentEntriesCache {
+            entries: VecDeque::new(),
+            from: cursor,
+            read_to: cursor,
+            clock: clock_at(UnixMs(0)),
+            last_wake: 0,
+            snapshot_count: 0,
+        };
+        let clock = clock_at(UnixMs(48 * 3_600_000));
+        let read = FeedRead { entries: Vec::new(), position: Position(9), clock };
+
+        assert!(!tail.restart_after_snapshot(0, &read));
+        assert_eq!(tail.from, cursor);
+
+        assert!(tail.restart_after_snapshot(1, &read));
+        assert_eq!(tail.from, read.position);
+        assert!(!tail.clock.reaches_back_to(cursor, UnixMs(0)));
     }
 }
