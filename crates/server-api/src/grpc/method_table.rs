@@ -42,8 +42,8 @@ const NON_BLOCKING_METHODS: [&str; 3] =
     [pb::GetStatusRequest::PATH, pb::InitClusterRequest::PATH, pb::WhoAmIRequest::PATH];
 
 /// Name prefixes of read-only methods. Any other method counts as a write.
-const READ_METHOD_PREFIXES: [&str; 6] =
-    ["/Get", "/List", "/Find", "/Read", "/Export", "/CheckAudit"];
+const READ_METHOD_PREFIXES: [&str; 7] =
+    ["/Get", "/List", "/Find", "/Read", "/Export", "/CheckAudit", "/WaitForAll"];
 
 /// The result of a method.
 pub type MethodResult<R> = Result<R, Failure>;
@@ -223,16 +223,23 @@ fn admit_or_relay<'a>(
         let caller = access::caller(&extensions);
         let permit = admit(services, &caller, tenant.as_ref(), path).await?;
 
-        let is_read = NON_BLOCKING_METHODS.contains(&path)
-            || READ_METHOD_PREFIXES.iter().any(|verb| path.contains(verb));
-        let deadline =
-            if is_read { deadline } else { deadline::for_write(&services.node, now, deadline)? };
+        let deadline = if is_read(path) {
+            deadline
+        } else {
+            deadline::for_write(&services.node, now, deadline)?
+        };
 
         Ok(match relay::relay_if_lagging(&services.node, path, &message, deadline).await {
             Some(response) => CallDisposition::Relayed(response?),
             None => CallDisposition::Admitted { caller, permit, deadline },
         })
     })
+}
+
+/// Returns whether a method keeps its whole deadline after this node has stalled.
+fn is_read(path: &str) -> bool {
+    NON_BLOCKING_METHODS.contains(&path)
+        || READ_METHOD_PREFIXES.iter().any(|verb| path.contains(verb))
 }
 
 /// Checks whether a call may run, and returns its permit. Called after the whole request has
@@ -246,4 +253,15 @@ pub(crate) fn admit<'a>(
     let action = Action::method(path);
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     Box::pin(services.admission.admit_after_catch_up(caller, tenant, action, deadline))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waiting_for_all_nodes_is_a_read() {
+        assert!(is_read(jeton_wire::pb::v1::WaitForAllRequest::PATH));
+        assert!(!is_read(pb::CreateTenantRequest::PATH));
+    }
 }
