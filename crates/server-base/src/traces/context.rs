@@ -60,9 +60,9 @@ impl Trace {
             return None;
         }
 
-        // The standard forbids a trace id of all zeros.
+        // The standard forbids a trace id or parent id of all zeros.
         let id = hex::decode_array(id).filter(|id| *id != [0; 16])?;
-        let parent = hex::decode_array(parent)?;
+        let parent = hex::decode_array(parent).filter(|parent: &[u8; 8]| *parent != [0; 8])?;
         let is_sampled = hex::decode_array(flags).is_some_and(|[flags]: [u8; 1]| flags & 1 == 1);
         Some(Self { id, parent, is_sampled })
     }
@@ -135,6 +135,7 @@ mod tests {
         for invalid in [
             String::new(),
             id.to_owned(),
+            format!("00-{id}-0000000000000000-01"),
             format!("00-{id}-00f067aa0ba902b7"),
             format!("00-{id}-00f067aa0ba902b7-01-more"),
             format!("ff-{id}-00f067aa0ba902b7-01"),

@@ -127,7 +127,7 @@ impl SpanExporter {
             *request.uri_mut() = uri.clone();
             request.headers_mut().clone_from(headers);
 
-            let mut backoff = Duration::from_secs(1 << attempt);
+            let mut retry_after: Option<Duration> = None;
             let reads_success_body = true;
             match HttpResponse::fetch(&self.transport, request, *timeout, reads_success_body).await
             {
@@ -140,11 +140,13 @@ impl SpanExporter {
                     if !matches!(status.as_u16(), 429 | 502..=504) {
                         break;
                     }
-                    backoff = retry_delay.unwrap_or(backoff).min(EXPORT_BACKOFF_MAX);
+                    retry_after = retry_delay;
                 }
                 Err(error) => failure = error,
             }
-            sleep(backoff).await;
+            if let Some(backoff) = backoff_after(attempt, retry_after) {
+                sleep(backoff).await;
+            }
         }
         Err(failure)
     }
@@ -224,6 +226,12 @@ impl SpanExporter {
     }
 }
 
+/// Returns the delay after a failed attempt, counted from 0, or `None` after the last attempt.
+fn backoff_after(attempt: u32, retry_after: Option<Duration>) -> Option<Duration> {
+    let backoff = retry_after.unwrap_or(Duration::from_secs(1 << attempt));
+    (attempt + 1 < EXPORT_ATTEMPTS_MAX).then_some(backoff.min(EXPORT_BACKOFF_MAX))
+}
+
 /// Returns the attributes of a call's span. `path` has the form `service/method`.
 fn server_span_attributes(path: &str, position: Option<Position>) -> Value {
     let mut attributes = Vec::new();
@@ -253,4 +261,16 @@ fn rejected_spans(response: &str) -> u64 {
 /// Returns a random span id, or zeros if the system has no randomness. Collectors refuse a zero id.
 fn random_span_id() -> String {
     hex::encode(&getrandom::u64().unwrap_or(0).to_ne_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn last_attempt_has_no_backoff() {
+        assert_eq!(backoff_after(1, None), Some(Duration::from_secs(2)));
+        assert_eq!(backoff_after(0, Some(Duration::MAX)), Some(EXPORT_BACKOFF_MAX));
+        assert_eq!(backoff_after(EXPORT_ATTEMPTS_MAX - 1, None), None);
+    }
 }
