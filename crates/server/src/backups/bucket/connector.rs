@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{Method, Response};
+use axum::http::{Method, Response, Uri};
 use http_body_util::{BodyExt as _, Limited};
 use jeton_server_base::http_client::{
     Transport, collect_secrets, origin, read_excerpt, redact_text,
@@ -37,7 +37,7 @@ pub(super) fn inner_message(error: &str) -> &str {
 impl Connector {
     async fn send(&self, request: HttpRequest, server: &str) -> io::Result<HttpResponse> {
         let path = request.uri().path().to_owned();
-        let is_backup = request.method() == Method::GET && path.ends_with("backup");
+        let is_backup = request.method() == Method::GET && is_backup_object(request.uri());
 
         // An error response may quote the request's credentials, so collect them for redaction.
         let mut secrets = collect_secrets(&request);
@@ -55,6 +55,15 @@ impl Connector {
         };
         Ok(Response::from_parts(head, body))
     }
+}
+
+/// Returns whether `uri` names a backup. A listing's path may end with the bucket's name, which can
+/// resemble a backup's name, but only a listing has the parameter `prefix`.
+fn is_backup_object(uri: &Uri) -> bool {
+    let query = uri.query().unwrap_or_default();
+    let is_listing = query.split('&').any(|parameter| parameter.starts_with("prefix="));
+    // Requests to Google Cloud Storage percent-encode the dot.
+    !is_listing && uri.path().replace("%2E", ".").rsplit('.').next() == Some("backup")
 }
 
 fn interrupted_error(error: Box<dyn std::error::Error + Send + Sync>) -> HttpError {
@@ -91,5 +100,24 @@ impl HttpService for Connector {
         // `object_store` retries errors of this kind. Retrying an upload is safe, because an object
         // name always refers to the same content.
         Err(HttpError::new(HttpErrorKind::Request, io::Error::other(message)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_backups_are_exempt_from_the_size_limit() {
+        for (uri, is_backup) in [
+            ("/bucket/a.backup", true),
+            ("/bucket/a%2Ebackup", true),
+            ("/bucket/a.backup?sv=1&sig=x", true),
+            ("/jeton-backup?list-type=2&prefix=jeton-", false),
+            ("/jeton.backup?list-type=2&prefix=", false),
+            ("/security-credentials/jeton-backup", false),
+        ] {
+            assert_eq!(is_backup_object(&Uri::from_static(uri)), is_backup, "{uri}");
+        }
     }
 }
