@@ -216,7 +216,7 @@ impl Layers {
 fn env_value_problem(key: &str, text: &str) -> Option<&'static str> {
     match key {
         // These values are TOML, and may span several lines.
-        "gateway_clients" | "access_token_keys" | "subject_issuers" => None,
+        "gateway_clients" | "access_token_keys" | "subject_issuers" | "limits" => None,
         // Whitespace around the entries is ignored.
         "join" => value_problem(text.trim()),
         _ => value_problem(text),
@@ -259,4 +259,18 @@ fn apply_environment(report: &mut ConfigReport, environment: &[(String, String)]
 fn apply_text(report: &mut ConfigReport, key: &str, text: &str, origin: Origin) {
     let result = report.config.set_text(key, text);
     report.record(key, result, origin);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn toml_arrays_in_the_environment_may_span_lines() {
+        for key in ["gateway_clients", "access_token_keys", "subject_issuers", "limits"] {
+            let mut report = ConfigReport::default();
+            apply_environment(&mut report, &[(Config::env_name(key), "\n[\n]\n".to_owned())]);
+            assert!(report.faults.is_empty(), "{key}: {:?}", report.faults);
+        }
+    }
 }

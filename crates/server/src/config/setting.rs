@@ -224,7 +224,7 @@ impl<T: Entry> Setting for Vec<T> {
         // An array alone is not a TOML document, so assign it to a key. The text must not add
         // further keys.
         let file: Table =
-            toml::from_str(&format!("entries = {text}")).map_err(|_| syntax_error())?;
+            toml::from_str(&format!("entries = {}", text.trim())).map_err(|_| syntax_error())?;
         match file.get("entries") {
             Some(value) if file.len() == 1 => Self::from_toml(value),
             _ => Err(syntax_error()),
