@@ -11,7 +11,7 @@ use crate::context::level::{self, Level, UnsupportedLevel};
 use crate::context::{Context, TenantCache, clock, outages};
 use crate::error::Outcome;
 use crate::family::{create, revoke, rotate, touch, update};
-use crate::ids::{LogIndex, Position, UnixMs};
+use crate::ids::{LogIndex, Position, TenantId, UnixMs};
 use crate::lock::{acquire, expire, hold};
 use crate::maintenance::{clock_correction, personal_data, sweep, tenant_deletion};
 use crate::reply::{Done, Refusal, Replies, Reply};
@@ -261,8 +261,8 @@ fn raise_level(ctx: &mut Context<'_>, level: Level) -> Outcome {
     Ok(done)
 }
 
-/// Applies a tenant's write command. Validates the request id, and returns the cached reply if the
-/// request is a retry. Otherwise runs the operation's rule, and caches its reply.
+/// Applies a tenant's write command, after validating its request id and tenant. A few operations
+/// handle retries themselves. All others go through [`apply_with_reply_cache`].
 fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
     let (request_name, id) = match admission::check_mutation(command) {
         Ok(admitted) => admitted,
@@ -309,13 +309,25 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
         return Ok(ctx.reply(Err(Refusal::TenantUnknown)));
     }
 
+    apply_with_reply_cache(ctx, id, tenant.as_deref(), request_name, operation)
+}
+
+/// Returns the cached reply if the request is a retry. Otherwise runs the operation's rule, and
+/// caches its reply. `tenant` is `None` if the tenant doesn't exist yet.
+fn apply_with_reply_cache(
+    ctx: &mut Context<'_>,
+    id: &TenantId,
+    tenant: Option<&Tenant>,
+    request_name: RequestName,
+    operation: &Operation,
+) -> RowsResult<Reply> {
     let request_digest = request::digest(operation);
     let old_cache_row = match request::find_reply(ctx, id, request_name, request_digest)? {
         ReplyLookup::Reply(reply) => return Ok(reply),
         ReplyLookup::Missing(old) => old,
     };
 
-    let outcome = match (operation, &tenant) {
+    let outcome = match (operation, tenant) {
         (Operation::CreateTenant(command), None) if command.reuse_name => {
             tenant_deletion::reuse_name(ctx, id, command)
         }

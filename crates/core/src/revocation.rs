@@ -173,10 +173,12 @@ pub fn last_logout(
 ) -> RowsResult<Option<(Position, UnixMs)>> {
     let subject_only = ids::cutoff_keys(Some(subject), None, None, None);
     let key = keys::cutoff(id, SUBJECT, subject_only);
-    let cutoff = read_row::<Cutoff>(tables, &key)?;
-    Ok(cutoff
-        .filter(|cutoff| cutoff.spared.to_except() == Except::default())
-        .map(|cutoff| (cutoff.position, cutoff.at)))
+    let Some(cutoff) = read_row::<Cutoff>(tables, &key)? else { return Ok(None) };
+    let has_exceptions = cutoff.spared.to_except() != Except::default();
+    if has_exceptions {
+        return Ok(None);
+    }
+    Ok(Some((cutoff.position, cutoff.at)))
 }
 
 /// Returns whether the revocation that ended a session named the session or its subject. If so, the
@@ -250,10 +252,9 @@ pub(crate) fn find_cutoff(
         Ok(())
     };
 
-    // Check each combination of names for which the tenant has ever had a cutoff. `cutoff_masks` is
-    // a set of masks: bit number `mask` is set if that mask was used.
+    // Check each combination of names for which the tenant has ever had a cutoff.
     let root_names = ids::cutoff_keys(roots.subject, roots.client, roots.device, roots.session);
-    for mask in (0..MASK_COUNT).filter(|mask| tenant.cutoff_masks & (1 << mask) != 0) {
+    for mask in (0..MASK_COUNT).filter(|mask| has_used_mask(tenant, *mask)) {
         let Some(masked_names) = masked(root_names, mask) else { continue };
         let Some(origin) = roots.origin_for(mask) else { continue };
         check_cutoff(&keys::cutoff(id, mask, masked_names), origin, RevocationCause::Cutoff)?;
@@ -293,7 +294,7 @@ pub(crate) fn find_cutoff_since(
     let root_names = ids::cutoff_keys(roots.subject, roots.client, roots.device, roots.session);
 
     let mut candidates = Vec::new();
-    for mask in (0..MASK_COUNT).filter(|mask| tenant.cutoff_masks & (1 << mask) != 0) {
+    for mask in (0..MASK_COUNT).filter(|mask| has_used_mask(tenant, *mask)) {
         let Some(masked_names) = masked(root_names, mask) else { continue };
         candidates.push((keys::cutoff(id, mask, masked_names), RevocationCause::Cutoff));
     }
@@ -327,6 +328,12 @@ fn check_created_before(matching: &Criteria, now: UnixMs) -> Result<(), Refusal>
         return Err(Refusal::invalid("created_before", problem));
     }
     Ok(())
+}
+
+/// Returns whether the tenant has ever had a cutoff with this mask. `cutoff_masks` is a set of
+/// masks, in which bit number `mask` is set if that mask was used.
+fn has_used_mask(tenant: &Tenant, mask: u8) -> bool {
+    tenant.cutoff_masks & (1 << mask) != 0
 }
 
 /// Returns the mask of a cutoff: one bit for each of the four names that is set.
@@ -401,7 +408,7 @@ fn write_cutoff(
 
     // Record this cutoff's mask (which kinds of roots it names) in the tenant's row. Checking a
     // login only looks up cutoffs whose masks are recorded there.
-    if tenant.cutoff_masks & (1 << mask) == 0 {
+    if !has_used_mask(tenant, mask) {
         let cutoff_masks = tenant.cutoff_masks | (1 << mask);
         tenant::store(ctx, id, &TenantRow { cutoff_masks, ..tenant.row.clone() })?;
     }

@@ -191,6 +191,16 @@ impl Plain for u64 {
     }
 }
 
+/// Maps the deltas 0, -1, 1, -2 to 0, 1, 2, 3, so that small negative deltas get short varints.
+fn zigzag_encode(delta: u64) -> u64 {
+    (delta << 1) ^ (delta >> 63).wrapping_neg()
+}
+
+/// Reverses [`zigzag_encode`].
+fn zigzag_decode(number: u64) -> u64 {
+    (number >> 1) ^ (number & 1).wrapping_neg()
+}
+
 /// Implements [`Plain`] for timestamps and positions. The compact encoding stores each as its
 /// difference from the previous value.
 macro_rules! impl_delta_encoded {
@@ -198,15 +208,15 @@ macro_rules! impl_delta_encoded {
         impl Plain for $name {
             fn write(&self, to: &mut Writer) {
                 let Some(last) = &mut to.compact else { return self.0.write(to) };
-                let step = self.0.wrapping_sub(std::mem::replace(&mut last.$last, self.0));
-                // Zigzag encoding gives small negative deltas short varints, too.
-                to.write_varint((step << 1) ^ (step >> 63).wrapping_neg());
+                let delta = self.0.wrapping_sub(last.$last);
+                last.$last = self.0;
+                to.write_varint(zigzag_encode(delta));
             }
 
             fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
                 let number = u64::read(from)?;
                 let Some(last) = &mut from.compact else { return Ok(Self(number)) };
-                last.$last = last.$last.wrapping_add((number >> 1) ^ (number & 1).wrapping_neg());
+                last.$last = last.$last.wrapping_add(zigzag_decode(number));
                 Ok(Self(last.$last))
             }
         }

@@ -98,6 +98,14 @@ impl<'de> Reader<'de> {
         Ok(value)
     }
 
+    /// Skips the placeholder byte at the start of `trailer`, without advancing the main input.
+    fn skip_placeholder(&mut self, trailer: &'de [u8]) -> Result<(), CodecError> {
+        let main_input = std::mem::replace(&mut self.input, trailer);
+        self.number::<bool>()?;
+        self.trailer = Some(std::mem::replace(&mut self.input, main_input));
+        Ok(())
+    }
+
     fn begin_struct(
         &mut self,
         struct_name: &'static str,
@@ -308,14 +316,13 @@ impl<'de> de::SeqAccess<'de> for Fields<'_, 'de> {
 
             // A nested structure that is `None` still has a zero byte in the trailer. Skip that
             // byte.
+            let is_single_zero =
+                input_before.len() - reader.input.len() == 1 && input_before[0] == 0;
             if let Some(trailer) = reader.trailer
-                && input_before.len() - reader.input.len() == 1
-                && input_before[0] == 0
+                && is_single_zero
                 && old::contains_later_field(self.struct_name, name)
             {
-                let main_input = std::mem::replace(&mut reader.input, trailer);
-                reader.number::<bool>()?;
-                reader.trailer = Some(std::mem::replace(&mut reader.input, main_input));
+                reader.skip_placeholder(trailer)?;
             }
             return Ok(Some(value));
         }

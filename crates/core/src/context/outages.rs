@@ -77,9 +77,9 @@ pub(crate) fn load_recent(tables: &dyn ReadTables) -> RowsResult<Interruptions> 
 /// Records an outage if more than [`OUTAGE_THRESHOLD`] has passed since `previous`, the time of the
 /// previous entry.
 pub(crate) fn record_gap(ctx: &mut Context<'_>, previous: UnixMs) -> RowsResult<()> {
-    if ctx.now.since(previous) <= OUTAGE_THRESHOLD
-        || ctx.level < Level::OF_INTERRUPTED_GRACE
-        || Fault::UnnoticedOutage.is_planted()
+    let is_outage = ctx.now.since(previous) > OUTAGE_THRESHOLD;
+    // A planted fault is a deliberate bug, which only tests enable.
+    if !is_outage || ctx.level < Level::OF_INTERRUPTED_GRACE || Fault::UnnoticedOutage.is_planted()
     {
         return Ok(());
     }

@@ -18,7 +18,7 @@ use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{Tenant, TenantRows};
 
 use super::index::{self, IndexedFamily};
-use super::{FamilyRow, FamilyView};
+use super::{FamilyRow, FamilyView, LoadedFamily};
 
 pub use jeton_types::read::{FamilyCursor, FamilyQuery};
 
@@ -119,23 +119,15 @@ pub fn families(
     let next_cursor =
         last.map(|&IndexedFamily { created, family }| FamilyCursor { created, family });
 
+    let stops_at_budget = rows_max > 1;
     let rows = tenant.rows(tables, now);
+    let Some(loaded_families) = load_page(rows, &entries, stops_at_budget)? else {
+        // The budget doesn't cover the whole page. Start again with a page of one family, so that
+        // the listing always makes progress.
+        return families(tables, now, id, query, cursor, 1);
+    };
+
     let mut views = Vec::new();
-
-    // Load the families in key order, which is faster than index order because rows with adjacent
-    // keys are stored together.
-    let mut order: Vec<usize> = (0..entries.len()).collect();
-    order.sort_unstable_by_key(|slot| entries[*slot].family);
-    let mut loaded_families: Vec<_> = entries.iter().map(|_| None).collect();
-    for slot in order {
-        if rows_max > 1 && tables.is_spent() {
-            // The budget doesn't cover the whole page. Start again with a page of one family, so
-            // that the listing always makes progress.
-            return families(tables, now, id, query, cursor, 1);
-        }
-        loaded_families[slot] = super::load(rows, entries[slot].family)?;
-    }
-
     for (IndexedFamily { created, family }, loaded) in entries.into_iter().zip(loaded_families) {
         let Some(mut loaded) = loaded else { continue };
         // Skip a newer family that has reused the id. That family has an index entry of its own.
@@ -154,6 +146,28 @@ pub fn families(
         }
     }
     Ok(FamilySlice { families: views, next: next_cursor })
+}
+
+/// Loads the family of each index entry, if its row exists. Returns `None` instead of the page if
+/// `stops_at_budget` is set and the work budget runs out.
+fn load_page(
+    rows: TenantRows<'_>,
+    entries: &[IndexedFamily],
+    stops_at_budget: bool,
+) -> RowsResult<Option<Vec<Option<LoadedFamily>>>> {
+    // Load the families in key order, which is faster than index order because rows with adjacent
+    // keys are stored together.
+    let mut load_order: Vec<usize> = (0..entries.len()).collect();
+    load_order.sort_unstable_by_key(|slot| entries[*slot].family);
+
+    let mut loaded_families: Vec<_> = entries.iter().map(|_| None).collect();
+    for slot in load_order {
+        if stops_at_budget && rows.tables.is_spent() {
+            return Ok(None);
+        }
+        loaded_families[slot] = super::load(rows, entries[slot].family)?;
+    }
+    Ok(Some(loaded_families))
 }
 
 #[cfg(test)]

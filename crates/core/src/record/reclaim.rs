@@ -5,7 +5,7 @@ use super::delete::{RecordCut, tombstone};
 use super::{RecordPath, RecordRow};
 use crate::codec::{FORMAT, decode_row, encode};
 use crate::context::Context;
-use crate::ids::DurationMs;
+use crate::ids::{DurationMs, KeyDigest};
 use crate::limits;
 use crate::rows::keys::{self, kind};
 use crate::tables::RowsResult;
@@ -95,12 +95,7 @@ fn sweep_cut(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<S
         };
         let row: RecordRow = decode_row(&bytes)?;
 
-        // Delete the record only if it already had the index key before the bulk deletion.
-        if row
-            .index
-            .iter()
-            .any(|index_key| index_key.digest == index && index_key.since < bulk_deletion.position)
-        {
+        if is_covered(&row, index, &bulk_deletion) {
             let path = RecordPath { id: &id, kind: &kind, key: &key };
             let tombstone_row = tombstone(&row);
             sweep_counts.reclaimed_rows += u32::from(tombstone_row.is_none());
@@ -118,4 +113,10 @@ fn sweep_cut(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<S
         ctx.put(keys::expiry(next_visit_at, target), None, vec![FORMAT]);
     }
     Ok(sweep_counts)
+}
+
+/// Returns whether a record already had the index key `index` before the bulk deletion. A record
+/// that got the key later is not deleted.
+fn is_covered(row: &RecordRow, index: KeyDigest, bulk_deletion: &RecordCut) -> bool {
+    row.index.iter().any(|key| key.digest == index && key.since < bulk_deletion.position)
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::collection::{Member, decode_score};
+use super::collection::{Member, Members, decode_score};
 use super::draft::{CommandAbort, Draft};
 use super::row::KeyType;
 use crate::command::{Aggregate, Combination, SortedCombination};
@@ -109,23 +109,33 @@ fn combine(
                 scores.remove(&member.name);
             }
         } else {
-            // Look up each member of the result in this set. An intersection retains the members
-            // that are present, and a difference retains those that are absent.
-            let mut retained_members = Vec::new();
-            let is_intersection = operation == Combination::Intersection;
-            for (name, old) in scores {
-                match set.get(&name)? {
-                    Some(member) if is_intersection => {
-                        let score = aggregate_scores(aggregate, old, operand.score(member));
-                        retained_members.push((name, score));
-                    }
-                    None if !is_intersection => retained_members.push((name, old)),
-                    _ => {}
-                }
-            }
-            scores = retained_members.into_iter().collect();
+            scores = filter_by_lookup(scores, &set, operand, operation, aggregate)?;
         }
     }
 
     Ok(scores)
+}
+
+/// Looks up each member of `scores` in `set`. An intersection retains the members that are present,
+/// and a difference retains those that are absent.
+fn filter_by_lookup(
+    scores: Scores,
+    set: &Members<'_>,
+    operand: &Operand<'_>,
+    operation: Combination,
+    aggregate: Aggregate,
+) -> Result<Scores, CommandAbort> {
+    let mut retained_members = Vec::new();
+    let is_intersection = operation == Combination::Intersection;
+    for (name, old) in scores {
+        match set.get(&name)? {
+            Some(member) if is_intersection => {
+                let score = aggregate_scores(aggregate, old, operand.score(member));
+                retained_members.push((name, score));
+            }
+            None if !is_intersection => retained_members.push((name, old)),
+            _ => {}
+        }
+    }
+    Ok(retained_members.into_iter().collect())
 }

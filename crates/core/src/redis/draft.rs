@@ -284,7 +284,8 @@ impl<'a> Draft<'a> {
     /// Returns whether a command was refused because the draft exceeded its budget or read limit.
     pub(super) fn exceeds_limits(&self, reply: &RedisAnswer) -> bool {
         let has_read_too_much = self.bytes_read > limits::KEY_READ_BYTES_MAX;
-        self.budget.is_spent() || has_read_too_much && *reply == RedisError::TooMuch.into()
+        let hit_read_limit = has_read_too_much && *reply == RedisError::TooMuch.into();
+        self.budget.is_spent() || hit_read_limit
     }
 
     /// Runs commands until their replies or reads reach the size limits, or their work exceeds
@@ -336,7 +337,8 @@ impl<'a> Draft<'a> {
             // that could become visible again when its owner is resumed or the clock is set back.
             let may_reappear = cached.owner.is_some() || cached.has_expired;
             let was_absent = cached.read_version.is_none() && !may_reappear;
-            !cached.is_changed || was_absent && cached.key.is_none()
+            let stays_absent = was_absent && cached.key.is_none();
+            !cached.is_changed || stays_absent
         };
 
         self.flushed.is_none()
@@ -563,8 +565,9 @@ impl<'a> Draft<'a> {
         let level = self.level;
         let cached = self.load_key(name)?;
         let is_suspended = matches!(cached.owner, Some((_, KeyState::Suspended)));
-        let may_reappear = cached.has_expired && level >= Level::OF_DOUBTED_JUMPS
-            || is_suspended && level >= Level::OF_HIDDEN_KEY_DELETION;
+        let reappears_on_clock_correction = cached.has_expired && level >= Level::OF_DOUBTED_JUMPS;
+        let reappears_on_resume = is_suspended && level >= Level::OF_HIDDEN_KEY_DELETION;
+        let may_reappear = reappears_on_clock_correction || reappears_on_resume;
         if may_reappear && cached.key.is_none() {
             self.delete(name)?;
         }

@@ -91,6 +91,25 @@ fn field_expiry(field: &Member) -> Option<UnixMs> {
     (field.number > 0).then_some(UnixMs(field.number))
 }
 
+/// Returns whether every field in `pairs` meets the condition of a write, such as not existing yet.
+fn all_fields_meet(
+    when: SetWhen,
+    hash: &Members<'_>,
+    pairs: &[(Bytes, Bytes)],
+) -> Result<bool, CommandAbort> {
+    if when == SetWhen::Always {
+        return Ok(true);
+    }
+
+    let must_exist = when == SetWhen::Present;
+    for (field, _) in pairs {
+        if hash.has(field)? != must_exist {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 impl RunnableCommand for FieldCommand {
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         match self {
@@ -139,14 +158,8 @@ impl RunnableCommand for FieldCommand {
                 let change = FieldChange::new(keys, *end);
                 let added_strings = pairs.iter().flat_map(|(field, value)| [field, value]);
                 keys.edit(name, Hash, added_strings, |hash| {
-                    // A conditional write only happens if every field meets the condition.
-                    if *when != SetWhen::Always {
-                        let must_exist = *when == SetWhen::Present;
-                        for (field, _) in pairs {
-                            if hash.has(field)? != must_exist {
-                                return Ok(false.into());
-                            }
-                        }
+                    if !all_fields_meet(*when, hash, pairs)? {
+                        return Ok(false.into());
                     }
 
                     for (field, value) in pairs {

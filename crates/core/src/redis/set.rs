@@ -53,7 +53,8 @@ impl RunnableCommand for SetCommand {
             }
             Self::CountCommon { names, max } => {
                 let count = combine_sets(keys, names, Combination::Intersection)?.len();
-                RedisAnswer::count(if *max == 0 { count } else { count.min(*max as usize) })
+                let is_unlimited = *max == 0;
+                RedisAnswer::count(if is_unlimited { count } else { count.min(*max as usize) })
             }
             Self::Add { name, members } => keys.edit(name, Set, members, |set| {
                 let mut added_count = 0;
@@ -82,24 +83,32 @@ impl RunnableCommand for SetCommand {
                     ),
                 })
             })?,
-            Self::Move { from, to, member } => {
-                if keys.members(from, Set)?.len()? == 0 {
-                    return Ok(false.into());
-                }
-
-                let is_member = keys.members(from, Set)?.has(member)?;
-                // Check the destination's type before moving anything.
-                keys.members(to, Set)?;
-                if is_member && from != to {
-                    // Add the member to the destination before removing it from the source, because
-                    // only the addition can be refused.
-                    keys.edit(to, Set, [member], |set| add(set, member))?;
-                    keys.edit(from, Set, [], |set| set.remove(member))?;
-                }
-                is_member.into()
-            }
+            Self::Move { from, to, member } => move_member(keys, from, to, member)?.into(),
         })
     }
+}
+
+/// Runs `SMOVE`. Returns whether the set `from` contained the member.
+fn move_member(
+    keys: &mut Draft<'_>,
+    from: &Bytes,
+    to: &Bytes,
+    member: &Bytes,
+) -> Result<bool, CommandAbort> {
+    if keys.members(from, Set)?.len()? == 0 {
+        return Ok(false);
+    }
+
+    let is_member = keys.members(from, Set)?.has(member)?;
+    // Check the destination's type before moving anything.
+    keys.members(to, Set)?;
+    if is_member && from != to {
+        // Add the member to the destination before removing it from the source, because
+        // only the addition can be refused.
+        keys.edit(to, Set, [member], |set| add(set, member))?;
+        keys.edit(from, Set, [], |set| set.remove(member))?;
+    }
+    Ok(is_member)
 }
 
 /// Adds a member unless it exists, and returns whether it was added.

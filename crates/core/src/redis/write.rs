@@ -18,7 +18,7 @@ use super::head::KeyHead;
 use super::key::Key;
 use super::owner::{KeyRules, write_tombstone_if_ended};
 use super::read::DatabaseRows;
-use super::row::{KeyEnd, KeyOwner, KeyState, StoredKey};
+use super::row::{KeyEnd, KeyOwner, KeyState, PagesId, StoredKey};
 use crate::budget::{Budget, Work};
 use crate::codec::{decode_row, encode};
 use crate::command::OwnerRule;
@@ -70,14 +70,7 @@ pub(super) fn write_changes(
         // `closes_name` is set for a logout, the tombstone blocks later writes to the key name.
         let mut switches_user = false;
         if let Some(old_head) = &mut old_head {
-            if old_head.ends_at().is_some_and(|end| end <= ctx.now) {
-                notify_removal(ctx, &row_key, old_head)?;
-            }
-
-            // If a key still uses the old row's pages, remove them from `old_head`, so that
-            // `drop_pages` doesn't delete them.
-            old_head.pages.take_if(|pages| retained_pages.contains(&pages.id));
-            drop_pages(ctx, &row_key, old_head)?;
+            release_old_value(ctx, &row_key, old_head, &retained_pages)?;
 
             if let Some(old_owner) = &mut old_head.owner {
                 let new_owner = key.as_ref().and_then(|key| key.owner.as_ref());
@@ -115,6 +108,24 @@ pub(super) fn write_changes(
         ctx.put(row_key, old_row.as_ref(), encode(&row));
     }
     Ok(())
+}
+
+/// Prepares a stored key for being replaced or deleted. Notifies subscribers if it has expired, and
+/// schedules its pages for removal unless they are among the `retained_pages`.
+fn release_old_value(
+    ctx: &mut Context<'_>,
+    row_key: &[u8],
+    old_head: &mut KeyHead,
+    retained_pages: &BTreeSet<PagesId>,
+) -> RowsResult<()> {
+    if old_head.ends_at().is_some_and(|end| end <= ctx.now) {
+        notify_removal(ctx, row_key, old_head)?;
+    }
+
+    // If a key still uses the old row's pages, remove them from `old_head`, so that
+    // `drop_pages` doesn't delete them.
+    old_head.pages.take_if(|pages| retained_pages.contains(&pages.id));
+    drop_pages(ctx, row_key, old_head)
 }
 
 /// Returns the `closes_name` for the tombstone that a session leaves when its key `name` passes

@@ -19,7 +19,7 @@ use crate::revocation::feed::{Change, Ended};
 use crate::rows::keys::{self, kind};
 use crate::session::list::ActiveSessions;
 use crate::tables::RowsResult;
-use crate::tenant::Tenant;
+use crate::tenant::{Tenant, TenantRows};
 use crate::{family, limits, session};
 
 /// Returns whether the tenant has any Shared Signals or back-channel logout stream.
@@ -68,7 +68,17 @@ pub(super) fn prepare_listing(
         }));
     }
 
-    let rows = ctx.tenant_rows(tenant);
+    let candidates = list_candidates(ctx.tenant_rows(tenant), matching, has_exceptions)?;
+    Ok(Some(EndedLoginListing::Limited(candidates)))
+}
+
+/// Lists the logins that a cutoff may end: up to [`limits::ENDED_MAX`] sessions, and as many
+/// families. The cutoff must not have been written yet.
+fn list_candidates(
+    rows: TenantRows<'_>,
+    matching: &Criteria,
+    has_exceptions: bool,
+) -> RowsResult<Ended> {
     let max = limits::ENDED_MAX;
     // `more` means that the cutoff may end further logins that the list omits.
     let ActiveSessions { sessions, is_truncated: more } = match matching {
@@ -105,7 +115,7 @@ pub(super) fn prepare_listing(
         ended_logins.more |= more;
     }
 
-    Ok(Some(EndedLoginListing::Limited(ended_logins)))
+    Ok(ended_logins)
 }
 
 /// Records in the feed which logins the cutoff actually ended.
@@ -125,19 +135,17 @@ pub(super) fn finish_listing(
     let Some(tenant) = ctx.tenant(id)? else { return Ok(()) };
     let rows = ctx.tenant_rows(&tenant);
 
-    // Keep only the candidates that are no longer active. `retain` can't fail, so a storage error
-    // is saved and returned afterwards.
-    let mut read_result = Ok(());
-    let mut has_ended = |is_live: RowsResult<bool>| match is_live {
-        Ok(is_live) => !is_live,
-        Err(error) => {
-            read_result = Err(error);
-            false
+    // Keep only the candidates that are no longer active.
+    for session in std::mem::take(&mut ended_logins.sessions) {
+        if !session::is_live(rows, &session)? {
+            ended_logins.sessions.push(session);
         }
-    };
-    ended_logins.sessions.retain(|session| has_ended(session::is_live(rows, session)));
-    ended_logins.families.retain(|family| has_ended(family::is_open(rows, *family)));
-    read_result?;
+    }
+    for family in std::mem::take(&mut ended_logins.families) {
+        if !family::is_open(rows, family)? {
+            ended_logins.families.push(family);
+        }
+    }
 
     if ended_logins.more || !ended_logins.sessions.is_empty() || !ended_logins.families.is_empty() {
         ctx.changes.push((id.clone(), Change::Ended(Box::new(ended_logins))));

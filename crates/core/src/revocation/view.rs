@@ -268,25 +268,30 @@ impl LoginMatchCounter {
 
         self.count.families = self.matched_count;
         if !is_complete {
-            let source = CandidateSource::for_families(rows.id(), &self.matching);
-            let total = match source {
-                CandidateSource::All => index::family_count(rows.tables, rows.id())?,
-                CandidateSource::Index(_) => {
-                    let after = None;
-                    let (from, to) = source.range(rows.id(), kind::FAMILY, after);
-                    rows.tables.scan(&from, &to, INDEX_COUNTED_MAX)?.len() as u64
-                }
-            };
-
-            // Estimate the total by assuming that the unvisited families match at the same rate as
-            // the visited ones. Families are visited in the order of their random ids or of their
-            // creation.
-            let matches_times_total =
-                u128::from(self.matched_count) * u128::from(total.max(self.scanned_count));
-            let estimated_matches = matches_times_total / u128::from(self.scanned_count.max(1));
-            self.count.families = u64::try_from(estimated_matches).unwrap_or(u64::MAX);
+            self.count.families = self.estimate_families(rows)?;
         }
         Ok(())
+    }
+
+    /// Extrapolates the number of matching families from those that an incomplete scan has visited.
+    fn estimate_families(&self, rows: TenantRows<'_>) -> RowsResult<u64> {
+        let source = CandidateSource::for_families(rows.id(), &self.matching);
+        let total = match source {
+            CandidateSource::All => index::family_count(rows.tables, rows.id())?,
+            CandidateSource::Index(_) => {
+                let after = None;
+                let (from, to) = source.range(rows.id(), kind::FAMILY, after);
+                rows.tables.scan(&from, &to, INDEX_COUNTED_MAX)?.len() as u64
+            }
+        };
+
+        // Estimate the total by assuming that the unvisited families match at the same rate as
+        // the visited ones. Families are visited in the order of their random ids or of their
+        // creation.
+        let matches_times_total =
+            u128::from(self.matched_count) * u128::from(total.max(self.scanned_count));
+        let estimated_matches = matches_times_total / u128::from(self.scanned_count.max(1));
+        Ok(u64::try_from(estimated_matches).unwrap_or(u64::MAX))
     }
 
     /// Counts a matching family or session if the revocation applies to it.

@@ -239,21 +239,7 @@ pub(crate) fn track(ctx: &mut Context<'_>, tenant: &Tenant, command: &TrackAcces
         return Err(Refusal::invalid("claims.client", problem).into());
     }
 
-    // Allocate the next slot.
-    let slots_key = keys::tracked_count(&tenant.id);
-    let old_row = ctx.tables.get(&slots_key)?;
-    let slots: Option<StatusPlaces> = old_row.as_ref().map(|row| decode_row(row)).transpose()?;
-    let mut slots = slots.unwrap_or_else(|| StatusPlaces::initial(tenant));
-    slots.set_base_url(&issuer.issuer.endpoints);
-    if slots.shuffle.is_none() && ctx.level >= Level::OF_SHUFFLED_LISTS {
-        // Apply the permutation only from the next status list on, because the tokens in the
-        // current list must keep their indexes.
-        let from = slots.start_new_list();
-        slots.shuffle = Some(Shuffle::new(from, &issuer.issuer, ctx.position));
-    }
-    let slot = slots.next;
-    slots.next += 1;
-    ctx.put(slots_key, old_row.as_ref(), encode(&slots));
+    let (slot, slots) = allocate_slot(ctx, tenant, &issuer.issuer)?;
 
     // Store the claims, from which the token's bit is computed.
     let token = Tracked { claims, until, hangs_elsewhere: has_unnamed_roots };
@@ -265,6 +251,31 @@ pub(crate) fn track(ctx: &mut Context<'_>, tenant: &Tenant, command: &TrackAcces
     let (list, index) = slots.index(slot);
     let uri = Arc::from(slots.uri(&tenant.id, list, &issuer.issuer.endpoints));
     Ok(Done::AccessTokenTracked(Box::new(StatusPlace { uri, index })))
+}
+
+/// Allocates the tenant's next slot. Returns the slot, and the allocation state that was stored.
+fn allocate_slot(
+    ctx: &mut Context<'_>,
+    tenant: &Tenant,
+    issuer: &issuer::Issuer,
+) -> Result<(u64, StatusPlaces), TablesError> {
+    let slots_key = keys::tracked_count(&tenant.id);
+    let old_row = ctx.tables.get(&slots_key)?;
+    let slots: Option<StatusPlaces> = old_row.as_ref().map(|row| decode_row(row)).transpose()?;
+    let mut slots = slots.unwrap_or_else(|| StatusPlaces::initial(tenant));
+
+    slots.set_base_url(&issuer.endpoints);
+    if slots.shuffle.is_none() && ctx.level >= Level::OF_SHUFFLED_LISTS {
+        // Apply the permutation only from the next status list on, because the tokens in the
+        // current list must keep their indexes.
+        let from = slots.start_new_list();
+        slots.shuffle = Some(Shuffle::new(from, issuer, ctx.position));
+    }
+
+    let slot = slots.next;
+    slots.next += 1;
+    ctx.put(slots_key, old_row.as_ref(), encode(&slots));
+    Ok((slot, slots))
 }
 
 /// Fills in a token's missing claims from its family. Also returns whether the token may be revoked

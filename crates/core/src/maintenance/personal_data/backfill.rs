@@ -110,27 +110,7 @@ fn run_step(
     for kind in INDEXED_KINDS {
         let mut rows = RowCursor::new(keys::all(kind), Some(&after));
         while let Some((key, value)) = rows.next(&budget.metered(ctx.tables))? {
-            let name_digests = match kind {
-                // A family is listed only once it is *retired*: it has ended and has left the
-                // family indexes. Checking that reads another row, which `metered` charges to this
-                // step.
-                kind::FAMILY => {
-                    let tables = budget.metered(ctx.tables);
-                    family::index::retired_name(&tables, &key, &value)?.into_iter().collect()
-                }
-                // For the other kinds, the digests come from the row itself, without a further
-                // read.
-                _ => indexed_names(ctx.tables, &key, &value)?,
-            };
-
-            for entry in name_digests.into_iter().map(|digest| keys::subject::entry(digest, &key)) {
-                if budget.metered(ctx.tables).get(&entry)?.is_none() {
-                    // An index entry is only a key. `[FORMAT]` encodes its empty value.
-                    budget.count_bytes(entry.len());
-                    let old_value = None;
-                    ctx.put(entry, old_value, vec![FORMAT]);
-                }
-            }
+            index_row(ctx, &budget, kind, &key, &value)?;
 
             after = key;
             let may_continue = budget.try_admit_row(ctx.tables);
@@ -140,4 +120,36 @@ fn run_step(
         }
     }
     Ok(None)
+}
+
+/// Writes the index entries that one row lacks, and charges their bytes to `budget`.
+fn index_row(
+    ctx: &mut Context<'_>,
+    budget: &StepBudget,
+    kind: u8,
+    key: &Bytes,
+    value: &Bytes,
+) -> RowsResult<()> {
+    let name_digests = match kind {
+        // A family is listed only once it is *retired*: it has ended and has left the
+        // family indexes. Checking that reads another row, which `metered` charges to this
+        // step.
+        kind::FAMILY => {
+            let tables = budget.metered(ctx.tables);
+            family::index::retired_name(&tables, key, value)?.into_iter().collect()
+        }
+        // For the other kinds, the digests come from the row itself, without a further
+        // read.
+        _ => indexed_names(ctx.tables, key, value)?,
+    };
+
+    for entry in name_digests.into_iter().map(|digest| keys::subject::entry(digest, key)) {
+        if budget.metered(ctx.tables).get(&entry)?.is_none() {
+            // An index entry is only a key. `[FORMAT]` encodes its empty value.
+            budget.count_bytes(entry.len());
+            let old_value = None;
+            ctx.put(entry, old_value, vec![FORMAT]);
+        }
+    }
+    Ok(())
 }

@@ -120,16 +120,18 @@ impl<'a> SubjectScan<'a> {
     }
 
     fn source(&self) -> Option<&RowSource> {
-        // The remainder strips the offset that marks an indexed scan, and leaves the list index.
-        self.sources.get(usize::from(self.progress.source % FIRST_INDEXED_SOURCE))
+        self.sources.get(self.source_index())
+    }
+
+    /// Returns the current index into `sources`, without the offset that marks an indexed scan.
+    fn source_index(&self) -> usize {
+        usize::from(self.progress.source % FIRST_INDEXED_SOURCE)
     }
 
     /// Scans the next row of the current key range or index. If there is none, moves on to the next
     /// range or index.
     fn visit_source(&mut self, tables: &dyn ReadTables) -> RowsResult<Option<SubjectRow>> {
-        let Some(source) =
-            self.sources.get(usize::from(self.progress.source % FIRST_INDEXED_SOURCE))
-        else {
+        let Some(source) = self.sources.get(self.source_index()) else {
             return Ok(None);
         };
 

@@ -82,22 +82,27 @@ impl ReverseScan {
         }
 
         self.before_position = from;
-        // Choose the width of the next window. If a recent window had too many rows and none of
-        // them has been reached yet, scan half of what remains of it. Otherwise widen the window:
-        // the fewer rows this step found, the more.
-        self.overflow_start =
-            self.overflow_start.filter(|start| window_rows.is_empty() && *start < from);
-        self.window_width = if let Some(start) = self.overflow_start {
-            (from - start).div_ceil(2)
-        } else if window_rows.is_empty() {
-            self.window_width.saturating_mul(EMPTY_WINDOW_GROWTH)
-        } else {
-            let growth = (STEP_ROWS_MAX / window_rows.len()).min(WINDOW_GROWTH_MAX);
-            self.window_width.saturating_mul(growth as u64).max(1)
-        };
+        self.resize_window(window_rows.len());
 
         window_rows.sort_unstable_by(|a, b| b.position.cmp(&a.position).then(b.key.cmp(&a.key)));
         Ok(window_rows)
+    }
+
+    /// Chooses the width of the next window, after a step that found `found_count` rows.
+    ///
+    /// If a recent window had too many rows and none of them has been reached yet, the next step
+    /// scans half of what remains of it. Otherwise the window grows: the fewer rows, the more.
+    fn resize_window(&mut self, found_count: usize) {
+        self.overflow_start =
+            self.overflow_start.filter(|start| found_count == 0 && *start < self.before_position);
+        self.window_width = if let Some(start) = self.overflow_start {
+            (self.before_position - start).div_ceil(2)
+        } else if found_count == 0 {
+            self.window_width.saturating_mul(EMPTY_WINDOW_GROWTH)
+        } else {
+            let growth = (STEP_ROWS_MAX / found_count).min(WINDOW_GROWTH_MAX);
+            self.window_width.saturating_mul(growth as u64).max(1)
+        };
     }
 }
 

@@ -230,22 +230,32 @@ impl<'a> KeyRules<'a> {
 }
 
 fn is_deny_list_or_lock(name: &[u8]) -> bool {
-    // Split camel case only before the last colon. The random id after it could contain any word.
-    let prefix = &name[..name.iter().rposition(|byte| *byte == b':').unwrap_or(0)];
-    let is_one_word =
-        |current: &u8, next: &u8| !current.is_ascii_lowercase() || !next.is_ascii_uppercase();
-    let name_segments = || prefix.chunk_by(is_one_word).chain([name]);
-    let words_in_key_name =
-        || name_segments().flat_map(|part| part.split(|byte| !byte.is_ascii_alphanumeric()));
-    let contains_any = |list: &[&str]| {
-        words_in_key_name()
-            .any(|word| list.iter().any(|listed| word.eq_ignore_ascii_case(listed.as_bytes())))
-    };
+    if contains_word(name, &DENY_LIST_WORDS) {
+        return true;
+    }
 
     // Don't treat the key as a lock if its name also contains a word like "session". The word
     // "lock" may then just be the name of an app or a user.
-    contains_any(&DENY_LIST_WORDS)
-        || contains_any(&LOCK_WORDS) && !contains_any(&["sess", "session", "sessions"])
+    contains_word(name, &LOCK_WORDS) && !contains_word(name, &["sess", "session", "sessions"])
+}
+
+/// Returns whether a key's name contains one of `words`, ignoring case. For example,
+/// `jwtDeny:a1` contains "deny", but `jwt:a1xDeny` doesn't.
+fn contains_word(name: &[u8], words: &[&str]) -> bool {
+    // Split camel case only before the last colon. The random id after it could contain any word.
+    let last_colon = name.iter().rposition(|byte| *byte == b':').unwrap_or(0);
+    let is_one_word =
+        |current: &u8, next: &u8| !current.is_ascii_lowercase() || !next.is_ascii_uppercase();
+    let camel_case_parts = name[..last_colon].chunk_by(is_one_word);
+
+    for part in camel_case_parts.chain([name]) {
+        for word in part.split(|byte| !byte.is_ascii_alphanumeric()) {
+            if words.iter().any(|listed| word.eq_ignore_ascii_case(listed.as_bytes())) {
+                return true;
+            }
+        }
+    }
+    false
 }
 
 /// Returns the first of `contents` that is a user. If there is none, returns the first that reports

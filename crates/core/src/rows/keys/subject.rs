@@ -18,6 +18,11 @@ use crate::ids::{FamilyId, SessionId, SubjectId, TenantId};
 
 const NAME_DIGEST_BYTES: usize = 16;
 
+// Hashed before each name, so that a subject and a session with the same id have different digests.
+const SUBJECT_TAG: u8 = 1;
+const SESSION_TAG: u8 = 2;
+const FAMILY_TAG: u8 = 3;
+
 /// The digest of a subject, session id or family id, under which the subject index lists rows. The
 /// hash is cryptographic, because callers choose these names and must not be able to cause
 /// collisions.
@@ -30,15 +35,15 @@ impl NameDigest {
     pub(crate) const LOGIN_RECORDS: Self = Self([0; NAME_DIGEST_BYTES]);
 
     pub(crate) fn from_subject(subject: impl AsRef<str>) -> Self {
-        Self::new(1, subject.as_ref().as_bytes())
+        Self::new(SUBJECT_TAG, subject.as_ref().as_bytes())
     }
 
     pub(crate) fn from_session(session: &SessionId) -> Self {
-        Self::new(2, session.as_str().as_bytes())
+        Self::new(SESSION_TAG, session.as_str().as_bytes())
     }
 
     pub(crate) fn from_family(family: FamilyId) -> Self {
-        Self::new(3, &family.0)
+        Self::new(FAMILY_TAG, &family.0)
     }
 
     /// Returns the digest of the subject that an entry of the expiry index contains in its key.
