@@ -63,6 +63,8 @@ use crate::transport::router::Target;
 
 /// The method of gRPC's health checking protocol.
 const HEALTH_CHECK_PATH: &str = "/grpc.health.v1.Health/Check";
+/// The encoded response of a healthy node: field 1 (`status`) with the value 1 (`SERVING`).
+const HEALTH_SERVING_RESPONSE: [u8; 2] = [8, 1];
 
 /// A handle to the administration API. The [module documentation](self) describes which node
 /// handles which call.
@@ -71,7 +73,8 @@ pub struct Admin {
     client: Client,
 }
 
-/// The result of [`Admin::checkpoint`]: the log indexes that the written files cover.
+/// The result of [`Admin::checkpoint`]: the log indexes that the written files cover. A checkpoint
+/// stores the recent changes to a node's state, and a base file is a snapshot of the whole state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Checkpoint {
     /// Index of the last log entry in the checkpoint.
@@ -149,8 +152,7 @@ impl Admin {
             .call_unary(HEALTH_CHECK_PATH, target, RetryPolicy::Read, deadline, request)
             .await?;
 
-        // These bytes are the protobuf encoding of field 1 (`status`) with the value 1 (SERVING).
-        Ok(*response == [8, 1])
+        Ok(*response == HEALTH_SERVING_RESPONSE)
     }
 
     /// Forms a cluster of the nodes at these peer addresses, which must include the responding
@@ -338,19 +340,29 @@ impl Admin {
             };
 
             let uri = config.with_actual_scheme(uri);
-            // There are three nested `Result`s. The outer one fails on a timeout, the middle one on
-            // a connection error, and the inner one if the call itself fails.
-            match timeout(start_timeout, attempt).await {
-                Ok(Ok(Ok(response))) => return Ok(response.into_inner()),
+            let call_result = match timeout(start_timeout, attempt).await {
+                Ok(Ok(call_result)) => call_result,
+                Ok(Err(connect_error)) => {
+                    reason = format!("{uri}: {connect_error}");
+                    continue;
+                }
+                Err(_elapsed) => {
+                    reason = format!("{uri}: it did not respond in time");
+                    continue;
+                }
+            };
+            let failure = match call_result {
+                Ok(response) => return Ok(response.into_inner()),
+                Err(failure) => failure,
+            };
+
+            let message = format!("{uri}: {}", failure.message);
+            if is_denied(&failure) {
                 // The node may deny the call only because it has not yet applied a recent change to
                 // the caller's identity. Remember the denial, and try the next node.
-                Ok(Ok(Err(failure))) if is_denied(&failure) => {
-                    access_denial =
-                        Some(Error::Denied { message: format!("{uri}: {}", failure.message) });
-                }
-                Ok(Ok(Err(failure))) => reason = format!("{uri}: {}", failure.message),
-                Ok(Err(message)) => reason = format!("{uri}: {message}"),
-                Err(_) => reason = format!("{uri}: it did not respond in time"),
+                access_denial = Some(Error::Denied { message });
+            } else {
+                reason = message;
             }
         }
 

@@ -123,6 +123,11 @@ impl SharedViewState {
         }
     }
 
+    /// Stores the send time of a heartbeat that the node has acknowledged.
+    fn set_confirmed_at(&self, sent_at: Duration) {
+        self.confirmed_at_ns.store(sent_at.as_nanos() as u64 + 1, Ordering::Release);
+    }
+
     /// Returns the send time of the latest acknowledged heartbeat. The view contains every
     /// revocation that was committed before that time.
     fn confirmed_at(&self) -> Option<Duration> {
@@ -188,9 +193,7 @@ async fn run_updates(
                 // While a sweep still has events to write, the view lacks revocations and is not
                 // fresh.
                 if !watcher.is_incomplete {
-                    shared
-                        .confirmed_at_ns
-                        .store(watcher.confirmed_at.as_nanos() as u64 + 1, Ordering::Release);
+                    shared.set_confirmed_at(watcher.confirmed_at);
                 }
 
                 if Instant::now() >= prune_at {
@@ -236,10 +239,10 @@ impl RevocationView {
         // it has a `jti` but no client to look the `jti` up with.
         let ids = [claims.jti, claims.subject, claims.client, claims.device, claims.session];
         let lacks_client = claims.jti.is_some() && claims.client.is_none();
-        if lacks_client
-            || !revocation_index.covers(claims)
-            || !ids.into_iter().flatten().all(is_valid_id)
-        {
+        let is_conclusive = !lacks_client
+            && revocation_index.covers(claims)
+            && ids.into_iter().flatten().all(is_valid_id);
+        if !is_conclusive {
             return Verdict::Stale(self.staleness());
         }
 

@@ -389,7 +389,7 @@ impl DataDir {
     /// Durably adds `incarnation` to the stamp. This records forever that the node has begun to
     /// take part in consensus. Repeating the call changes nothing.
     ///
-    /// Call this only through `ownership::claim`, which first stores the incarnation with the log
+    /// Call this only through `NodeDirs::claim`, which first stores the incarnation with the log
     /// and the state.
     ///
     /// # Errors

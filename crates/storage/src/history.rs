@@ -246,6 +246,13 @@ impl History {
             RealDisk.remove_dir_all(&self.path(day_id))?;
         }
 
+        self.free_disk_space(&mut retained, day)?;
+        Ok(retained)
+    }
+
+    /// Removes the oldest databases from the disk and from `retained`, until the node has enough
+    /// free space. Removes only days before `day`, and fails if that doesn't free enough.
+    fn free_disk_space(&self, retained: &mut Vec<DayId>, day: u64) -> io::Result<()> {
         let mut bytes_to_free = (self.bytes_to_free)();
         while bytes_to_free > 0 && retained.first().is_some_and(|oldest| day_number(*oldest) < day)
         {
@@ -263,7 +270,7 @@ impl History {
                 format!("the node needs {} MiB more free space", (bytes_to_free >> 20) + 1);
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
-        Ok(retained)
+        Ok(())
     }
 
     /// Searches the history day by day, newest day first. Passes each day's entries whose keys

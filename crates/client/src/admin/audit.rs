@@ -88,19 +88,6 @@ impl Admin {
         let request = pb::CheckAuditLinesRequest { lines: lines.iter().map(encode_line).collect() };
         let response = self.call(RetryPolicy::Read, deadline, request).await?;
 
-        let decode_chain = |chain: pb::AuditChain| {
-            let chain_id = <[u8; 8]>::try_from(&*chain.chain);
-            let chain_id = chain_id.map_err(|_| Error::protocol("invalid audit chain id"))?;
-            let mac = <[u8; 16]>::try_from(&*chain.code);
-            let mac = mac.map_err(|_| Error::protocol("invalid audit chain MAC"))?;
-            Ok(AuditChain {
-                chain: ChainId(chain_id),
-                node: chain.node_id,
-                sequence: chain.sequence,
-                told_at: UnixMs(chain.told_at_unix_ms),
-                code: Mac(mac),
-            })
-        };
         let chains: Result<Vec<_>, Error> = response.chains.into_iter().map(decode_chain).collect();
 
         if response.genuine.len() != lines.len() {
@@ -108,6 +95,20 @@ impl Admin {
         }
         Ok((response.genuine, chains?))
     }
+}
+
+fn decode_chain(chain: pb::AuditChain) -> Result<AuditChain, Error> {
+    let chain_id = <[u8; 8]>::try_from(&*chain.chain);
+    let chain_id = chain_id.map_err(|_| Error::protocol("invalid audit chain id"))?;
+    let mac = <[u8; 16]>::try_from(&*chain.code);
+    let mac = mac.map_err(|_| Error::protocol("invalid audit chain MAC"))?;
+    Ok(AuditChain {
+        chain: ChainId(chain_id),
+        node: chain.node_id,
+        sequence: chain.sequence,
+        told_at: UnixMs(chain.told_at_unix_ms),
+        code: Mac(mac),
+    })
 }
 
 impl AuditLogStream {

@@ -68,22 +68,22 @@ impl Renewer {
         }
     }
 
+    /// Forgets dropped and expired leases, and returns the remaining leases. If no lease remains,
+    /// marks the renewal task as stopped, so the task must then exit.
+    fn retain_active_leases(&self, now: Instant) -> Vec<Arc<LeaseState>> {
+        let mut queue = self.queue.lock();
+        queue.leases.retain(|lease| lease.upgrade().is_some_and(|lease| lease.deadline() > now));
+        let active_leases: Vec<_> = queue.leases.iter().filter_map(Weak::upgrade).collect();
+        queue.is_task_running = !active_leases.is_empty();
+        active_leases
+    }
+
     /// Sends the renewals that are due. Returns when to check again; `None` when no leases are
     /// left.
     fn renew_due(self: &Arc<Self>) -> Option<Instant> {
         let now = Instant::now();
 
-        // Forget dropped and expired leases. If no lease remains, the task exits.
-        let active_leases: Vec<Arc<LeaseState>> = {
-            let mut queue = self.queue.lock();
-            queue
-                .leases
-                .retain(|lease| lease.upgrade().is_some_and(|lease| lease.deadline() > now));
-            let active_leases: Vec<_> = queue.leases.iter().filter_map(Weak::upgrade).collect();
-            queue.is_task_running = !active_leases.is_empty();
-            active_leases
-        };
-
+        let active_leases = self.retain_active_leases(now);
         let next_renewal = active_leases.iter().map(|lease| lease.renew_at()).min()?;
         if next_renewal > now {
             return Some(next_renewal);
@@ -91,10 +91,12 @@ impl Renewer {
 
         // Group the leases that are due, or nearly due, by tenant.
         let mut due_leases_by_tenant: BTreeMap<TenantId, Vec<Arc<LeaseState>>> = BTreeMap::new();
-        for lease in active_leases
-            .into_iter()
-            .filter(|lease| lease.renew_at() <= now + lease.ttl / BATCH_WINDOW_DIVISOR)
-        {
+        for lease in active_leases {
+            let batch_window_end = now + lease.ttl / BATCH_WINDOW_DIVISOR;
+            if lease.renew_at() > batch_window_end {
+                continue;
+            }
+
             // Postpone the lease's next renewal to its deadline, so that no second renewal starts
             // while this one is in progress.
             lease.set_renew_at(lease.deadline());

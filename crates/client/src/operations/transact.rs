@@ -208,22 +208,9 @@ impl Transaction {
         let Self { tenant, compare, then, otherwise, request } = self;
         let request_name = tenant.request_name(request)?;
 
-        // Report invalid conditions and steps with their path, such as `then[1].kind`.
-        let compare = compare.into_iter().enumerate();
-        let compare = compare.map(|(index, when)| {
-            when.0.map_err(|e| e.with_field_prefix(&format!("compare[{index}]")))
-        });
-        let compare = compare.collect::<Result<Vec<_>, _>>()?;
-
-        let prepare_branch = |branch: &str, steps: Vec<Step>| {
-            let steps = steps.into_iter().enumerate().map(|(index, step)| {
-                step.prepare(&tenant)
-                    .map_err(|e| e.with_field_prefix(&format!("{branch}[{index}]")))
-            });
-            steps.collect::<Result<Vec<PreparedStep>, _>>()
-        };
-        let then = prepare_branch("then", then)?;
-        let otherwise = prepare_branch("otherwise", otherwise)?;
+        let compare = validate_conditions(compare)?;
+        let then = prepare_branch(&tenant, "then", then)?;
+        let otherwise = prepare_branch(&tenant, "otherwise", otherwise)?;
 
         let collect_step_commands =
             |steps: &[PreparedStep]| steps.iter().map(|step| step.part.clone()).collect();
@@ -255,4 +242,29 @@ impl Transaction {
         };
         Ok(Transacted { position, unmet: unmet_condition_index, outcome })
     }
+}
+
+/// Fails at the first invalid condition, and reports its path, such as `compare[0].kind`.
+fn validate_conditions(conditions: Vec<When>) -> Result<Vec<Comparison>, Error> {
+    let mut comparisons = Vec::new();
+    for (index, When(comparison)) in conditions.into_iter().enumerate() {
+        let add_path = |error: Error| error.with_field_prefix(&format!("compare[{index}]"));
+        comparisons.push(comparison.map_err(add_path)?);
+    }
+    Ok(comparisons)
+}
+
+/// Prepares the steps of one branch for sending. Fails at the first invalid step, and reports its
+/// path, such as `then[1].kind`.
+fn prepare_branch(
+    tenant: &Tenant,
+    branch: &str,
+    steps: Vec<Step>,
+) -> Result<Vec<PreparedStep>, Error> {
+    let mut prepared_steps = Vec::new();
+    for (index, step) in steps.into_iter().enumerate() {
+        let add_path = |error: Error| error.with_field_prefix(&format!("{branch}[{index}]"));
+        prepared_steps.push(step.prepare(tenant).map_err(add_path)?);
+    }
+    Ok(prepared_steps)
 }

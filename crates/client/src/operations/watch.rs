@@ -246,6 +246,19 @@ impl Watcher {
             self.needs_snapshot = true;
         }
 
+        self.record_error(&failure);
+        let backoff = self.next_backoff();
+        tokio::time::sleep(backoff).await;
+
+        match failure.code {
+            Code::NotFound => Err(Error::caller_fault("TENANT_UNKNOWN", failure.message.into())),
+            _ if is_denied(&failure) => Err(Error::Denied { message: failure.message.into() }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Stores the error for [`Self::why_left`], and logs a warning if the watch keeps failing.
+    fn record_error(&mut self, failure: &Failure) {
         let node = self.tenant.client.config().with_actual_scheme(&self.uri);
         let error_text = format!("{node}: {}", failure.message);
         tracing::debug!(why = ?error_text, "the watch moves to another node");
@@ -255,20 +268,18 @@ impl Watcher {
             self.warn_at = Some(now + WARNING_INTERVAL);
         }
         self.last_error = Some(error_text);
+    }
 
+    /// Counts a failed attempt, and returns the delay before the next attempt.
+    fn next_backoff(&mut self) -> Duration {
+        let router = &self.tenant.client.router;
         let failed_rounds = self.failures / router.hints.endpoints().len() as u32;
         self.failures = self.failures.saturating_add(1);
         let backoff_max = RECONNECT_BACKOFF * (1 << failed_rounds.min(BACKOFF_DOUBLINGS_MAX));
         // Add jitter, so that the watchers of a failed node don't reconnect all at once.
         let jitter =
             entropy::random_below(&*router.config().entropy, backoff_max.as_micros() as u64 / 2);
-        tokio::time::sleep(backoff_max / 2 + Duration::from_micros(jitter)).await;
-
-        match failure.code {
-            Code::NotFound => Err(Error::caller_fault("TENANT_UNKNOWN", failure.message.into())),
-            _ if is_denied(&failure) => Err(Error::Denied { message: failure.message.into() }),
-            _ => Ok(()),
-        }
+        backoff_max / 2 + Duration::from_micros(jitter)
     }
 
     /// Connects to the next endpoint, and opens the event stream. If a snapshot is needed,

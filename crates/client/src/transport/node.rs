@@ -1,4 +1,5 @@
-//! The connection to one endpoint.
+//! The connection to one endpoint. The router opens and pools these connections. Operations
+//! normally share one gRPC stream, the *pipe*, while administration calls are unary.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -80,24 +81,7 @@ impl Node {
         let route = if config.unary {
             Route::Unary
         } else {
-            match PipeConnection::open(channel.clone()).await {
-                Ok(piped) => Route::Piped(piped),
-                // A TLS-only port may close the connection before the stream starts. The status
-                // then lacks the cause, so test for TLS with a separate request.
-                Err(status)
-                    if status.code() == Code::Cancelled && requires_tls(uri, config).await =>
-                {
-                    return Err(TLS_REQUIRED_MESSAGE.to_owned());
-                }
-                Err(status) => match handle_rejection(&status) {
-                    Ok(closed) => closed,
-                    Err(message) => {
-                        return Err(diagnose_certificate_rejection(uri, config)
-                            .await
-                            .unwrap_or(message));
-                    }
-                },
-            }
+            open_piped_route(channel.clone(), uri, config).await?
         };
 
         Ok(Self { uri: Arc::clone(uri), channel, route })
@@ -148,6 +132,32 @@ impl PipeConnection {
             .into_inner();
         let reader_task = tokio::spawn(read_responses(inbox, responses)).abort_handle();
         Ok(Self { pipe, reader_task })
+    }
+}
+
+/// Opens the operation stream. If that fails, checks whether the TLS settings are the cause.
+async fn open_piped_route(
+    channel: KeyedChannel,
+    uri: &str,
+    config: &Config,
+) -> Result<Route, String> {
+    let status = match PipeConnection::open(channel).await {
+        Ok(piped) => return Ok(Route::Piped(piped)),
+        Err(status) => status,
+    };
+
+    // A TLS-only port may close the connection before the stream starts. The status then lacks the
+    // cause, so test for TLS with a separate request.
+    if status.code() == Code::Cancelled && requires_tls(uri, config).await {
+        return Err(TLS_REQUIRED_MESSAGE.to_owned());
+    }
+
+    match handle_rejection(&status) {
+        Ok(closed) => Ok(closed),
+        Err(message) => {
+            let certificate_error = diagnose_certificate_rejection(uri, config).await;
+            Err(certificate_error.unwrap_or(message))
+        }
     }
 }
 

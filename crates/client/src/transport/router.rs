@@ -349,9 +349,9 @@ impl Router {
         let deadline = connect_deadline();
         let Some(status) = self.fetch_status(&node, deadline).await else { return };
 
-        // Stay on this node if the leader is unknown (id 0), or if this node is the leader.
-        if !self.config.prefer_leader || status.leader_id == 0 || status.leader_id == status.node_id
-        {
+        let knows_leader = status.leader_id != 0;
+        let is_leader = status.leader_id == status.node_id;
+        if !self.config.prefer_leader || !knows_leader || is_leader {
             return;
         }
         let leader = status.members.iter().find(|member| member.node_id == status.leader_id);

@@ -221,14 +221,7 @@ impl RevocationIndex {
                         session.as_ref().map(|id| id.as_str()),
                     ];
 
-                    // Compute a bit mask that shows which of subject, client, device and session
-                    // the cutoff specifies.
-                    let bits =
-                        names.iter().enumerate().map(|(bit, n)| u8::from(n.is_some()) << bit);
-                    let mask: u8 = bits.sum();
-                    self.used_cutoff_masks.fetch_or(1 << mask, Ordering::Release);
-
-                    let key = self.key(RevocationKind::Cutoff as u8 + mask, &names);
+                    let key = self.register_cutoff_key(names);
                     if *except != Except::default() {
                         self.record_exceptions(key, entry, except);
                     }
@@ -322,6 +315,19 @@ impl RevocationIndex {
 
     fn family_key(&self, kind: RevocationKind, family: FamilyId) -> u128 {
         xxh3_128_with_seed(&family.0, self.seed ^ ((kind as u64) << 32))
+    }
+
+    /// Returns the table key of a cutoff, and records that its combination of ids is in use.
+    /// `names` holds the subject, client, device and session, if the cutoff specifies them.
+    fn register_cutoff_key(&self, names: [Option<&str>; 4]) -> u128 {
+        let mut mask = 0_u8;
+        for (bit, name) in names.iter().enumerate() {
+            if name.is_some() {
+                mask |= 1 << bit;
+            }
+        }
+        self.used_cutoff_masks.fetch_or(1 << mask, Ordering::Release);
+        self.key(RevocationKind::Cutoff as u8 + mask, &names)
     }
 
     /// Returns the table key of a suspension or reauthentication, and records that its kind is in

@@ -98,28 +98,33 @@ impl EncryptionMigration {
             self.dir.disk().sync_dir(&subdir).map_err(io_error("sync", &subdir))?;
         }
 
-        if let Some(operator_key) = &self.operator_keys.current {
-            // Keep only the newest data key, and mark the directory as fully encrypted.
-            let file = KeysFile { keys: self.keyring.keys[..1].to_vec(), is_fully_encrypted: true };
-            file.write(
-                &self.dir,
-                operator_key,
-                self.operator_keys.cost,
-                self.keyring.random.next_bytes(),
-            )?;
-            self.keyring.refuse_plaintext();
-        } else {
-            // Encryption was turned off, so `KEYS` is no longer needed.
-            self.dir.set_encrypted(false)?;
-            let path = self.dir.path().join(KEYS);
-            let disk = self.dir.disk();
-            let _guard = self.dir.write_guard().map_err(io_error("remove", &path))?;
-            disk.remove(&path).map_err(io_error("remove", &path))?;
-            disk.sync_dir(self.dir.path()).map_err(io_error("sync", self.dir.path()))?;
+        match &self.operator_keys.current {
+            Some(operator_key) => self.finish_encrypting(operator_key)?,
+            None => self.finish_decrypting()?,
         }
 
         self.is_complete.store(true, Ordering::Release);
         Ok(true)
+    }
+
+    /// Keeps only the newest data key, and marks the directory as fully encrypted.
+    fn finish_encrypting(&self, operator_key: &Passphrase) -> Result<(), EncryptionError> {
+        let file = KeysFile { keys: self.keyring.keys[..1].to_vec(), is_fully_encrypted: true };
+        let salt: [u8; 32] = self.keyring.random.next_bytes();
+        file.write(&self.dir, operator_key, self.operator_keys.cost, salt)?;
+        self.keyring.refuse_plaintext();
+        Ok(())
+    }
+
+    /// Marks the directory as unencrypted, and removes `KEYS`, which no file needs any more.
+    fn finish_decrypting(&self) -> Result<(), EncryptionError> {
+        self.dir.set_encrypted(false)?;
+
+        let path = self.dir.path().join(KEYS);
+        let disk = self.dir.disk();
+        let _guard = self.dir.write_guard().map_err(io_error("remove", &path))?;
+        disk.remove(&path).map_err(io_error("remove", &path))?;
+        disk.sync_dir(self.dir.path()).map_err(io_error("sync", self.dir.path()))
     }
 
     /// Counts the outdated files, and stores the count for [`Self::outdated`]. The history of

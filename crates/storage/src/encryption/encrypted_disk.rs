@@ -261,14 +261,9 @@ impl EncryptedChunks {
 
         let mut content = Vec::with_capacity((to - first_chunk * chunk_bytes) as usize);
         for (index, chunk) in (first_chunk..).zip(sealed_bytes.chunks_mut(SEALED_CHUNK_BYTES)) {
-            let plaintext_range =
-                self.cipher.open(&index.to_be_bytes(), chunk).ok_or_else(|| {
-                    let from = chunk_offset(index);
-                    let to = chunk_offset(index + 1).min(self.end);
-                    let message =
-                        format!("bytes {from} to {to} of {} are damaged or altered", self.end);
-                    io::Error::new(io::ErrorKind::InvalidData, message)
-                })?;
+            let Some(plaintext_range) = self.cipher.open(&index.to_be_bytes(), chunk) else {
+                return Err(self.damaged_chunk_error(index));
+            };
             content.extend_from_slice(&chunk[plaintext_range]);
         }
 
@@ -276,6 +271,13 @@ impl EncryptedChunks {
         content.drain(..(from - first_chunk * chunk_bytes) as usize);
         content.truncate((to - from) as usize);
         Ok(content)
+    }
+
+    fn damaged_chunk_error(&self, chunk_index: u64) -> io::Error {
+        let from = chunk_offset(chunk_index);
+        let to = chunk_offset(chunk_index + 1).min(self.end);
+        let message = format!("bytes {from} to {to} of {} are damaged or altered", self.end);
+        io::Error::new(io::ErrorKind::InvalidData, message)
     }
 
     /// Appends `bytes`. A trailing partial chunk is encrypted again together with the new bytes.

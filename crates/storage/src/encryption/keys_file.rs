@@ -55,23 +55,21 @@ impl KeysFile {
         // Try each configured key in turn.
         let file = dir.disk().open_to_read(&path).map_err(io_error("open", &path))?;
         for key in operator.all() {
-            match DecryptingReader::open(Arc::clone(&file), key)
-                .and_then(|file| Ok(file.read_all()?))
-            {
-                Ok(content) => {
-                    let keys = Self::decode(&Zeroizing::new(content));
-                    // The file was decrypted and authenticated, so it is not corrupt. If it can't
-                    // be decoded, a newer release must have written it.
-                    let newer_format_error = || EncryptionError::Damaged {
-                        file: path.clone(),
-                        source: EncryptedFileError::Newer { version: u16::from(VERSION) + 1 },
-                    };
-                    return Ok(Some((keys.ok_or_else(newer_format_error)?, key)));
-                }
-                Err(EncryptedFileError::Passphrase) => {}
+            let reader = DecryptingReader::open(Arc::clone(&file), key);
+            let content = match reader.and_then(|reader| Ok(reader.read_all()?)) {
+                Ok(content) => Zeroizing::new(content),
+                Err(EncryptedFileError::Passphrase) => continue,
                 Err(EncryptedFileError::Io(source)) => return Err(io_error("read", &path)(source)),
                 Err(source) => return Err(EncryptionError::Damaged { file: path, source }),
-            }
+            };
+
+            // The file was decrypted and authenticated, so it is not corrupt. If it can't be
+            // decoded, a newer release must have written it.
+            let Some(keys_file) = Self::decode(&content) else {
+                let source = EncryptedFileError::Newer { version: u16::from(VERSION) + 1 };
+                return Err(EncryptionError::Damaged { file: path, source });
+            };
+            return Ok(Some((keys_file, key)));
         }
         Err(EncryptionError::WrongKey { file: path })
     }

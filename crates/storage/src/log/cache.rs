@@ -16,9 +16,16 @@ const OVERHEAD_BYTES: usize = 64;
 pub struct Cache {
     /// Log index of the first cached entry.
     first_index: u64,
-    /// The entries, each with the sequence number of the write that appended it.
-    entries: VecDeque<(u64, Bytes)>,
+    entries: VecDeque<CachedEntry>,
+    /// The memory usage of `entries`.
     bytes: usize,
+}
+
+#[derive(Debug)]
+struct CachedEntry {
+    /// The sequence number of the write that appended the entry.
+    ticket: u64,
+    payload: Bytes,
 }
 
 impl Cache {
@@ -42,15 +49,16 @@ impl Cache {
             self.first_index = index;
         }
         self.bytes += entries.iter().map(|entry| entry.len() + OVERHEAD_BYTES).sum::<usize>();
-        self.entries.extend(entries.iter().map(|entry| (ticket, entry.clone())));
+        self.entries
+            .extend(entries.iter().map(|entry| CachedEntry { ticket, payload: entry.clone() }));
     }
 
     /// Drops the entries from `index` on.
     pub fn truncate(&mut self, index: u64) {
         while self.first_index + self.entries.len() as u64 > index
-            && let Some((_, entry)) = self.entries.pop_back()
+            && let Some(entry) = self.entries.pop_back()
         {
-            self.bytes -= entry.len() + OVERHEAD_BYTES;
+            self.bytes -= entry.payload.len() + OVERHEAD_BYTES;
         }
         self.first_index = self.first_index.min(index);
     }
@@ -67,7 +75,7 @@ impl Cache {
     /// sequence number of the last durable write; entries of later writes are never evicted.
     pub fn evict(&mut self, synced_ticket: u64, bytes_max: usize) {
         while self.bytes > bytes_max
-            && self.entries.front().is_some_and(|(ticket, _)| *ticket <= synced_ticket)
+            && self.entries.front().is_some_and(|entry| entry.ticket <= synced_ticket)
         {
             self.drop_oldest();
         }
@@ -77,18 +85,18 @@ impl Cache {
     /// is not cached.
     pub fn ticket(&self, index: u64) -> Option<u64> {
         let offset = usize::try_from(index.checked_sub(self.first_index)?).ok()?;
-        self.entries.get(offset).map(|(ticket, _)| *ticket)
+        self.entries.get(offset).map(|entry| entry.ticket)
     }
 
     /// Iterates over the entries starting at index `from`, which must not be below `first_index`.
     pub fn from(&self, from: u64) -> impl Iterator<Item = &Bytes> {
         let skip_count = (from - self.first_index) as usize;
-        self.entries.range(skip_count.min(self.entries.len())..).map(|(_, entry)| entry)
+        self.entries.range(skip_count.min(self.entries.len())..).map(|entry| &entry.payload)
     }
 
     fn drop_oldest(&mut self) {
-        let Some((_, entry)) = self.entries.pop_front() else { return };
-        self.bytes -= entry.len() + OVERHEAD_BYTES;
+        let Some(entry) = self.entries.pop_front() else { return };
+        self.bytes -= entry.payload.len() + OVERHEAD_BYTES;
         self.first_index += 1;
     }
 }

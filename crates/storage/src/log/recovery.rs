@@ -252,25 +252,7 @@ impl SegmentReplay {
         }
 
         match header.kind {
-            Kind::Begin => {
-                let first = (*payload).try_into().map_err(|_| "invalid Begin record".to_owned())?;
-                let first = u64::from_le_bytes(first);
-                if first > index {
-                    return Err(format!("the log begins at {first}, but continues at {index}"));
-                }
-
-                // Take the log's first and next index from the oldest segment. In each later
-                // segment, these indexes must match the result of replaying the earlier segments.
-                if self.last_crc.is_none() {
-                    metadata.first = first;
-                    metadata.next = index;
-                } else if metadata.first != first || metadata.next != index {
-                    return Err(format!(
-                        "the segment continues with entry {index}, not {}",
-                        metadata.next
-                    ));
-                }
-            }
+            Kind::Begin => self.apply_begin_record(&payload, index)?,
             Kind::Entry => {
                 metadata.append(index, 1).map_err(|error| error.to_string())?;
                 self.index.add(index, offset as u32);
@@ -287,6 +269,28 @@ impl SegmentReplay {
                 self.index.purge(index);
             }
             Kind::Seal | Kind::Synced => {}
+        }
+        Ok(())
+    }
+
+    /// Applies the first record of a segment. `payload` holds the log's first index, and `next` is
+    /// the index of the log's next entry.
+    fn apply_begin_record(&mut self, payload: &[u8], next: u64) -> Result<(), String> {
+        let first: [u8; 8] = payload.try_into().map_err(|_| "invalid Begin record".to_owned())?;
+        let first = u64::from_le_bytes(first);
+        if first > next {
+            return Err(format!("the log begins at {first}, but continues at {next}"));
+        }
+
+        // The oldest segment provides both indexes. In each later segment, they must match the
+        // result of replaying the earlier segments.
+        let is_oldest_segment = self.last_crc.is_none();
+        if is_oldest_segment {
+            self.metadata.first = first;
+            self.metadata.next = next;
+        } else if self.metadata.first != first || self.metadata.next != next {
+            let expected = self.metadata.next;
+            return Err(format!("the segment continues with entry {next}, not {expected}"));
         }
         Ok(())
     }

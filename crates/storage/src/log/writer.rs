@@ -241,8 +241,6 @@ impl Writer {
             return Ok(());
         }
 
-        let offset = self.tail.offset as u64;
-        let mut has_waited = false;
         let end = self.end_offset();
 
         // If the write extends into a new page of the page cache, pad it with zeros to the end of
@@ -253,6 +251,19 @@ impl Writer {
             self.buffer.resize(padded_end - self.tail.offset, 0);
         }
 
+        self.write_buffer_with_retry()?;
+
+        self.bytes += (end - self.tail.offset) as u64;
+        self.tail.offset = end;
+        self.buffer.clear();
+        self.has_unsynced_records = true;
+        Ok(())
+    }
+
+    /// Writes the buffer to the file. If the disk is full, waits for space and retries.
+    fn write_buffer_with_retry(&self) -> Result<(), LogError> {
+        let offset = self.tail.offset as u64;
+        let mut has_waited = false;
         while let Err(error) = self.tail.file.write_at(&self.buffer, offset) {
             let path = segment::path(&self.dir, self.tail.sequence);
             let error = LogError::io("write", &path)(error);
@@ -267,11 +278,6 @@ impl Writer {
         if has_waited {
             self.segment_allocator.report_space_available();
         }
-
-        self.bytes += (end - self.tail.offset) as u64;
-        self.tail.offset = end;
-        self.buffer.clear();
-        self.has_unsynced_records = true;
         Ok(())
     }
 

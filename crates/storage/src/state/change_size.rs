@@ -56,11 +56,11 @@ struct CheckpointSize {
     /// The sequence number of the last write that this checkpoint contains.
     last_write: WriteNumber,
     /// The current size.
-    now: ChangeSize,
-    /// The value of `now` at the moment when the latest checkpoint began.
+    current_size: ChangeSize,
+    /// The value of `current_size` at the moment when the latest checkpoint began.
     size_at_checkpoint_start: ChangeSize,
-    /// The value of `now` at the beginning of the latest checkpoint that has been completely
-    /// written to disk.
+    /// The value of `current_size` at the beginning of the latest checkpoint that has been
+    /// completely written to disk.
     size_on_disk: ChangeSize,
 }
 
@@ -78,7 +78,7 @@ impl ChangeSizeTracker {
                 .partition_point(|checkpoint| checkpoint.last_write < old.write_number);
             let old_size = ChangeSize::from_row(key, old.value_bytes);
             match self.checkpoint_sizes.get_mut(index) {
-                Some(checkpoint) => checkpoint.now.decrease(old_size),
+                Some(checkpoint) => checkpoint.current_size.decrease(old_size),
                 None => self.size_since_checkpoint.decrease(old_size),
             }
         }
@@ -88,13 +88,13 @@ impl ChangeSizeTracker {
     /// `last_write`.
     pub(super) fn record_freeze(&mut self, last_write: WriteNumber) {
         for checkpoint in &mut self.checkpoint_sizes {
-            checkpoint.size_at_checkpoint_start = checkpoint.now;
+            checkpoint.size_at_checkpoint_start = checkpoint.current_size;
         }
-        let now = std::mem::take(&mut self.size_since_checkpoint);
+        let current_size = std::mem::take(&mut self.size_since_checkpoint);
         self.checkpoint_sizes.push_back(CheckpointSize {
             last_write,
-            now,
-            size_at_checkpoint_start: now,
+            current_size,
+            size_at_checkpoint_start: current_size,
             size_on_disk: ChangeSize::default(),
         });
     }

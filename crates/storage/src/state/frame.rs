@@ -111,7 +111,7 @@ impl Frame {
     }
 
     /// Sets the cache state. The caller must hold the table's write lock.
-    pub(super) fn set_presence(&self, cache_state: FrameCacheState) {
+    pub(super) fn set_cache_state(&self, cache_state: FrameCacheState) {
         self.cache_state.store(cache_state as u8, Ordering::Relaxed);
     }
 

@@ -13,7 +13,7 @@ const GAPS_MAX: usize = 8;
 /// An empty key range is only remembered if a scan had to skip at least this many tombstones in it.
 const GAP_TOMBSTONES_MIN: usize = 32;
 
-/// A key range, `from <= key < to`, that is known to contain no rows.
+/// A key range, `from <= key < end_key`, that is known to contain no rows.
 #[derive(Debug)]
 struct EmptyKeyRange {
     from: Bytes,

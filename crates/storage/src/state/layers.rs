@@ -29,6 +29,9 @@ use super::rows::{ReadMode, Rows};
 use super::sled_engine::Database;
 use super::written_keys::TouchedKeyCollector;
 
+/// The estimated memory that a pinned row takes in addition to its key and value.
+const PINNED_ROW_OVERHEAD_BYTES: usize = 200;
+
 /// The writes of one log entry, by key. A value of `None` removes the row.
 pub(super) type Writes = BTreeMap<Vec<u8>, Option<Bytes>>;
 
@@ -70,9 +73,9 @@ pub(super) fn is_pinned(key: &[u8]) -> bool {
     key.first().is_none_or(|kind| *kind < PINNED_END)
 }
 
-/// Estimates the memory usage of a pinned row, including 200 bytes of overhead.
+/// Estimates the memory usage of a pinned row.
 fn pinned_bytes(key: &[u8], value: &[u8]) -> usize {
-    key.len() + value.len() + 200
+    key.len() + value.len() + PINNED_ROW_OVERHEAD_BYTES
 }
 
 impl Layers {
@@ -183,8 +186,7 @@ impl Layers {
             }
         }
 
-        // Update the map of the rows that always stay in memory (pinned rows). Their keys sort
-        // first, so stop at the first other key.
+        // Pinned keys sort first, so stop at the first other key.
         for (key, value) in writes.into_iter().take_while(|(key, _)| is_pinned(key)) {
             if let Some(old) = self.pinned_rows.remove(&key[..]) {
                 self.pinned_bytes -= pinned_bytes(&key, &old);

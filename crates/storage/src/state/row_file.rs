@@ -454,22 +454,26 @@ impl Reader {
         match frame_kind {
             ROWS_FRAME => self.decode_rows(&payload, visitor).map(|()| Some(payload)),
             END_FRAME => {
-                let expected_trailer =
-                    [self.rows.to_be_bytes().as_slice(), &hash_before_frame.to_be_bytes()].concat();
-                if payload != expected_trailer {
-                    return Err(
-                        self.corruption_error("its row count or file checksum does not match")
-                    );
-                }
-                if self.offset != self.len {
-                    return Err(self.corruption_error("it has extra bytes after its end frame"));
-                }
-
+                self.check_end_frame(&payload, hash_before_frame)?;
                 self.is_at_end = true;
                 Ok(None)
             }
             _ => Err(self.corruption_error("a frame is of an unknown kind")),
         }
+    }
+
+    /// Checks that the end frame's `payload` holds the number of rows read and `file_hash`, the
+    /// hash of all earlier bytes. Also checks that nothing follows the frame.
+    fn check_end_frame(&self, payload: &[u8], file_hash: u128) -> Result<(), StateError> {
+        let expected_payload: Vec<u8> =
+            [self.rows.to_be_bytes().as_slice(), &file_hash.to_be_bytes()].concat();
+        if payload != expected_payload.as_slice() {
+            return Err(self.corruption_error("its row count or file checksum does not match"));
+        }
+        if self.offset != self.len {
+            return Err(self.corruption_error("it has extra bytes after its end frame"));
+        }
+        Ok(())
     }
 
     /// Returns the rows of the next frame, or `None` at the end of the file. Intended for base

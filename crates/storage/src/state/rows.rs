@@ -88,7 +88,7 @@ impl Inner {
 
     fn mark_loaded(&mut self, frame_index: Slot) {
         let frame = &self.base.frames()[frame_index];
-        frame.set_presence(FrameCacheState::Loaded);
+        frame.set_cache_state(FrameCacheState::Loaded);
         self.loaded_bytes += frame.summary.location.uncompressed_len;
         self.cold_bytes += cold_bytes(&self.base, frame_index);
         self.loaded_frames.push_back(frame_index);
@@ -112,7 +112,7 @@ impl Inner {
 
         let frame_index = self.loaded_frames.pop_front()?;
         let frame = &self.base.frames()[frame_index];
-        frame.set_presence(FrameCacheState::Unloaded);
+        frame.set_cache_state(FrameCacheState::Unloaded);
         self.loaded_bytes -= frame.summary.location.uncompressed_len;
         self.cold_bytes -= cold_bytes(&self.base, frame_index);
         Some(frame_index)
@@ -318,25 +318,7 @@ impl Rows {
         inner.loaded_frames.clear();
         drop(inner);
 
-        // Find the frames of the new base file whose whole key range was already loaded from the
-        // old base file. Their rows are in memory, so they can be marked as loaded without a disk
-        // read.
-        for frame_index in base.frames().iter_from(b"") {
-            if !old_base.is_loaded(base.span(frame_index)) {
-                continue;
-            }
-            let mut inner = self.0.write();
-            // Only mark a frame as loaded if it is still `New`. Otherwise another thread may have
-            // loaded and evicted it since the base file was replaced, so its rows may no longer be
-            // in memory.
-            if base.frames()[frame_index].cache_state() == FrameCacheState::New
-                && (should_cache(&base, frame_index)
-                    || inner.table.take_used_flag(base.span(frame_index)))
-            {
-                inner.mark_loaded(frame_index);
-            }
-            RwLockWriteGuard::unlock_fair(inner);
-        }
+        self.mark_cached_frames_loaded(&old_base, &base);
         drop(old_base);
 
         // Finish loading the frames that are mostly cached, and drop the rows that the table no
@@ -351,6 +333,28 @@ impl Rows {
             self.trim(&base, frame_index);
         }
         Ok(())
+    }
+
+    /// Finds the frames of the new `base` whose whole key range was loaded from `old_base`. Their
+    /// rows are in memory, so they are marked as loaded without a disk read. A frame of rarely read
+    /// rows is marked only if it was used recently.
+    fn mark_cached_frames_loaded(&self, old_base: &Frames, base: &Frames) {
+        for frame_index in base.frames().iter_from(b"") {
+            if !old_base.is_loaded(base.span(frame_index)) {
+                continue;
+            }
+            let mut inner = self.0.write();
+            // Only mark a frame as loaded if it is still `New`. Otherwise another thread may have
+            // loaded and evicted it since the base file was replaced, so its rows may no longer be
+            // in memory.
+            if base.frames()[frame_index].cache_state() == FrameCacheState::New
+                && (should_cache(base, frame_index)
+                    || inner.table.take_used_flag(base.span(frame_index)))
+            {
+                inner.mark_loaded(frame_index);
+            }
+            RwLockWriteGuard::unlock_fair(inner);
+        }
     }
 
     /// Loads a frame of the base file if more than half of the frame's rows are already in memory,

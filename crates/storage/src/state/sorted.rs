@@ -314,9 +314,8 @@ fn split(rows: &[Row<'_>]) -> Vec<(Vec<u8>, Part)> {
     for (index, row) in rows.iter().enumerate() {
         bytes += row.encoded_len() - prefix_len;
         let next = rows.get(index + 1);
-        if bytes >= target_bytes
-            || next.is_none_or(|next| bytes + next.encoded_len() > PIECE_BYTES_MAX)
-        {
+        let next_row_fits = next.is_some_and(|next| bytes + next.encoded_len() <= PIECE_BYTES_MAX);
+        if bytes >= target_bytes || !next_row_fits {
             parts.push((start_key, Part::from_rows(&rows[from..=index])));
             start_key = next.map(|next| separator_key(row, next)).unwrap_or_default();
             from = index + 1;

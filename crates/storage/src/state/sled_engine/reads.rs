@@ -1,5 +1,6 @@
-//! Reads of the sled engine. Writes after the last checkpoint come from the table, and all other
-//! rows from sled. If sled fails, the native engine finishes the read.
+//! Reads of the sled engine. Writes after the last checkpoint come from the in-memory table, and
+//! all other rows from sled. If sled fails, the native engine ([`Rows`]) finishes the read from the
+//! base file, which is the latest snapshot of all rows.
 
 use std::ops::ControlFlow;
 
