@@ -263,8 +263,10 @@ async fn copy_all(
         totals.add(&copier.run_pass(&is_stopped).await?);
         // If the last pass found copies that have expired in the cluster, run one extra pass to
         // recreate them.
-        let mut needs_repeat = copier.has_expired_copies;
-        while std::mem::take(&mut needs_repeat) || !copier.was_scan_complete() {
+        if copier.has_expired_copies {
+            totals.add(&copier.run_pass(&is_stopped).await?);
+        }
+        while !copier.was_scan_complete() {
             totals.add(&copier.run_pass(&is_stopped).await?);
         }
         Ok(())

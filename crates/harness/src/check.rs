@@ -264,15 +264,15 @@ impl FamilyTrace<'_> {
 
         // Sort all operations by the time of their request.
         let mut lines = vec![(self.creation.call.invoked, self.creation.to_string())];
-        lines.extend(rotations.map(|rotation| (rotation.call.invoked, rotation.to_string())));
-        lines.extend(
-            redemptions.map(|redemption| (redemption.call.invoked, redemption.to_string())),
-        );
-        lines.extend(
-            self.revocations
-                .iter()
-                .map(|revocation| (revocation.call.invoked, revocation.to_string())),
-        );
+        for rotation in rotations {
+            lines.push((rotation.call.invoked, rotation.to_string()));
+        }
+        for redemption in redemptions {
+            lines.push((redemption.call.invoked, redemption.to_string()));
+        }
+        for revocation in &self.revocations {
+            lines.push((revocation.call.invoked, revocation.to_string()));
+        }
         lines.sort();
 
         let operations = lines.into_iter().map(|(_, line)| line).collect();

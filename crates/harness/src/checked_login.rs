@@ -129,14 +129,14 @@ impl CheckedLogin {
 
         let Self { name, method, .. } = self;
         for (node, responses) in (1..).zip(&responses) {
-            for ((credential, must_stay_active), response) in
-                CREDENTIALS.iter().zip(method.surviving_credentials()).zip(responses)
-            {
+            let surviving_credentials = method.surviving_credentials();
+            for (index, credential) in CREDENTIALS.iter().enumerate() {
+                // A missing response is not a violation.
+                let Some(is_active) = responses[index] else { continue };
+                let must_stay_active = surviving_credentials[index];
                 let unexpected_state = if must_stay_active { "has ended" } else { "is active" };
-                // Only the opposite of the expected state is a violation. A missing response is
-                // not.
                 ensure!(
-                    *response != Some(!must_stay_active),
+                    is_active == must_stay_active,
                     "after {method:?}, the {credential} of {name} {unexpected_state} at node {node}"
                 );
             }

@@ -219,14 +219,12 @@ impl Cluster {
         let peers: Vec<String> =
             self.nodes.iter().map(|node| node.peer_address.to_string()).collect();
         let index = self.nodes.len();
-        // With a `bootstrap_expect` of 0, the node doesn't try to form a cluster.
-        self.start_node(
-            allocate_address(&self.spec, index)?,
-            allocate_address(&self.spec, index)?,
-            0,
-            &peers,
-        )?;
-        Ok(self.nodes.len() - 1)
+        let client_address = allocate_address(&self.spec, index)?;
+        let peer_address = allocate_address(&self.spec, index)?;
+        // The node must not try to form a cluster of its own.
+        let bootstrap_expect = 0;
+        self.start_node(client_address, peer_address, bootstrap_expect, &peers)?;
+        Ok(index)
     }
 
     /// Partitions `node` from its peers by holding back their messages. Clients can still reach the
@@ -454,27 +452,31 @@ impl Cluster {
     pub async fn leader(&self, timeout: Duration) -> Result<usize> {
         let deadline = Instant::now() + timeout;
         loop {
-            // Count how many nodes report each leader id. A node that knows no leader counts for id
-            // 0.
-            let mut votes: BTreeMap<u64, usize> = BTreeMap::new();
-            let mut index_by_id: BTreeMap<u64, usize> = BTreeMap::new();
-            for node in 0..self.nodes.len() {
-                if let Ok(status) = self.status(node).await {
-                    index_by_id.insert(status.node_id, node);
-                    *votes.entry(status.leader_id.unwrap_or_default()).or_default() += 1;
-                }
+            if let Some(leader) = self.agreed_leader().await {
+                return Ok(leader);
             }
-
-            let majority = votes.iter().find(|(_, votes)| **votes * 2 > self.nodes.len());
-            if let Some(index) = majority.and_then(|(leader, _)| index_by_id.get(leader)) {
-                return Ok(*index);
-            }
-
             if Instant::now() > deadline {
                 bail!("no leader that a majority agrees on within {timeout:?}");
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Asks each node once. Returns the index of the leader that a majority reports, if that leader
+    /// responds too.
+    async fn agreed_leader(&self) -> Option<usize> {
+        // A node that knows no leader counts as a vote for id 0.
+        let mut votes: BTreeMap<u64, usize> = BTreeMap::new();
+        let mut index_by_id: BTreeMap<u64, usize> = BTreeMap::new();
+        for node in 0..self.nodes.len() {
+            if let Ok(status) = self.status(node).await {
+                index_by_id.insert(status.node_id, node);
+                *votes.entry(status.leader_id.unwrap_or_default()).or_default() += 1;
+            }
+        }
+
+        let (leader_id, _) = votes.iter().find(|(_, count)| **count * 2 > self.nodes.len())?;
+        index_by_id.get(leader_id).copied()
     }
 
     /// Sends SIGKILL to one node.

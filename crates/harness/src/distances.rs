@@ -243,17 +243,16 @@ impl Relay {
 /// or `None` if its entries in `/proc` can't be read.
 fn has_connection(pid: u32, (from, to): (u16, u16)) -> Option<bool> {
     let table = std::fs::read_to_string(format!("/proc/{pid}/net/tcp")).ok()?;
-    let from = format!(":{from:04X}");
-    let destination_port_suffix = format!(":{to:04X}");
-    let sockets: Vec<String> = table
-        .lines()
-        .filter_map(|line| {
-            let cells: Vec<&str> = line.split_whitespace().collect();
-            let [_, local, remote, _, _, _, _, _, _, inode, ..] = cells[..] else { return None };
-            (local.ends_with(&from) && remote.ends_with(&destination_port_suffix))
-                .then(|| format!("socket:[{inode}]"))
-        })
-        .collect();
+    let local_suffix = format!(":{from:04X}");
+    let remote_suffix = format!(":{to:04X}");
+    let mut sockets: Vec<String> = Vec::new();
+    for line in table.lines() {
+        let cells: Vec<&str> = line.split_whitespace().collect();
+        let [_, local, remote, _, _, _, _, _, _, inode, ..] = cells[..] else { continue };
+        if local.ends_with(&local_suffix) && remote.ends_with(&remote_suffix) {
+            sockets.push(format!("socket:[{inode}]"));
+        }
+    }
 
     // The table covers the whole network namespace, so look for one of the matching sockets among
     // the process's file descriptors.

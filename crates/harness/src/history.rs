@@ -56,7 +56,7 @@ pub enum Caller {
     Thief,
 }
 
-/// The roots that a family was created under.
+/// A family's *roots*: its user, client and device. Revoking any of them ends the family.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Roots {
     /// The user of the family.

@@ -141,34 +141,40 @@ pub fn check<O: Operation>(history: &History<O>) -> Linearizability<O> {
 /// Decides whether `history` is linearizable. If it isn't, shrinks it to a short counterexample.
 fn search<O: Operation>(history: &History<O>) -> Linearizability<O> {
     match is_linearizable(&history.0) {
-        Some(true) => return Linearizability::Linearizable,
-        None => return Linearizability::Undecided,
-        Some(false) => {}
+        Some(true) => Linearizability::Linearizable,
+        None => Linearizability::Undecided,
+        Some(false) => {
+            let prefix = shortest_failing_prefix(history);
+            Linearizability::Contradiction(History(without_irrelevant_reads(prefix)))
+        }
     }
+}
 
+/// Returns the shortest prefix of `history` that is not linearizable.
+fn shortest_failing_prefix<O: Operation>(history: &History<O>) -> Vec<Call<O>> {
     // If a prefix is not linearizable, neither is any longer prefix. So a binary search finds the
     // shortest prefix that is not linearizable.
     let mut response_ticks: Vec<u64> = history.0.iter().filter_map(|call| call.returned).collect();
     response_ticks.sort_unstable();
     let linearizable_prefixes = response_ticks
         .partition_point(|end| is_linearizable(&prefix_until(&history.0, *end)) != Some(false));
-    let mut shortest_counterexample = match response_ticks.get(linearizable_prefixes) {
+    match response_ticks.get(linearizable_prefixes) {
         Some(end) => prefix_until(&history.0, *end),
         None => history.0.clone(),
-    };
+    }
+}
 
-    // Also drop each read-only operation that the counterexample doesn't need.
-    for index in (0..shortest_counterexample.len()).rev() {
-        let mut candidate = shortest_counterexample.clone();
+/// Removes each read without which `calls` is still not linearizable.
+fn without_irrelevant_reads<O: Operation>(mut calls: Vec<Call<O>>) -> Vec<Call<O>> {
+    for index in (0..calls.len()).rev() {
+        let mut candidate = calls.clone();
         let removed_call = candidate.remove(index);
-        if removed_call.operation.without_response().is_none()
-            && is_linearizable(&candidate) == Some(false)
-        {
-            shortest_counterexample = candidate;
+        let is_read = removed_call.operation.without_response().is_none();
+        if is_read && is_linearizable(&candidate) == Some(false) {
+            calls = candidate;
         }
     }
-
-    Linearizability::Contradiction(History(shortest_counterexample))
+    calls
 }
 
 /// Returns the history as it was known at tick `end`. Writes that were still in flight get an
@@ -257,9 +263,8 @@ impl<O: Operation> LinearizationSearch<'_, O> {
                 if self.visited_states.len() >= VISITED_STATES_MAX {
                     return false;
                 }
-                if self.visited_states.insert((applied_calls, next.clone()))
-                    && self.linearize(applied_calls, &next, remaining_count)
-                {
+                let is_new_state = self.visited_states.insert((applied_calls, next.clone()));
+                if is_new_state && self.linearize(applied_calls, &next, remaining_count) {
                     return true;
                 }
             }

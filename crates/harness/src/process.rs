@@ -156,15 +156,19 @@ impl Process {
     /// late if it is waiting for a CPU or a disk.
     pub fn is_freezing(&self) -> bool {
         let Some(pid) = self.pid() else { return false };
-        let threads =
-            std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-        let mut states =
-            threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("status")).ok());
-        // R is running, S is sleeping, and D is waiting for the disk. A stopped thread is in state
-        // T.
-        states.any(|status| {
-            ["R", "S", "D"].iter().any(|state| status.contains(&format!("State:\t{state}")))
-        })
+        let Ok(threads) = std::fs::read_dir(format!("/proc/{pid}/task")) else { return false };
+
+        // Running, sleeping, and waiting for the disk. A stopped thread is in state T.
+        let active_states = ["State:\tR", "State:\tS", "State:\tD"];
+        for thread in threads.flatten() {
+            let Ok(status) = std::fs::read_to_string(thread.path().join("status")) else {
+                continue;
+            };
+            if active_states.into_iter().any(|state| status.contains(state)) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Sends SIGCONT: a stopped process continues as if no time had passed.

@@ -49,11 +49,23 @@ pub async fn survey(
 
 /// Returns the highest position in any response that a caller received.
 pub fn newest_position(history: &History) -> Position {
-    let creations = history.families.values().filter_map(|f| Some(f.creation.as_ref()?.position));
-    let rotations = history.families.values().flat_map(|f| &f.rotations);
-    let rotations = rotations.filter_map(|r| Some(r.seen.successor()?.position));
-    let revocations = history.revocations.iter().filter_map(|r| r.acknowledged);
-    creations.chain(rotations).chain(revocations).max().unwrap_or_default()
+    let mut newest = Position::default();
+    for family in history.families.values() {
+        if let Some(creation) = &family.creation {
+            newest = newest.max(creation.position);
+        }
+        for rotation in &family.rotations {
+            if let Some(successor) = rotation.seen.successor() {
+                newest = newest.max(successor.position);
+            }
+        }
+    }
+    for revocation in &history.revocations {
+        if let Some(position) = revocation.acknowledged {
+            newest = newest.max(position);
+        }
+    }
+    newest
 }
 
 async fn query_families(

@@ -75,31 +75,27 @@ pub fn add_tenant_context(error: anyhow::Error, matches: &ArgMatches) -> anyhow:
         _ => false,
     };
 
-    match command.try_get_one::<String>("tenant") {
-        Ok(Some(tenant)) if is_tenant_unknown && verb == "restore-tenant" => {
-            let replacement = format!(
-                "there is no tenant {tenant:?}. If it was deleted, run jeton tenant create \
-                 {tenant:?} --reuse-name. Then repeat this command with --dry-run to list the \
-                 kinds of records, and with --revoked --kind KIND to return them"
-            );
-            error.context(ReplacementMessage(replacement.into()))
-        }
-        Ok(Some(tenant)) if is_tenant_unknown => {
-            let replacement = format!(
-                "there is no tenant {tenant:?}: it was deleted, or never created. Check the name \
-                 (jeton tenant list), or create a new tenant (jeton tenant create)"
-            );
-            error.context(ReplacementMessage(replacement.into()))
-        }
-        Ok(Some(tenant)) if is_not_found => {
-            let replacement = format!(
-                "that was not found in the tenant {tenant:?}. Check the spelling and the tenant. \
-                 The cluster also forgets things some time after their end"
-            );
-            error.context(ReplacementMessage(replacement.into()))
-        }
-        _ => error,
-    }
+    let Ok(Some(tenant)) = command.try_get_one::<String>("tenant") else { return error };
+    let replacement = if is_tenant_unknown && verb == "restore-tenant" {
+        format!(
+            "there is no tenant {tenant:?}. If it was deleted, run jeton tenant create \
+             {tenant:?} --reuse-name. Then repeat this command with --dry-run to list the \
+             kinds of records, and with --revoked --kind KIND to return them"
+        )
+    } else if is_tenant_unknown {
+        format!(
+            "there is no tenant {tenant:?}: it was deleted, or never created. Check the name \
+             (jeton tenant list), or create a new tenant (jeton tenant create)"
+        )
+    } else if is_not_found {
+        format!(
+            "that was not found in the tenant {tenant:?}. Check the spelling and the tenant. \
+             The cluster also forgets things some time after their end"
+        )
+    } else {
+        return error;
+    };
+    error.context(ReplacementMessage(replacement.into()))
 }
 
 impl ErrorReport {

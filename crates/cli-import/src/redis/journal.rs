@@ -26,6 +26,7 @@ const RECORDS_PER_PAGE: u32 = 16;
 /// The number of extra records that the journal may have before it is compacted. The threshold is
 /// `2 * needed + SPARE_RECORDS`, where `needed` records would hold all current entries.
 const SPARE_RECORDS: usize = 100;
+const CONCURRENT_DELETES_MAX: usize = 100;
 
 /// The stored form of an entry: eight big-endian `u64`s, in the order in which [`Entry::decode`]
 /// reads them. Zero stands for `None`.
@@ -220,12 +221,9 @@ impl Journal {
             entry.source_address_hash == self.source_address_hash
                 && entry.copy.stage == KeyImportStage::Copied
         };
-        self.entries
-            .values()
-            .filter(is_copy)
-            .max_by_key(|entry| entry.recorded_at)?
-            .copy
-            .incarnation
+        let copies = self.entries.values().filter(is_copy);
+        let newest_entry = copies.max_by_key(|entry| entry.recorded_at)?;
+        newest_entry.copy.incarnation
     }
 
     /// Returns whether the journal lists keys that this run has not found in Redis so far.
@@ -249,22 +247,24 @@ impl Journal {
         let key_name_hash = name_hash(name);
         let now = self.clock.now();
         let previous_entry = self.entries.get(&key_name_hash);
-        if previous_entry.is_none_or(|old| old.copy != copy) {
-            // Give the new entry a later timestamp than the key's previous entry, because `load`
-            // keeps only the latest entry of each key.
-            let recorded_at = match previous_entry {
-                Some(old) => now.max(UnixMs(old.recorded_at.0 + 1)),
-                None => now,
-            };
-            let entry = Entry {
-                copy,
-                source_address_hash: self.source_address_hash,
-                recorded_at,
-                is_seen: true,
-            };
-            self.entries.insert(key_name_hash, entry);
-            self.unsaved_entries.push(entry.encode(key_name_hash));
+        if previous_entry.is_some_and(|old| old.copy == copy) {
+            return;
         }
+
+        // Give the new entry a later timestamp than the key's previous entry, because `load`
+        // keeps only the latest entry of each key.
+        let recorded_at = match previous_entry {
+            Some(old) => now.max(UnixMs(old.recorded_at.0 + 1)),
+            None => now,
+        };
+        let entry = Entry {
+            copy,
+            source_address_hash: self.source_address_hash,
+            recorded_at,
+            is_seen: true,
+        };
+        self.entries.insert(key_name_hash, entry);
+        self.unsaved_entries.push(entry.encode(key_name_hash));
     }
 
     /// Moves a key to `stage` if it is currently in the stage `from`.
@@ -319,8 +319,7 @@ impl Journal {
 
     async fn delete_oldest(&mut self, count: usize) -> Result<()> {
         let delete = |key| self.tenant.delete_record(RECORD_KIND, key, None, self.timeout);
-        // `SPARE_RECORDS` serves here only as the limit on concurrent requests.
-        for keys in self.record_keys[..count].chunks(SPARE_RECORDS) {
+        for keys in self.record_keys[..count].chunks(CONCURRENT_DELETES_MAX) {
             futures::future::try_join_all(keys.iter().copied().map(delete)).await?;
         }
         self.record_keys.drain(..count);

@@ -114,7 +114,7 @@ async fn reject_oversized_keys(
     server: &mut RedisServer,
     typed_keys: &mut [TypedKey],
 ) -> Result<()> {
-    let length_commands = commands_for(typed_keys, |kind| read_commands(kind).0);
+    let length_commands = commands_for(typed_keys, |kind| read_commands(kind).length);
     let lengths = query_keys(server, length_commands).await?;
     let supported_keys = typed_keys.iter_mut().filter(|key| key.kind.is_ok());
     for (key, length) in supported_keys.zip(lengths) {
@@ -136,7 +136,7 @@ async fn read_values(
 ) -> Result<Vec<Bytes>> {
     // Read all values, followed by all TTLs, in one pipeline.
     let sent_at = Instant::now();
-    let reads = commands_for(&typed_keys, |kind| read_commands(kind).1);
+    let reads = commands_for(&typed_keys, |kind| read_commands(kind).value);
     let reads = reads.chain(typed_keys.iter().map(|key| command("PTTL", &key.name)));
     let mut values = query_keys(server, reads).await?;
     let expiry_uncertainty = sent_at.elapsed();
@@ -215,14 +215,21 @@ async fn reject_hashes_with_expiring_fields(
     Ok(())
 }
 
-/// Returns the length command and the read command for a key type.
-pub fn read_commands(kind: KeyType) -> (&'static str, &'static str) {
+/// The Redis commands that read a key of one type, without the key's name.
+pub struct ReadCommands {
+    /// Returns the number of bytes in a string, or of elements in a collection.
+    pub length: &'static str,
+    /// Returns the whole value.
+    pub value: &'static str,
+}
+
+pub fn read_commands(kind: KeyType) -> ReadCommands {
     match kind {
-        KeyType::Text => ("STRLEN", "GET"),
-        KeyType::Hash => ("HLEN", "HGETALL"),
-        KeyType::List => ("LLEN", "LRANGE 0 -1"),
-        KeyType::Set => ("SCARD", "SMEMBERS"),
-        KeyType::Sorted => ("ZCARD", "ZRANGE 0 -1 WITHSCORES"),
+        KeyType::Text => ReadCommands { length: "STRLEN", value: "GET" },
+        KeyType::Hash => ReadCommands { length: "HLEN", value: "HGETALL" },
+        KeyType::List => ReadCommands { length: "LLEN", value: "LRANGE 0 -1" },
+        KeyType::Set => ReadCommands { length: "SCARD", value: "SMEMBERS" },
+        KeyType::Sorted => ReadCommands { length: "ZCARD", value: "ZRANGE 0 -1 WITHSCORES" },
     }
 }
 

@@ -162,6 +162,11 @@ impl RedisServer {
         }
         info.text("run_id").clone_into(&mut self.run_id);
 
+        self.ensure_usable_source(&info)?;
+        Ok(info)
+    }
+
+    fn ensure_usable_source(&self, info: &InfoReply) -> Result<()> {
         let endpoint = self.address.host_port();
         // The source may be a Jeton node, if `REDIS_URL` was already changed for the migration.
         let is_jeton = !info.text("jeton_version").is_empty();
@@ -185,7 +190,7 @@ impl RedisServer {
              latest logouts: name the primary"
         );
 
-        Ok(info)
+        Ok(())
     }
 
     /// Returns whether the server is a standalone primary. Requires no ACL permissions.

@@ -112,7 +112,7 @@ pub fn write_commands(
     // Build the collection in chunks under the temporary key `DRAFT_KEY`. The script adds the last
     // chunk, and renames the temporary key.
     let mut argument_chunks: Vec<&[Bytes]> = arguments.chunks(ARGUMENTS_MAX).collect();
-    let (length_command, _) = read_commands(value.kind());
+    let length_command = read_commands(value.kind()).length;
     let mut script: Vec<Bytes> = vec![
         "EVAL".into(),
         REPLACE_SCRIPT.into(),

@@ -24,7 +24,9 @@ pub fn find_header(
 ) -> Result<Option<(char, Vec<String>)>, String> {
     while let Some(line) = lines.next_line()? {
         // Reject the vertical output formats of `psql` and `mysql`.
-        if line.starts_with("-[ RECORD") || line.starts_with("*****") && line.contains(" 1. row ") {
+        let is_psql_record = line.starts_with("-[ RECORD");
+        let is_mysql_record = line.starts_with("*****") && line.contains(" 1. row ");
+        if is_psql_record || is_mysql_record {
             return Err("it has a line for each value: export it as CSV".to_owned());
         }
 

@@ -129,7 +129,10 @@ pub fn recognize(names: &[impl AsRef<str>]) -> Option<&'static Framework> {
         let signature_has_token = framework.signature.split(' ').any(|column| column == "token");
         // Don't report a table as unsupported if the export query has added a token column to it,
         // because the tokens can then be imported.
+        let has_added_tokens = has_tokens && !signature_has_token;
+        if framework.unsupported_reason.is_some() && has_added_tokens {
+            return false;
+        }
         framework.signature.split(' ').all(has_column)
-            && (framework.unsupported_reason.is_none() || signature_has_token || !has_tokens)
     })
 }

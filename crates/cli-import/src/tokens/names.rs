@@ -218,19 +218,22 @@ fn find_field(normalized: &str) -> Option<Field> {
     // Strip prefixes and suffixes from a column's name only to match a time, state or digest field.
     // Otherwise the column `user_date` would be read as `user`.
     let allows_affixes = |field: &Field| {
-        field.is_state() && *field != Field::Type
-            || [Field::ExpiresAt, Field::IssuedAt, Field::Digest].contains(field)
+        let is_validity = field.is_state() && *field != Field::Type;
+        is_validity || matches!(field, Field::ExpiresAt | Field::IssuedAt | Field::Digest)
     };
     let name_variants: Vec<&str> = ([without_unit].into_iter().chain(stems))
         .flat_map(|stem| NAME_PREFIXES.iter().filter_map(|prefix| stem.strip_prefix(prefix)))
         .collect();
 
-    let matches_field = |(field, _, names): &(Field, &str, &str)| {
-        let is_match =
-            |name| name == normalized || allows_affixes(field) && name_variants.contains(&name);
-        names.split_whitespace().any(is_match)
-    };
-    FIELDS.into_iter().find(matches_field).map(|(field, ..)| field)
+    for (field, _, common_names) in FIELDS {
+        for name in common_names.split_whitespace() {
+            let matches_variant = allows_affixes(&field) && name_variants.contains(&name);
+            if name == normalized || matches_variant {
+                return Some(field);
+            }
+        }
+    }
+    None
 }
 
 fn has_state_substring(normalized: &str) -> bool {

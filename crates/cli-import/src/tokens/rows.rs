@@ -129,8 +129,8 @@ fn is_json_lines(beginning: &[u8]) -> bool {
     // If the first line is incomplete JSON, it is either a truncated line of JSON Lines, or the
     // start of a multi-line object. Assume JSON Lines if no line follows, or if the next line
     // begins a new object.
-    !first_object.is_err_and(|error| error.is_eof())
-        || lines.next().is_none_or(|line| line.starts_with(b"{"))
+    let is_incomplete = first_object.is_err_and(|error| error.is_eof());
+    !is_incomplete || lines.next().is_none_or(|line| line.starts_with(b"{"))
 }
 
 fn parse_json_line(line: usize, text: &str) -> Result<Row, RowError> {

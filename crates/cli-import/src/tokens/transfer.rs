@@ -173,7 +173,8 @@ impl TokenImporter {
         // With `--idle`, each refresh starts a new lifetime. So once the family has been refreshed
         // in Jeton, the expiry in the file no longer applies.
         let is_renewed = self.idle.is_some() && family.generation.0 > 0;
-        if has_ended(&family) || skip_reason == SkipReason::Expired && is_renewed {
+        let is_expiry_outdated = skip_reason == SkipReason::Expired && is_renewed;
+        if has_ended(&family) || is_expiry_outdated {
             return Ok(None);
         }
 

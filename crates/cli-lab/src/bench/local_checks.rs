@@ -21,6 +21,11 @@ use calls::Call;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::{Format, Json, Printout, print_stderr};
 
+/// How long an isolated follower is polled.
+const ISOLATED_POLL_DURATION: Duration = WARMUP;
+/// The sequence number for which [`calls::check`] checks the access token, and not the session.
+const ACCESS_TOKEN_CHECK: u32 = 0;
+
 /// The arguments of `jeton bench local-checks`.
 #[derive(Debug, Clone, Args)]
 pub struct LocalChecksArgs {
@@ -134,20 +139,7 @@ async fn measure_follower_partitions(
         print_stderr(&format!("node {} is cut off", follower + 1));
         cluster.cut_off(Some(follower))?;
 
-        // `WARMUP` serves here as the time for which the follower is polled. The argument 0 selects
-        // the check of the access token.
-        let checks = async {
-            let started_at = Instant::now();
-            let mut last_success = Duration::ZERO;
-            while started_at.elapsed() < WARMUP {
-                if calls::check(&voters[follower], 0, WARMUP / 10).await.is_ok() {
-                    last_success = started_at.elapsed();
-                }
-                sleep(Duration::from_millis(1)).await;
-            }
-            Ok(last_success)
-        };
-
+        let checks = async { Ok(time_until_last_success(&voters[follower]).await) };
         let other_voters = [&voters[..follower], &voters[follower + 1..]].concat();
         let (last_success, logins) = try_join(checks, calls::time_logins(&other_voters)).await?;
         longest_serving = longest_serving.max(last_success);
@@ -159,7 +151,7 @@ async fn measure_follower_partitions(
 
         // Heal the partition, and wait until the follower serves again.
         cluster.cut_off(None)?;
-        calls::check(&voters[follower], 0, STEP_TIMEOUT).await?;
+        calls::check(&voters[follower], ACCESS_TOKEN_CHECK, STEP_TIMEOUT).await?;
         sleep(WARMUP).await;
     }
 
@@ -172,6 +164,20 @@ async fn measure_follower_partitions(
             longest_serving.as_millis(),
             slowest_logout.as_millis()
         )))
+}
+
+/// Polls an isolated follower, and returns how long it still reported the token as active.
+async fn time_until_last_success(follower: &Tenant) -> Duration {
+    let check_timeout = ISOLATED_POLL_DURATION / 10;
+    let started_at = Instant::now();
+    let mut last_success = Duration::ZERO;
+    while started_at.elapsed() < ISOLATED_POLL_DURATION {
+        if calls::check(follower, ACCESS_TOKEN_CHECK, check_timeout).await.is_ok() {
+            last_success = started_at.elapsed();
+        }
+        sleep(Duration::from_millis(1)).await;
+    }
+    last_success
 }
 
 /// Formats a row for each call and setting, and a column for each node.

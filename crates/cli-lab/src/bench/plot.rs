@@ -157,6 +157,15 @@ impl Panel {
         let title = escape_xml(&self.title);
         let _ = writeln!(svg, "<text class=\"name\" x=\"20\" y=\"{}\">{title}</text>", top - 14.0);
 
+        self.draw_axes(svg, &x_axis, &y_axis, bottom);
+        self.draw_series(svg, &x_axis, &y_axis);
+        self.draw_labels(svg, &x_axis, &y_axis, bottom);
+    }
+
+    fn draw_axes(&self, svg: &mut String, x_axis: &Axis, y_axis: &Axis, bottom: f64) {
+        let left = x_axis.from_pixel;
+        let right = x_axis.to_pixel;
+
         // Horizontal grid lines, with the labels of the y axis.
         for tick in &y_axis.ticks {
             let pixel = y_axis.to_pixel(*tick);
@@ -191,9 +200,6 @@ impl Panel {
             "<text x=\"{center_x:.1}\" y=\"{axis_label_y:.1}\" \
              text-anchor=\"middle\">{axis_label}</text>"
         );
-
-        self.draw_series(svg, &x_axis, &y_axis);
-        self.draw_labels(svg, &x_axis, &y_axis, bottom);
     }
 
     /// Draws each series as a line with a dot at every point.

@@ -124,7 +124,8 @@ pub(super) fn best_leader_index(trips: &RoundTrips, nodes: usize) -> usize {
         round_trips.sort_unstable();
         // A call's latency is the longer of two round trips: between its node and the leader, and
         // between the leader and a majority of the nodes.
-        round_trips.iter().map(|trip| round_trips[nodes / 2].max(*trip)).sum::<Duration>()
+        let to_majority = round_trips[nodes / 2];
+        round_trips.iter().map(|trip| to_majority.max(*trip)).sum::<Duration>()
     };
     (0..nodes).min_by_key(total_latency).unwrap_or_default()
 }

@@ -28,7 +28,7 @@ pub enum OauthClientCommand {
     Set {
         /// The client.
         #[command(flatten)]
-        named: ClientArgs,
+        client_args: ClientArgs,
         /// The client can't keep a secret, like an app. It may revoke its own tokens.
         #[arg(long, conflicts_with_all = ["audience", "confidential"])]
         public: bool,
@@ -55,7 +55,7 @@ pub enum OauthClientCommand {
     Delete {
         /// The client.
         #[command(flatten)]
-        named: ClientArgs,
+        client_args: ClientArgs,
     },
     /// Manage a client's secrets.
     Secret {
@@ -72,7 +72,7 @@ pub enum SecretCommand {
     Add {
         /// The client.
         #[command(flatten)]
-        named: ClientArgs,
+        client_args: ClientArgs,
         /// How to create the secret.
         #[command(flatten)]
         options: KeyOptions,
@@ -86,7 +86,7 @@ pub enum SecretCommand {
     Remove {
         /// The client.
         #[command(flatten)]
-        named: ClientArgs,
+        client_args: ClientArgs,
         /// The secret's number, as `oauth-client list` shows it.
         #[arg(value_name = "NUMBER")]
         number: u32,
@@ -132,7 +132,7 @@ pub async fn run(args: ClusterScoped<OauthClientCommand>, format: Format) -> Res
             format.print(&Printout::listing("clients", headings, clients))?;
         }
         OauthClientCommand::Set {
-            named,
+            client_args,
             public,
             confidential,
             audience,
@@ -140,7 +140,7 @@ pub async fn run(args: ClusterScoped<OauthClientCommand>, format: Format) -> Res
             introspect,
             access_token_kind,
         } => {
-            let mut client = find_or_new_client(&admin, &named, timeout).await?;
+            let mut client = find_or_new_client(&admin, &client_args, timeout).await?;
 
             // Each kind of client has default permissions, which explicit flags override below.
             if public {
@@ -171,18 +171,18 @@ pub async fn run(args: ClusterScoped<OauthClientCommand>, format: Format) -> Res
             format.print(&printout(stored_client))?;
 
             if !can_authenticate {
-                let ClientArgs { id, tenant } = named;
+                let ClientArgs { id, tenant } = client_args;
                 print_stderr(&format!(
                     "{id} can't authenticate yet: create a secret with `jeton oauth-client secret \
                      add {id} --tenant {tenant}`"
                 ));
             }
         }
-        OauthClientCommand::Delete { named } => {
-            let client = get_client(&admin, &named, timeout).await?;
+        OauthClientCommand::Delete { client_args } => {
+            let client = get_client(&admin, &client_args, timeout).await?;
             let streams = admin.remove_oauth_client_with_streams(&client, timeout).await?;
-            let removal_printout = Printout::result("REMOVED").field("client", named.id);
-            let removal_printout = removal_printout.field("tenant", named.tenant);
+            let removal_printout = Printout::result("REMOVED").field("client", client_args.id);
+            let removal_printout = removal_printout.field("tenant", client_args.tenant);
             format.print(&removal_printout.and(released_streams::printout(streams)))?;
         }
         OauthClientCommand::Secret { command } => {
@@ -199,8 +199,8 @@ async fn run_secret_command(
     format: Format,
 ) -> Result<()> {
     match command {
-        SecretCommand::Add { named, options, sha256 } => {
-            let mut client = get_client(admin, &named, timeout).await?;
+        SecretCommand::Add { client_args, options, sha256 } => {
+            let mut client = get_client(admin, &client_args, timeout).await?;
             let ends_at = options.apply_expiry(&mut client.secrets);
             // With `--sha256`, the client already has its secret, and this random one is discarded.
             let secret = OauthSecret::random(&OsEntropy)?;
@@ -210,7 +210,7 @@ async fn run_secret_command(
             let stored_client =
                 store_then_register(options.to.as_deref(), secret.reveal(), registration).await?;
 
-            let owner_printout = Printout::default().field("client", named.id);
+            let owner_printout = Printout::default().field("client", client_args.id);
             let file = options.to.as_deref();
             let secret_to_print = (file.is_none() && sha256.is_none()).then(|| secret.reveal());
             format.print(&key_options::add_new_key(
@@ -221,10 +221,13 @@ async fn run_secret_command(
                 file,
             ))
         }
-        SecretCommand::Remove { named, number } => {
-            let mut client = get_client(admin, &named, timeout).await?;
+        SecretCommand::Remove { client_args, number } => {
+            let mut client = get_client(admin, &client_args, timeout).await?;
             if client.secrets.iter().all(|secret| secret.number != number) {
-                return Err(UsageError::error(format!("{} has no secret {number}", named.id)));
+                return Err(UsageError::error(format!(
+                    "{} has no secret {number}",
+                    client_args.id
+                )));
             }
 
             client.secrets.retain(|secret| secret.number != number);

@@ -26,7 +26,7 @@ pub enum StreamCommand {
         id: String,
         /// How the receiver gets its events.
         #[command(flatten)]
-        how: DeliveryArgs,
+        delivery: DeliveryArgs,
         /// The `aud` of the stream's tokens. Default: unchanged, or the stream's name for a new
         /// stream.
         #[arg(long, value_name = "AUDIENCE", default_value = "")]
@@ -135,7 +135,7 @@ pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::R
         }
         StreamCommand::Set {
             id,
-            how,
+            delivery,
             audience,
             events,
             status,
@@ -144,7 +144,7 @@ pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::R
             opaque_subjects,
             authorization_from,
         } => {
-            let delivery = how.into_delivery();
+            let delivery = delivery.into_delivery();
 
             let streams = admin.streams(&tenant, timeout).await?;
             let existing_stream = streams.into_iter().find(|stream| stream.id == id);

@@ -82,7 +82,7 @@ fn arguments_after_double_dash_are_unchanged() {
 
     let Parsed::Lock(args) = cli.expect("valid arguments").command else { panic!("expected lock") };
     let crate::data::lock::LockCommand::Run(run) = args.command else { panic!("expected run") };
-    assert_eq!(run.ask.lock, "-n1ghtly");
+    assert_eq!(run.acquire.lock, "-n1ghtly");
     assert_eq!(run.command, ["ls", "-la", "--output", "json"]);
 }
 

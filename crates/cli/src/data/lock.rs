@@ -91,7 +91,7 @@ pub struct LeaseArgs {
 pub struct RunArgs {
     /// The options for acquiring the lock.
     #[command(flatten)]
-    pub ask: AcquireArgs,
+    pub acquire: AcquireArgs,
     /// How long the command has between SIGTERM and SIGKILL. If the lease can't be renewed: at most
     /// a third of its duration, before it ends.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "5s")]
@@ -156,7 +156,7 @@ pub async fn run(args: TenantScoped<LockCommand>, format: Format) -> Result<Exit
         }
         LockCommand::Run(run) => {
             let tenant = connect_tenant().await?;
-            match acquire(&tenant, &run.ask, timeout).await? {
+            match acquire(&tenant, &run.acquire, timeout).await? {
                 Acquisition::Granted(lease) => run_with_lease(run, lease, timeout, format).await,
                 Acquisition::Held { holder, remaining } => {
                     let reason = jeton_wire::refusal::message(&held_refusal(holder, remaining));
@@ -205,9 +205,9 @@ async fn run_with_lease(
     format: Format,
 ) -> Result<Exit> {
     let mut signals = UnixSignals::termination()?;
-    let variables = [(FENCE_VAR, lease.fence().to_string()), (LOCK_VAR, run.ask.lock.clone())];
+    let variables = [(FENCE_VAR, lease.fence().to_string()), (LOCK_VAR, run.acquire.lock.clone())];
     let kill_after = run.kill_after;
-    let ttl = run.ask.ttl;
+    let ttl = run.acquire.ttl;
     let mut command = GuardedCommand::start(&run.command, variables, kill_after, ttl, format)?;
 
     let mut is_lease_lost = false;

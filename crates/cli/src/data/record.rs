@@ -88,7 +88,7 @@ pub struct RecordKeyArgs {
 pub struct GetArgs {
     /// The record.
     #[command(flatten)]
-    pub one: RecordKeyArgs,
+    pub record: RecordKeyArgs,
     /// Treat the key as an index key, and show the newest record that has it.
     #[arg(long)]
     pub index: bool,
@@ -99,7 +99,7 @@ pub struct GetArgs {
 pub struct UpdateArgs {
     /// The record.
     #[command(flatten)]
-    pub one: RecordKeyArgs,
+    pub record: RecordKeyArgs,
     /// The new value, or `-` to read it from standard input; at most 256 KiB.
     #[arg(long, value_name = "TEXT")]
     pub value: Option<String>,
@@ -126,7 +126,7 @@ pub struct UpdateArgs {
 pub struct PutArgs {
     /// The record.
     #[command(flatten)]
-    pub one: RecordKeyArgs,
+    pub record: RecordKeyArgs,
     /// The value, or `-` to read it from standard input; at most 256 KiB.
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub value: String,
@@ -205,7 +205,7 @@ pub struct FindArgs {
 pub struct LookUpArgs {
     /// The record.
     #[command(flatten)]
-    pub one: RecordKeyArgs,
+    pub record: RecordKeyArgs,
     /// Treat the key as an index key.
     #[arg(long)]
     pub index: bool,
@@ -241,7 +241,7 @@ pub struct DeleteArgs {
 pub struct ConsumeArgs {
     /// The record.
     #[command(flatten)]
-    pub one: RecordKeyArgs,
+    pub record: RecordKeyArgs,
     /// A precondition of the record; may be repeated.
     #[arg(long = "if", value_name = "NAME=VALUE", value_parser = pair)]
     pub preconditions: Vec<(String, String)>,
@@ -306,7 +306,7 @@ async fn execute(args: TenantScoped<RecordCommand>, format: Format) -> Result<Ex
                 tenant.update_record(build_update(&update)?, timeout).await?,
             ))?;
         }
-        RecordCommand::Show(GetArgs { one: RecordKeyArgs { kind, key }, index }) => {
+        RecordCommand::Show(GetArgs { record: RecordKeyArgs { kind, key }, index }) => {
             let key = key.digest()?;
             let consistency = Consistency::Linearizable;
             let read = if index {
@@ -323,11 +323,11 @@ async fn execute(args: TenantScoped<RecordCommand>, format: Format) -> Result<Ex
                 tenant.find_records(&kind, index, page.as_deref(), page_size, timeout).await?;
             format.print(&report::page(response.value))?;
         }
-        RecordCommand::LookUp(LookUpArgs { one, index, guesser }) => {
-            let key = one.key.digest()?;
+        RecordCommand::LookUp(LookUpArgs { record, index, guesser }) => {
+            let key = record.key.digest()?;
             let name = if index { RecordName::Index(key) } else { RecordName::Key(key) };
-            let record = tenant.look_up_record(&one.kind, name, guesser, timeout).await?;
-            format.print(&report::format_record(record))?;
+            let view = tenant.look_up_record(&record.kind, name, guesser, timeout).await?;
+            format.print(&report::format_record(view))?;
         }
         RecordCommand::Delete(delete) => {
             format.print(&run_delete(&tenant, delete, timeout).await?)?;
@@ -392,7 +392,7 @@ fn read_value(text: &str, key: &KeyArg, index: &[KeyArg]) -> Result<Vec<u8>> {
 }
 
 fn build_update(args: &UpdateArgs) -> Result<RecordUpdate> {
-    let RecordKeyArgs { kind, key } = &args.one;
+    let RecordKeyArgs { kind, key } = &args.record;
     let value = args.value.as_ref().map(|text| read_value(text, key, &args.index)).transpose()?;
     // `with!` calls each named builder method whose value is `Some`.
     let mut change = with!(
@@ -412,9 +412,9 @@ fn build_update(args: &UpdateArgs) -> Result<RecordUpdate> {
 }
 
 fn new_record(args: &PutArgs) -> Result<NewRecord> {
-    let value = read_value(&args.value, &args.one.key, &args.index)?;
+    let value = read_value(&args.value, &args.record.key, &args.index)?;
     let mut record = with!(
-        NewRecord::new(&args.one.kind, args.one.key.digest()?).value(value),
+        NewRecord::new(&args.record.kind, args.record.key.digest()?).value(value),
         expires_at = args.expires_at,
         idle = args.idle,
         lifetime = args.lifetime,
@@ -475,7 +475,7 @@ async fn run_consume(
     format: Format,
 ) -> Result<Exit> {
     let mut consumption = with!(
-        Consumption::new(&args.one.kind, args.one.key.digest()?),
+        Consumption::new(&args.record.kind, args.record.key.digest()?),
         family = args.family,
         guesser = args.guesser
     );

@@ -65,7 +65,7 @@ pub enum BackupCommand {
         to: PathBuf,
         /// The passphrase to encrypt the backup with, if any.
         #[command(flatten)]
-        under: PassphraseArgs,
+        passphrase_args: PassphraseArgs,
         /// The node's keys, to check a backup that it has encrypted.
         #[command(flatten)]
         keys: DiskKeys,
@@ -77,7 +77,7 @@ pub enum BackupCommand {
         file: PathBuf,
         /// The passphrase, if the backup is encrypted.
         #[command(flatten)]
-        under: PassphraseArgs,
+        passphrase_args: PassphraseArgs,
         /// The node's keys, if it has encrypted the backup.
         #[command(flatten)]
         keys: DiskKeys,
@@ -90,7 +90,7 @@ pub enum BackupCommand {
         file: PathBuf,
         /// The passphrase, if the backup is encrypted.
         #[command(flatten)]
-        under: PassphraseArgs,
+        passphrase_args: PassphraseArgs,
         /// The keys of the new directory, which may also open the backup.
         #[command(flatten)]
         keys: DiskKeys,
@@ -135,7 +135,7 @@ pub enum BackupCommand {
         selection: RecordSelection,
         /// The passphrase, if the backup is encrypted.
         #[command(flatten)]
-        under: PassphraseArgs,
+        passphrase_args: PassphraseArgs,
         /// The node's keys, if it has encrypted the backup.
         #[command(flatten)]
         keys: DiskKeys,
@@ -157,8 +157,8 @@ fn row_kind_label(kind: &str) -> Option<&'static str> {
 /// Runs a `jeton backup` subcommand and prints its result.
 pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::Result<Exit> {
     let printout = match args.command {
-        BackupCommand::Create { to, under, keys } => {
-            match create(&args.connection, &to, &under, &keys.read()?).await {
+        BackupCommand::Create { to, passphrase_args, keys } => {
+            match create(&args.connection, &to, &passphrase_args, &keys.read()?).await {
                 // The backup's bytes were written to standard output, so print the report to
                 // standard error.
                 Ok(report) if to == Path::new(STDIO_PATH) => {
@@ -172,18 +172,18 @@ pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::
                 Err(error) => return Err(error),
             }
         }
-        BackupCommand::Verify { file, under, keys } => {
-            let source = BackupSource::open(&file, &under)?;
-            // `under` holds the passphrase options. `open` supplies the passphrase or key with
-            // which the closure tries to decrypt the backup.
-            let verified_backup = under
+        BackupCommand::Verify { file, passphrase_args, keys } => {
+            let source = BackupSource::open(&file, &passphrase_args)?;
+            // `open` supplies the passphrase or key with which the closure tries to decrypt the
+            // backup.
+            let verified_backup = passphrase_args
                 .read()?
                 .open(&keys.read()?, |candidate| offline::verify(source.path(), candidate))?;
             printout("WHOLE", &verified_backup).note("The backup is complete and undamaged.")
         }
         BackupCommand::Restore {
             file,
-            under,
+            passphrase_args,
             keys,
             data_dir,
             peer_address,
@@ -204,8 +204,8 @@ pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::
                 encryption_keys: keys.read()?,
             };
 
-            let source = BackupSource::open(&file, &under)?;
-            let passphrase = under.read()?;
+            let source = BackupSource::open(&file, &passphrase_args)?;
+            let passphrase = passphrase_args.read()?;
             progress(&format!("reading all of {}", file.display()));
             let restored = passphrase.open(&options.encryption_keys, |candidate| {
                 offline::restore(source.path(), candidate, &options)
@@ -229,15 +229,15 @@ pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::
             report
                 .note("\nStart this node, then add others with jeton cluster add ADDRESS --voter.")
         }
-        BackupCommand::RestoreTenant { file, tenant, selection, under, keys } => {
+        BackupCommand::RestoreTenant { file, tenant, selection, passphrase_args, keys } => {
             let client = connect::client(&args.connection).await?;
             let tenant = client.tenant(&tenant)?;
 
-            let source = BackupSource::open(&file, &under)?;
+            let source = BackupSource::open(&file, &passphrase_args)?;
             let open_backup = |candidate: Option<&Passphrase>| {
                 TenantRecords::open(source.path(), candidate, tenant.id())
             };
-            let records = under.read()?.open(&keys.read()?, open_backup)?;
+            let records = passphrase_args.read()?.open(&keys.read()?, open_backup)?;
 
             let timeout = args.connection.timeout;
             tenant::restore(records, &client.admin(), &tenant, &selection, timeout).await?

@@ -12,20 +12,28 @@ use rustix::process::geteuid;
 /// The uid and gid that should own a new data directory, copied from an existing directory. `None`
 /// if that directory is missing, or if this process is not root and so can't change ownership.
 #[derive(Debug)]
-pub struct DataOwner(Option<(u32, u32)>);
+pub struct DataOwner(Option<UnixOwner>);
+
+#[derive(Debug, Clone, Copy)]
+struct UnixOwner {
+    user: u32,
+    group: u32,
+}
 
 impl DataOwner {
     /// Reads the owner of an existing directory.
     pub fn from_dir(dir: &Path) -> Self {
         match fs::metadata(dir) {
-            Ok(metadata) if geteuid().is_root() => Self(Some((metadata.uid(), metadata.gid()))),
+            Ok(metadata) if geteuid().is_root() => {
+                Self(Some(UnixOwner { user: metadata.uid(), group: metadata.gid() }))
+            }
             _ => Self(None),
         }
     }
 
     /// Changes the owner of `dir` and its contents recursively.
     pub fn apply_to(&self, dir: &Path) -> anyhow::Result<()> {
-        let Some((user, group)) = self.0 else { return Ok(()) };
+        let Some(UnixOwner { user, group }) = self.0 else { return Ok(()) };
         let result = fs::canonicalize(dir).and_then(|dir| chown_recursive(&dir, user, group));
         result.with_context(|| format!("can't give {} to the user {user}", dir.display()))
     }

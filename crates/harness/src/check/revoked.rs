@@ -50,13 +50,17 @@ fn check_nodes(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
 
 /// Checks that no rotation returned a successor after an acknowledged revocation.
 fn check_successes(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
-    let acknowledged_revocations: Vec<(Position, Call)> =
-        trace.effective_revocations().filter_map(|r| Some((r.acknowledged?, r.call))).collect();
+    let acknowledged_revocations: Vec<(Position, Call)> = trace
+        .effective_revocations()
+        .filter_map(|revocation| Some((revocation.acknowledged?, revocation.call)))
+        .collect();
 
     for rotation in &trace.family.rotations {
         let Some(successor) = rotation.seen.successor() else { continue };
         let violated_revocation = acknowledged_revocations.iter().find(|(revoked_at, call)| {
-            successor.position > *revoked_at || rotation.call.invoked > call.returned
+            let was_applied_later = successor.position > *revoked_at;
+            let was_sent_later = rotation.call.invoked > call.returned;
+            was_applied_later || was_sent_later
         });
         if let Some((revoked_at, _)) = violated_revocation {
             let detail = format!(
@@ -110,11 +114,14 @@ fn has_cause_in_history(
             .family
             .rotations
             .iter()
-            .any(|r| r.caller == Caller::Thief && began_in_time(r.call));
+            .any(|rotation| rotation.caller == Caller::Thief && began_in_time(rotation.call));
     }
     if cause == RevocationCause::CodeReplay {
         let Some(code) = trace.code else { return false };
-        return code.redemptions.iter().any(|r| r.by == Redeemer::Thief && began_in_time(r.call));
+        return code
+            .redemptions
+            .iter()
+            .any(|attempt| attempt.by == Redeemer::Thief && began_in_time(attempt.call));
     }
 
     // A revocation with an unknown outcome may have taken effect at any position.

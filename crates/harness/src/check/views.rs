@@ -1,5 +1,7 @@
 //! Checks that a resource server's view denies access to a revoked user. The view may lag, but it
 //! must deny access once it reports being up to date as of a time after the revocation.
+//!
+//! A *view* is the client library's in-memory copy of a tenant's revocations.
 
 use super::{CheckReport, Rule};
 use crate::history::History;

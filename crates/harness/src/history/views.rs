@@ -1,4 +1,6 @@
 //! Records how long acknowledged revocations took to reach a resource server's local view.
+//!
+//! A *view* is the client library's in-memory copy of a tenant's revocations.
 
 use std::time::Duration;
 

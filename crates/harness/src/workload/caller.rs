@@ -1,4 +1,7 @@
 //! A caller owns some families, and runs random scenarios on them until the workload stops.
+//!
+//! A *scenario* is one use of a family: a plain rotation, a lost response, a theft, a logout, or a
+//! *stampede* (many concurrent refreshes with one token). The workload runs each caller as a task.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -41,10 +44,25 @@ pub(crate) struct Caller {
     families: Vec<OwnedFamily>,
     /// Families that stay idle until a thief presents one of their tokens, ordered by the time of
     /// the theft.
-    planned_thefts: VecDeque<(Instant, OwnedFamily)>,
+    planned_thefts: VecDeque<PlannedTheft>,
     /// The latest period in which the cluster certainly had no outage, because this caller's
     /// successful rotations were at most `OUTAGE_THRESHOLD` apart.
     outage_free: Range<Instant>,
+}
+
+/// What a caller does next with a family.
+enum Scenario {
+    Rotation,
+    LostReply,
+    Stampede,
+    Theft,
+    Logout,
+}
+
+/// A family that stays unused until a thief presents one of its spent tokens.
+struct PlannedTheft {
+    due_at: Instant,
+    family: OwnedFamily,
 }
 
 /// The state of a family after a scenario.
@@ -77,10 +95,9 @@ impl Caller {
     /// Runs until the workload stops. Returns the families that are considered active.
     pub(crate) async fn run(mut self) -> Vec<OwnedFamily> {
         while !self.workload.is_stopped() {
-            if self.planned_thefts.front().is_some_and(|(due, _)| *due <= Instant::now()) {
-                if let Some((due, victim)) = self.planned_thefts.pop_front() {
-                    self.simulate_theft(victim, due - THEFT_DELAY).await;
-                }
+            if let Some(theft) = self.take_due_theft() {
+                let unused_since = theft.due_at - THEFT_DELAY;
+                self.simulate_theft(theft.family, unused_since).await;
                 continue;
             }
 
@@ -97,31 +114,50 @@ impl Caller {
 
         self.families
             .into_iter()
-            .chain(self.planned_thefts.into_iter().map(|(_, family)| family))
+            .chain(self.planned_thefts.into_iter().map(|theft| theft.family))
             .collect()
     }
 
-    async fn run_scenario(&mut self, mut family: OwnedFamily) {
-        let random_per_mille = self.rng.random_range(0..1_000);
+    fn take_due_theft(&mut self) -> Option<PlannedTheft> {
+        if self.planned_thefts.front()?.due_at > Instant::now() {
+            return None;
+        }
+        self.planned_thefts.pop_front()
+    }
+
+    fn choose_scenario(&mut self, family: &OwnedFamily) -> Scenario {
+        let per_mille: u32 = self.rng.random_range(0..1_000);
         let has_thieves = TENANTS[family.tenant].has_thieves;
+        let can_be_stolen = has_thieves && !family.spent_tokens.is_empty();
+
         // Each scenario has a range of the random number. The ranges of stampedes and thefts
         // overlap, because a tenant has only one of these two scenarios.
-        let status = if random_per_mille < LOST_REPLIES_PER_MILLE {
-            self.lose_reply(&mut family).await
-        } else if random_per_mille < LOST_REPLIES_PER_MILLE + STAMPEDES_PER_MILLE && !has_thieves {
-            self.rotate_concurrently(&mut family).await
-        } else if random_per_mille < LOST_REPLIES_PER_MILLE + THEFTS_PER_MILLE
-            && has_thieves
-            && !family.spent_tokens.is_empty()
-        {
-            // Leave the family unused until the grace of its spent tokens has expired. `run` then
-            // presents one of those tokens as a thief.
-            self.planned_thefts.push_back((Instant::now() + THEFT_DELAY, family));
-            return;
-        } else if random_per_mille >= 1_000 - LOGOUTS_PER_MILLE {
-            self.log_out(&family).await
+        if per_mille < LOST_REPLIES_PER_MILLE {
+            Scenario::LostReply
+        } else if !has_thieves && per_mille < LOST_REPLIES_PER_MILLE + STAMPEDES_PER_MILLE {
+            Scenario::Stampede
+        } else if can_be_stolen && per_mille < LOST_REPLIES_PER_MILLE + THEFTS_PER_MILLE {
+            Scenario::Theft
+        } else if per_mille >= 1_000 - LOGOUTS_PER_MILLE {
+            Scenario::Logout
         } else {
-            self.rotate(&mut family).await
+            Scenario::Rotation
+        }
+    }
+
+    async fn run_scenario(&mut self, mut family: OwnedFamily) {
+        let status = match self.choose_scenario(&family) {
+            Scenario::Rotation => self.rotate(&mut family).await,
+            Scenario::LostReply => self.lose_reply(&mut family).await,
+            Scenario::Stampede => self.rotate_concurrently(&mut family).await,
+            Scenario::Logout => self.log_out(&family).await,
+            Scenario::Theft => {
+                // Leave the family unused until the grace of its spent tokens has expired. `run`
+                // then presents one of those tokens as a thief.
+                let due_at = Instant::now() + THEFT_DELAY;
+                self.planned_thefts.push_back(PlannedTheft { due_at, family });
+                return;
+            }
         };
 
         self.keep_or_replace(family, status).await;
@@ -214,8 +250,8 @@ impl Caller {
     async fn simulate_theft(&mut self, mut family: OwnedFamily, unused_since: Instant) {
         // An outage restarts the grace of the most recently spent token. Don't steal that token
         // unless the cluster has since been available long enough for the grace to expire.
-        let may_have_grace =
-            self.outage_free.end < self.outage_free.start.max(unused_since) + RESTARTED_GRACE_MAX;
+        let latest_grace_start = self.outage_free.start.max(unused_since);
+        let may_have_grace = self.outage_free.end < latest_grace_start + RESTARTED_GRACE_MAX;
         let stealable_count = family.spent_tokens.len() - usize::from(may_have_grace);
         if stealable_count == 0 {
             self.families.push(family);

@@ -141,27 +141,8 @@ async fn kill_periodically(
         let mut next_kill_at = Instant::now() + interval.min(plan.duration * 2 / 5);
         while kills == 0 || next_kill_at + plan.downtime + TIME_AFTER_KILL_MIN < ends_at {
             sleep_until(next_kill_at).await;
-            let leader = cluster.leader(RECOVERY_TIMEOUT).await?;
-            let nodes_to_kill = match plan.kill {
-                Kill::Leader => vec![leader],
-                Kill::All => (0..cluster.len()).collect(),
-            };
-            let names: Vec<&str> = nodes_to_kill.iter().map(|node| cluster.name(*node)).collect();
-            let node = names.join(", ");
-
-            recorder.start_gap_measurement();
-            cluster.kill_together(&nodes_to_kill).await?;
+            kill_and_restart(plan, cluster, recorder, notify).await?;
             kills += 1;
-            notify(DrillProgress::Killed { node: node.clone() });
-
-            tokio::time::sleep(plan.downtime).await;
-            for victim in &nodes_to_kill {
-                cluster.restart(*victim)?;
-            }
-            for victim in nodes_to_kill {
-                cluster.wait_node_ready(victim, Instant::now() + RECOVERY_TIMEOUT).await?;
-            }
-            notify(DrillProgress::Recovered { node, unavailable: recorder.stop_gap_measurement() });
             next_kill_at = Instant::now() + interval;
         }
     }
@@ -174,4 +155,35 @@ async fn kill_periodically(
         sleep(COVERAGE_POLL_INTERVAL).await;
     }
     Ok(kills)
+}
+
+/// Kills the leader or all nodes, restarts them after the plan's downtime, and waits until they are
+/// ready again.
+async fn kill_and_restart(
+    plan: &Plan,
+    cluster: &mut Cluster,
+    recorder: &Recorder,
+    notify: &impl Fn(DrillProgress),
+) -> Result<()> {
+    let leader = cluster.leader(RECOVERY_TIMEOUT).await?;
+    let nodes_to_kill = match plan.kill {
+        Kill::Leader => vec![leader],
+        Kill::All => (0..cluster.len()).collect(),
+    };
+    let names: Vec<&str> = nodes_to_kill.iter().map(|node| cluster.name(*node)).collect();
+    let node = names.join(", ");
+
+    recorder.start_gap_measurement();
+    cluster.kill_together(&nodes_to_kill).await?;
+    notify(DrillProgress::Killed { node: node.clone() });
+
+    tokio::time::sleep(plan.downtime).await;
+    for victim in &nodes_to_kill {
+        cluster.restart(*victim)?;
+    }
+    for victim in nodes_to_kill {
+        cluster.wait_node_ready(victim, Instant::now() + RECOVERY_TIMEOUT).await?;
+    }
+    notify(DrillProgress::Recovered { node, unavailable: recorder.stop_gap_measurement() });
+    Ok(())
 }

@@ -1,4 +1,7 @@
 //! `jeton cluster status`: shows the cluster as one node sees it.
+//!
+//! A member's *level* is the newest version of the data format that it knows. The cluster raises
+//! its own level only when all members know the new one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -69,38 +72,7 @@ pub fn printout(status: ClusterStatus) -> Printout {
 
     let problems =
         status.problems.into_iter().map(|problem| ProblemReport::from(problem).printout());
-    let members = status.members.iter().map(|member| {
-        let round_trips = member.round_trips.iter().map(|(node, round_trip)| {
-            Printout::default().json("node_id", *node).json("micros", round_trip.as_micros() as u64)
-        });
-        Printout::default()
-            .json("node_id", member.node_id)
-            .json("role", role(member))
-            .json("peer_address", &*member.peer_address)
-            .json("client_address", &*member.client_address)
-            .json("lag_entries", member.lag_entries)
-            .json("lag_ms", member.lag.map(|lag| lag.as_millis() as u64))
-            .json("healthy", member.healthy)
-            .json("clock_skew_ms", member.clock_skew_ms)
-            .json("level", member.level)
-            .json("reachable", member.reachable)
-            .json("silent_ms", member.silent.map(|silent| silent.as_millis() as u64))
-            .json("disk_full", member.disk_full)
-            .json("name", member.name.as_deref())
-            .json("version", member.version.as_deref())
-            .json("up_ms", member.report.up_ms)
-            .json("cpu_ms", member.report.cpu_ms)
-            .json("encrypted", member.report.encrypted)
-            .json("files_to_replace", member.report.files_to_replace)
-            .json("disk_free_bytes", member.report.disk_free_bytes)
-            .json("backup_at_unix_ms", member.report.backup_at_unix_ms)
-            .json("checks_local", member.checks.checks_local)
-            .json("checks_by_round", member.checks.checks_by_round)
-            .json("awaited_node_id", member.checks.awaited_node_id)
-            .json("awaited_ms", member.checks.awaited_ms)
-            .json("leader_priority", member.leader_priority)
-            .json("round_trips", round_trips.collect::<Json>())
-    });
+    let members = status.members.iter().map(member_json);
     let digests = status.digests.into_iter().map(|(position, digest)| {
         Printout::default().json("position", position.to_string()).json("digest", digest)
     });
@@ -135,6 +107,39 @@ pub fn printout(status: ClusterStatus) -> Printout {
         .json("local_record_kinds", status.local_checks.unwrap_or_default())
         .json("members", members.collect::<Json>())
         .json("digests", digests.collect::<Json>())
+}
+
+fn member_json(member: &Member) -> Printout {
+    let round_trips = member.round_trips.iter().map(|(node, round_trip)| {
+        Printout::default().json("node_id", *node).json("micros", round_trip.as_micros() as u64)
+    });
+    Printout::default()
+        .json("node_id", member.node_id)
+        .json("role", role(member))
+        .json("peer_address", &*member.peer_address)
+        .json("client_address", &*member.client_address)
+        .json("lag_entries", member.lag_entries)
+        .json("lag_ms", member.lag.map(|lag| lag.as_millis() as u64))
+        .json("healthy", member.healthy)
+        .json("clock_skew_ms", member.clock_skew_ms)
+        .json("level", member.level)
+        .json("reachable", member.reachable)
+        .json("silent_ms", member.silent.map(|silent| silent.as_millis() as u64))
+        .json("disk_full", member.disk_full)
+        .json("name", member.name.as_deref())
+        .json("version", member.version.as_deref())
+        .json("up_ms", member.report.up_ms)
+        .json("cpu_ms", member.report.cpu_ms)
+        .json("encrypted", member.report.encrypted)
+        .json("files_to_replace", member.report.files_to_replace)
+        .json("disk_free_bytes", member.report.disk_free_bytes)
+        .json("backup_at_unix_ms", member.report.backup_at_unix_ms)
+        .json("checks_local", member.checks.checks_local)
+        .json("checks_by_round", member.checks.checks_by_round)
+        .json("awaited_node_id", member.checks.awaited_node_id)
+        .json("awaited_ms", member.checks.awaited_ms)
+        .json("leader_priority", member.leader_priority)
+        .json("round_trips", round_trips.collect::<Json>())
 }
 
 pub fn role(member: &Member) -> &'static str {
