@@ -6,6 +6,7 @@ pub(crate) mod digests;
 pub(crate) mod distances;
 mod fitness;
 pub(crate) mod liveness;
+mod packet_tests;
 mod promises;
 pub(crate) mod quorum;
 mod response_times;
@@ -54,6 +55,7 @@ use digests::ReportedDigests;
 use distances::RoundTripTimes;
 use fitness::LeaderFitness;
 use liveness::Liveness;
+use packet_tests::PacketTestFailures;
 use promises::CommitPromises;
 use quorum::QueryLimiter;
 use response_times::ResponseTimes;
@@ -89,6 +91,7 @@ pub(crate) struct Replica {
     commit_promises: CommitPromises,
     chosen_leader: ChosenLeader,
     fitness: LeaderFitness,
+    packet_test_failures: PacketTestFailures,
     /// The newest vote that another leader's heartbeat has carried.
     heartbeat_vote: watch::Sender<Option<Vote>>,
     yield_state: OlderClusterState,
@@ -192,6 +195,7 @@ impl Replica {
             commit_promises: CommitPromises::default(),
             chosen_leader: ChosenLeader::default(),
             fitness: LeaderFitness::default(),
+            packet_test_failures: PacketTestFailures::default(),
             is_outdated: AtomicBool::new(false),
             heartbeat_vote: watch::Sender::default(),
             yield_state,

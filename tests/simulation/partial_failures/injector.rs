@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use futures::future::try_join;
 use jeton_client::admin::{ClusterStatus, SettingsChange};
 use jeton_client::{NewFamily, NewRecord, digest};
 use jeton_harness::availability::{TimeLimits, Topology};
@@ -16,7 +17,7 @@ use rand::{Rng as _, RngCore as _};
 use tokio::time::sleep;
 
 use super::scenario::{FaultKind, PartialFault, Target};
-use super::wait_until;
+use super::{RECOVERY_TIMEOUT, wait_until};
 use crate::callers::{CALL_TIMEOUT, Callers, TENANT, connect};
 use crate::control::FaultRequest;
 use crate::node::{DATA_DIR, FOREIGN_HOST, Machine};
@@ -34,6 +35,8 @@ const BULK_RECORD_BYTES: usize = 30_000;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 /// A leader whose disk hung must not get the leadership back within this time.
 const RETURN_DELAY_MIN: Duration = Duration::from_secs(60);
+/// The time in which a node writes a base file, receives a part of one, or notices a broken link.
+const TRANSFER_STEP_TIME: Duration = Duration::from_secs(4);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// The time in which a follower acknowledges a committed entry.
 const REPLICATION_DELAY: Duration = Duration::from_secs(1);
@@ -97,6 +100,7 @@ impl<'c> PartialFaultInjector<'c> {
             }
             FaultKind::Stopped => self.stop(node).await,
             FaultKind::SlowCatchUp => self.catch_up_slowly(node).await?,
+            FaultKind::InterruptedTransfer => self.replace_slowly(leader, node).await?,
             FaultKind::BriefHang => self.hang_briefly(node).await?,
             FaultKind::OlderDisk => self.set_disk_back(node).await?,
             FaultKind::UnreadableSector => self.break_sector(node).await?,
@@ -156,6 +160,39 @@ impl<'c> PartialFaultInjector<'c> {
         Ok(())
     }
 
+    /// Replaces a follower behind slow links, so that it needs the leader's base file.
+    async fn replace_slowly(&self, leader: usize, node: usize) -> Result<()> {
+        self.write_records(BULK_RECORDS * 2).await?;
+        sleep(TRANSFER_STEP_TIME).await;
+        let id = self.status(node).await.context("the follower doesn't respond")?.node_id;
+        let member = OutdatedMember { node, id };
+        self.slow_down_links(node);
+        try_join(self.replace(&member), self.interrupt_transfer(leader, node)).await.map(drop)
+    }
+
+    /// Interrupts the transfer of a base file until the leader has a newer one, and checks that the
+    /// transfer then continues with the same file.
+    async fn interrupt_transfer(&self, leader: usize, node: usize) -> Result<()> {
+        let partial_file =
+            || self.state_files(node).into_iter().find(|name| name.ends_with(".part"));
+        let has_begun = wait_until(CATCH_UP_TIMEOUT, async || partial_file().is_some()).await;
+        ensure!(has_begun, "node {node} receives no base file");
+        let first_file = partial_file();
+        let first_base = self.newest_base(leader)?;
+        sleep(TRANSFER_STEP_TIME).await;
+
+        lose_large_packets(leader, node);
+        self.write_records(BULK_RECORDS * 3).await?;
+        sleep(TRANSFER_STEP_TIME).await;
+        ensure!(self.newest_base(leader)? != first_base, "the leader writes no new base file");
+        links::impair(leader, node, |link| link.packet_bytes_max = None);
+
+        wait_until(CATCH_UP_TIMEOUT, async || partial_file() != first_file).await;
+        ensure!(partial_file().is_none(), "node {node} doesn't finish its first base file");
+        links::repair_all();
+        Ok(())
+    }
+
     /// Makes the leader hand over, and checks that the leadership doesn't swing back.
     async fn hang_briefly(&self, node: usize) -> Result<()> {
         let leads = async || {
@@ -211,13 +248,8 @@ impl<'c> PartialFaultInjector<'c> {
         ensure!(wait_until(CALL_TIMEOUT, has_base).await, "node {node} writes no base file");
         self.request(FaultRequest::Stop(node)).await;
 
-        let disk = self.machine(node).disk();
-        let dir = Path::new(DATA_DIR).join("state");
-        let mut names = disk.list(&dir)?;
-        names.retain(|name| name.starts_with("base-") && !name.contains('.'));
-        let base = dir.join(names.iter().max().context("the base file is gone")?);
         // A start reads the header even if the file has an index.
-        disk.break_sector(&base, 0);
+        self.machine(node).disk().break_sector(&self.newest_base(node)?, 0);
 
         self.request(FaultRequest::Start(node)).await;
         let is_repaired = wait_until(self.limits.notice, async || self.is_ready(node).await).await;
@@ -260,7 +292,7 @@ impl<'c> PartialFaultInjector<'c> {
             let _ = admin.add_member(&address, is_voter, CALL_TIMEOUT).await;
             self.is_ready(node).await
         };
-        ensure!(wait_until(CALL_TIMEOUT, is_added).await, "node {node} can't be added again");
+        ensure!(wait_until(RECOVERY_TIMEOUT, is_added).await, "node {node} can't be added again");
         self.callers.control.member_changes.set(2);
         Ok(())
     }
@@ -275,6 +307,16 @@ impl<'c> PartialFaultInjector<'c> {
             tenant.put_record(record, CALL_TIMEOUT).await.context("can't write a large record")?;
         }
         Ok(())
+    }
+
+    fn state_files(&self, node: usize) -> Vec<String> {
+        self.machine(node).disk().list(&state_dir()).unwrap_or_default()
+    }
+
+    fn newest_base(&self, node: usize) -> Result<PathBuf> {
+        let mut names = self.state_files(node);
+        names.retain(|name| name.starts_with("base-") && !name.contains('.'));
+        Ok(state_dir().join(names.iter().max().context("there is no base file")?))
     }
 
     async fn status(&self, node: usize) -> Option<ClusterStatus> {
@@ -305,6 +347,10 @@ impl<'c> PartialFaultInjector<'c> {
         let nodes = (1..=self.machines.len()).filter(|node| !excluded.contains(node));
         choose(|rng| nodes.choose(rng)).expect("a cluster has at least three nodes")
     }
+}
+
+fn state_dir() -> PathBuf {
+    Path::new(DATA_DIR).join("state")
 }
 
 fn lose_large_packets(from: usize, to: usize) {

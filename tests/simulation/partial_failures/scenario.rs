@@ -38,6 +38,9 @@ pub enum FaultKind {
     Stopped,
     /// The node misses a part of the log, and returns behind slow links.
     SlowCatchUp,
+    /// A follower is replaced behind slow links that break repeatedly, while the leader writes new
+    /// base files.
+    InterruptedTransfer,
     /// The leader's disk hangs until another node leads.
     BriefHang,
     /// A follower restarts from an older copy of its disk.
@@ -118,13 +121,7 @@ impl Scenario {
             Timing::Local => TimeLimits::LOCAL,
             Timing::Regions => TimeLimits::REGIONS,
         };
-        // A leader that only fails to receive large packets still serves its own callers.
-        let is_one_sided = self.first_fault.kind == FaultKind::LargePacketsTo;
-        if self.second_fault.is_some() || is_one_sided {
-            limits.with_slow_failover()
-        } else {
-            limits
-        }
+        if self.second_fault.is_some() { limits.with_slow_failover() } else { limits }
     }
 
     /// Returns whether the faults are so mild that the cluster must not react to them.
@@ -153,6 +150,7 @@ impl Scenario {
                 priorities: vec![2, 1, 1],
                 ..Self::single(FaultKind::BriefHang, Target::Leader)
             },
+            12 => Self::single(FaultKind::InterruptedTransfer, Target::Follower),
             _ => Self {
                 duration: Duration::from_secs(600),
                 ..Self::single(FaultKind::PacketLoss, Target::Leader)

@@ -27,7 +27,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use jeton_core::ids::{ClusterId, DurationMs};
+use jeton_core::ids::{ClusterId, DurationMs, UnixMs};
 use jeton_core::read;
 use tokio::time::{Instant, sleep};
 
@@ -55,8 +55,18 @@ const LOGIN_REFUSAL_DURATION: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a cluster counts as new after it was formed, restored or recovered.
 const NEW_CLUSTER_AGE_MAX: DurationMs = DurationMs::from_secs(3600);
+/// The number of tenants by whose creation times two clusters recognize copies of the same data.
+const COMPARED_TENANTS_MAX: usize = 32;
 
 impl HealthMonitor {
+    /// Returns the creation times of the first tenants, or none if the state can't be read.
+    pub(crate) fn tenants_created_at(&self) -> Vec<UnixMs> {
+        let tenants =
+            self.replica.with_view(|rows, _| read::tenants(rows, None, COMPARED_TENANTS_MAX));
+        let Ok(Ok(tenants)) = tenants else { return Vec::new() };
+        tenants.iter().map(|tenant| tenant.created_at).collect()
+    }
+
     /// Returns the other clusters at the addresses of this node's `--join` and of its members.
     pub(crate) fn clusters_seen(&self) -> Vec<ClusterId> {
         self.sightings.lock().clusters()
@@ -235,6 +245,18 @@ impl HealthMonitor {
         troubles
     }
 
+    /// Returns whether this cluster was restored or recovered from data that `other` also holds.
+    fn is_copy_of(&self, other: &ClusterView) -> bool {
+        let own_times = self.tenants_created_at();
+        self.was_restored() && own_times.iter().any(|time| other.tenants_created_at.contains(time))
+    }
+
+    /// Returns whether this cluster was restored or recovered. Both raise the offset of positions.
+    fn was_restored(&self) -> bool {
+        self.replica.progress().position_base.load(Ordering::Acquire) > 0
+    }
+
+    /// Decides whether `cluster`, which has sent `response`, belongs to this deployment.
     fn relation_to(
         &self,
         cluster: ClusterId,
@@ -245,14 +267,14 @@ impl HealthMonitor {
         let is_mutual = response.view.clusters_seen.contains(&self.replica.cluster());
         let searches = self.sightings.lock().streak(cluster).saturating_add(1);
         let is_new_cluster = self.is_new_cluster();
-        let relation = Evidence { address, is_mutual, is_new_cluster, searches }.relation();
+        let is_copy = self.is_copy_of(&response.view);
+        let relation =
+            Evidence { address, is_mutual, is_copy, is_new_cluster, searches }.relation();
 
         // A cluster that yields must not resume merely because it is no longer new.
-        if relation == Relation::Unrelated
-            && address == AddressOwner::Unknown
-            && (self.replica.yield_state().is_known_double(cluster)
-                || !self.older_clusters().is_empty())
-        {
+        let has_yielded = self.replica.yield_state().is_known_double(cluster)
+            || !self.older_clusters().is_empty();
+        if has_yielded && relation == Relation::Unrelated && address == AddressOwner::Unknown {
             return Relation::ProbableDouble;
         }
         relation
@@ -283,11 +305,10 @@ impl HealthMonitor {
         other: &ClusterView,
     ) -> Trouble {
         let must_defer = relation != Relation::Unrelated && self.must_defer_to(cluster, other);
-        // Only a cluster that was neither restored nor recovered can be an accidental duplicate. In
-        // such a cluster `position_base`, the offset of all positions, is 0.
+        // Only a cluster that was neither restored nor recovered can be an accidental duplicate.
         let is_duplicate = must_defer
             && relation == Relation::Double
-            && self.replica.progress().position_base.load(Ordering::Acquire) == 0
+            && !self.was_restored()
             && (other.has_logins || self.has_no_logins());
         if is_duplicate {
             self.replica.yield_state().yield_to(cluster);

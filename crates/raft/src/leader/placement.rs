@@ -4,14 +4,10 @@
 //! better and has been healthy for a while. It doesn't move away from a leader that an operator has
 //! chosen, or while the voters run different releases. After a transfer that failed or didn't last,
 //! the leader backs off.
-//!
-//! One case is urgent, and overrides an operator's choice: a leader that receives no large packets
-//! commits its own callers' writes, but its followers can't forward theirs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::future::join;
 use tokio::time::{Instant, sleep};
 
 use super::transfer::{LeaderTransfer, SUCCESSOR_LAG_MAX};
@@ -25,43 +21,10 @@ use crate::types::NodeId;
 const PLACEMENT_DELAY: Duration = Duration::from_secs(30);
 /// The longest pause after transfers that failed or didn't last.
 const PLACEMENT_BACKOFF_MAX: Duration = Duration::from_secs(16 * 60);
-/// How long a leader may lack working links with a majority while another voter has them. A node
-/// that has just started measures and reports its links in less time.
-const ISOLATION_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Moves the leadership for as long as the node runs.
-pub(crate) async fn run(replica: &Replica, transfer: &LeaderTransfer) {
-    join(move_to_better_voter(replica, transfer), leave_isolated_leader(replica, transfer)).await;
-}
-
-/// Transfers the leadership after this leader has been isolated for [`ISOLATION_TIMEOUT`].
-async fn leave_isolated_leader(replica: &Replica, transfer: &LeaderTransfer) {
-    let mut isolated_for = Duration::ZERO;
-    loop {
-        sleep(REPORT_INTERVAL).await;
-        if replica.leads()
-            && let Some(heir) = replica.candidates().replacement_for_isolated(replica.id())
-            && is_eligible(replica, heir)
-        {
-            if isolated_for >= ISOLATION_TIMEOUT && !transfer.step_down_backoff.is_active() {
-                tracing::warn!(
-                    heir,
-                    "the leader has no working links with a majority: it hands over. Check \
-                     whether this host's network loses large packets"
-                );
-                transfer.step_down_backoff.start();
-                transfer.hand_over_to(heir).await;
-            }
-            isolated_for += REPORT_INTERVAL;
-        } else {
-            isolated_for = Duration::ZERO;
-        }
-    }
-}
 
 /// While this node is the leader, transfers the leadership to a voter that has been better suited
 /// to lead for [`PLACEMENT_DELAY`].
-async fn move_to_better_voter(replica: &Replica, transfer: &LeaderTransfer) {
+pub(crate) async fn run(replica: &Replica, transfer: &LeaderTransfer) {
     let mut better_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
     let backoff = Backoff::new(PLACEMENT_DELAY, PLACEMENT_BACKOFF_MAX);
     loop {
@@ -82,17 +45,17 @@ async fn move_to_better_voter(replica: &Replica, transfer: &LeaderTransfer) {
 
         let best_candidate =
             better_since.iter().min_by_key(|(node, since)| (candidates.rank(**node), **since));
-        if let Some((&heir, since)) = best_candidate
+        if let Some((&successor, since)) = best_candidate
             && since.elapsed() >= PLACEMENT_DELAY
         {
             tracing::info!(
-                heir,
+                heir = successor,
                 "the leader hands over to a voter with more links, lower latency or higher priority"
             );
-            transfer.hand_over_to(heir).await;
+            transfer.hand_over_to(successor).await;
             better_since.clear();
             sleep(PLACEMENT_DELAY).await;
-            if !replica.leadership().follows(heir) {
+            if !replica.leadership().follows(successor) {
                 backoff.start();
             }
         }

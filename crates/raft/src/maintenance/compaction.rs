@@ -35,9 +35,9 @@ use crate::write::disk_space::{DiskFullPeriod, DiskSpace};
 
 /// The interval at which the node checks whether a compaction is due.
 const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum size of the log that is retained for lagging members. The retained log also never
-/// takes more than half of the available disk space. A member that needs older entries receives the
-/// base file as a snapshot.
+/// The maximum size of the log that is retained for a member that makes no progress. A member that
+/// needs older entries receives the base file as a snapshot. The limit doesn't apply while a member
+/// catches up, or a long transfer of one base file would be followed by the next.
 const RETAINED_LOG_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// Target maximum for the size of the log written since the last base file. The size matters
 /// because a new member has to replay all entries after the base file.
@@ -352,28 +352,34 @@ impl Compaction {
             return base;
         }
 
-        let slowest_match_index = {
-            let metrics = self.replica.raft().metrics();
-            let metrics = metrics.borrow_watched();
-            let Some(replication) = &metrics.replication else { return base };
-            replication.values().map(|id| id.as_ref().map_or(0, |id| id.index())).min()
-        };
-        let Some(slowest_match_index) = slowest_match_index else { return base };
+        let replication = self.replica.raft().metrics().borrow_watched().replication.clone();
+        let Some(replication) = replication else { return base };
+        let affordable_bytes = self.affordable_log_bytes();
 
-        // Keep the log entries that the slowest member has not received yet, as far as they fit
-        // into the size limit for the retained log.
-        let first_retained = self.replica.log().first_within(self.retained_log_bytes());
-        base.min(slowest_match_index.max(first_retained.saturating_sub(1)))
+        // Keep the entries that a member has not received yet, as far as they fit into its limit.
+        let mut purge_index = base;
+        for (node, acknowledged) in replication {
+            let match_index = acknowledged.map_or(0, |id| id.index());
+            let acknowledgements = self.replica.peers().acknowledgements();
+            let retained_bytes = if acknowledgements.sample_progress(node, match_index) {
+                affordable_bytes
+            } else {
+                affordable_bytes.min(RETAINED_LOG_BYTES_MAX)
+            };
+            let first_retained = self.replica.log().first_within(retained_bytes);
+            purge_index = purge_index.min(match_index.max(first_retained.saturating_sub(1)));
+        }
+        purge_index
     }
 
-    /// Returns how much log to retain for lagging members: at most half of the available space.
-    fn retained_log_bytes(&self) -> u64 {
+    /// Returns the most log that may be retained for lagging members: half of the available space.
+    fn affordable_log_bytes(&self) -> u64 {
         let free =
             self.replica.disk().free_bytes(&self.replica.config().data_dir).unwrap_or(u64::MAX);
         let free =
             free.saturating_sub(self.replica.state().reserved_disk_bytes().load(Ordering::Acquire));
         // The space that the log already occupies counts as available.
-        RETAINED_LOG_BYTES_MAX.min(free.saturating_add(self.replica.log().bytes_since(0)) / 2)
+        free.saturating_add(self.replica.log().bytes_since(0)) / 2
     }
 }
 

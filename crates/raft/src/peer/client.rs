@@ -319,7 +319,8 @@ impl Peers {
         matches!(response, Ok(Ok(PersistedVote::Vote(_)))).then(|| sent_at.elapsed())
     }
 
-    /// Sends a member a request that fills whole packets, and returns whether it has arrived.
+    /// Sends a member a request that fills whole packets, and returns whether the response has
+    /// arrived. The response is equally large, unless the member runs release 0.3.0 or older.
     pub(crate) async fn test_large_packets(
         &self,
         to: NodeId,

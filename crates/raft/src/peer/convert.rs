@@ -6,7 +6,7 @@ pub(crate) mod health;
 use std::fmt;
 
 use bytes::Bytes;
-use jeton_core::ids::{ClusterId, Position};
+use jeton_core::ids::{ClusterId, Position, UnixMs};
 use jeton_core::level::Level;
 use jeton_core::reply::StateDigest;
 use jeton_storage::data_dir::Incarnation;
@@ -346,8 +346,16 @@ fn identity_from_pb(cluster: &[u8], node: NodeId) -> DecodeResult<Identity> {
 }
 
 pub(crate) fn probe_response_to_pb(probe: &ProbeResponse) -> pb::ProbeResponse {
-    let ClusterView { members, leader, begins_at, serves, has_logins, yielded_to, clusters_seen } =
-        &probe.view;
+    let ClusterView {
+        members,
+        leader,
+        begins_at,
+        serves,
+        has_logins,
+        yielded_to,
+        clusters_seen,
+        tenants_created_at,
+    } = &probe.view;
     let cluster = probe.identity.map(|identity| Bytes::copy_from_slice(&identity.cluster.0));
     pb::ProbeResponse {
         cluster_id: cluster.unwrap_or_default(),
@@ -363,6 +371,7 @@ pub(crate) fn probe_response_to_pb(probe: &ProbeResponse) -> pb::ProbeResponse {
         serves: *serves,
         has_logins: *has_logins,
         clusters_seen: clusters_seen.iter().map(|seen| Bytes::copy_from_slice(&seen.0)).collect(),
+        tenants_created_unix_ms: tenants_created_at.iter().map(|time| time.0).collect(),
         yielded_to: yielded_to.map(|older| Bytes::copy_from_slice(&older.0)).unwrap_or_default(),
     }
 }
@@ -397,6 +406,7 @@ pub(crate) fn probe_response_from_pb(probe: pb::ProbeResponse) -> DecodeResult<P
             has_logins: probe.has_logins,
             yielded_to,
             clusters_seen,
+            tenants_created_at: probe.tenants_created_unix_ms.into_iter().map(UnixMs).collect(),
         },
     })
 }

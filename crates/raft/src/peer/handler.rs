@@ -188,6 +188,9 @@ pub struct ClusterView {
     pub yielded_to: Option<ClusterId>,
     /// The other clusters that this node finds at the addresses of its `--join` and its members.
     pub clusters_seen: Vec<ClusterId>,
+    /// When some of the cluster's tenants were created. A restore or a recovery keeps these times,
+    /// so they reveal that two clusters hold copies of the same data.
+    pub tenants_created_at: Vec<UnixMs>,
 }
 
 /// The reason why a node can't provide a read index.

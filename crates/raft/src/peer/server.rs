@@ -325,10 +325,10 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         let (node, _) = self.authorize_request(&request)?;
         let handler = node.handler.clone();
         let responses = request.into_inner().map(move |query| {
-            query?;
+            let padding = query?.padding;
             let vote =
                 handler.persisted_vote().map_err(|error| Status::unavailable(error.to_string()))?;
-            Ok(pb::HeldVoteResponse { vote: vote.as_ref().map(vote_to_pb) })
+            Ok(pb::HeldVoteResponse { vote: vote.as_ref().map(vote_to_pb), padding })
         });
         Ok(Response::new(responses.take_until(self.wait_for_stop()).boxed()))
     }

@@ -66,20 +66,6 @@ impl LeaderCandidates {
         report.round_trips.iter().all(|link| link.node_id != to)
     }
 
-    /// If `leader` has no working links with a majority, returns the best voter that has.
-    pub(crate) fn replacement_for_isolated(&self, leader: NodeId) -> Option<NodeId> {
-        let reaches_majority = |node: NodeId| self.reach(node) > self.voter_count / 2;
-        if reaches_majority(leader) {
-            return None;
-        }
-        let has_working_disk =
-            |node: NodeId| self.report(node).is_some_and(|report| !report.sync_stalled);
-        let voters = self.reports.keys().copied();
-        voters
-            .filter(|node| reaches_majority(*node) && has_working_disk(*node))
-            .min_by_key(|node| self.rank(*node))
-    }
-
     /// Whether `node` has reported that it serves, and that its disk keeps up.
     pub(crate) fn is_ready(&self, node: NodeId) -> bool {
         self.report(node).is_some_and(|report| report.ready && !report.sync_stalled)
@@ -248,18 +234,6 @@ mod tests {
         // As the leader, the centre has no report of voter 3.
         voters.reports.remove(&3);
         assert_eq!(better_leaders(&voters, 1), [2]);
-    }
-
-    #[test]
-    fn leader_that_receives_no_large_packets_is_replaced() {
-        let mut voters = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[2, 1, 1]);
-        report_mut(&mut voters, 1).round_trips.retain(|link| link.node_id != 1);
-        report_mut(&mut voters, 2).round_trips.retain(|link| link.node_id == 3);
-        assert_eq!(voters.replacement_for_isolated(1), None);
-
-        report_mut(&mut voters, 3).round_trips.retain(|link| link.node_id == 2);
-        assert_eq!(voters.replacement_for_isolated(1), Some(2));
-        assert!(better_leaders(&voters, 2).is_empty());
     }
 
     #[test]

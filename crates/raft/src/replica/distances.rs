@@ -25,10 +25,6 @@ pub(crate) const REMOTE_ROUND_TRIP_MIN: Duration = Duration::from_millis(6);
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
 /// A link counts as cut if the member has not responded for this long.
 const LINK_TIMEOUT: Duration = Duration::from_secs(3);
-/// Interval and timeout of the tests for lost large packets.
-const PACKET_TEST_INTERVAL: Duration = Duration::from_secs(2);
-/// A link counts as cut after this many failed tests in a row, although small packets get through.
-const FAILED_PACKET_TESTS_MAX: u32 = 3;
 /// Number of round-trip samples kept per member. The shortest sample is used, because longer
 /// samples include scheduling delays.
 const SAMPLES_MAX: usize = 30;
@@ -47,8 +43,6 @@ pub(crate) struct RoundTripTimes {
     samples: Mutex<BTreeMap<NodeId, VecDeque<Duration>>>,
     /// When each member last responded.
     responded_at: Mutex<BTreeMap<NodeId, Instant>>,
-    /// For each member, the number of consecutive tests in which only the large packets were lost.
-    failed_packet_tests: Mutex<BTreeMap<NodeId, u32>>,
     /// See [`Self::call_latency`].
     call_latency_micros: AtomicU32,
 }
@@ -108,9 +102,7 @@ impl RoundTripTimes {
         let nodes: Vec<NodeId> = self.samples.lock().keys().copied().collect();
         let mut round_trips = Vec::new();
         for node_id in nodes {
-            let failed_tests = self.failed_packet_tests.lock().get(&node_id).copied().unwrap_or(0);
-            let is_reached = (self.responds(node_id) && failed_tests < FAILED_PACKET_TESTS_MAX)
-                || Fault::StaleLinks.is_planted();
+            let is_reached = self.responds(node_id) || Fault::StaleLinks.is_planted();
             if is_reached && let Some(round_trip) = self.round_trip_to(node_id) {
                 round_trips.push(RoundTrip { node_id, micros: micros(round_trip) });
             }
@@ -119,7 +111,7 @@ impl RoundTripTimes {
     }
 
     /// Whether `node` has lately responded to a small request.
-    fn responds(&self, node: NodeId) -> bool {
+    pub(super) fn responds(&self, node: NodeId) -> bool {
         self.responded_at.lock().get(&node).is_some_and(|at| at.elapsed() < LINK_TIMEOUT)
     }
 
@@ -201,38 +193,6 @@ impl Replica {
             let reachable = results.into_iter().flatten().collect();
             self.round_trip_times.update_call_latency(self.id(), &self.leadership(), reachable);
             sleep_until(deadline).await;
-        }
-    }
-
-    /// Tests the links to the members for lost large packets, for as long as the node runs. A
-    /// follower sends few large packets, so such a fault would otherwise show only once it leads.
-    pub(crate) async fn run_packet_tests(&self) {
-        loop {
-            let next_test_at = Instant::now() + PACKET_TEST_INTERVAL;
-            let members = self.leadership().members;
-            join_all(members.iter().map(|(node, member)| self.test_link(*node, member))).await;
-            sleep_until(next_test_at).await;
-        }
-    }
-
-    async fn test_link(&self, node: NodeId, member: &Member) {
-        let times = &self.round_trip_times;
-        let has_failed = times.responds(node)
-            && !self.peers.test_large_packets(node, member, PACKET_TEST_INTERVAL).await;
-
-        let mut failed_tests = times.failed_packet_tests.lock();
-        if !has_failed {
-            failed_tests.remove(&node);
-            return;
-        }
-        let count = failed_tests.entry(node).or_default();
-        *count = count.saturating_add(1);
-        if *count == FAILED_PACKET_TESTS_MAX {
-            tracing::warn!(
-                node,
-                peer = member.peer_addr,
-                "a member responds only to small requests: check the MTU of the path to it"
-            );
         }
     }
 

@@ -45,10 +45,12 @@ impl LeaderFitness {
 impl Replica {
     /// Returns the data by which this node is ranked as a leader. `ready` is whether it serves.
     pub(crate) fn candidacy(&self, ready: bool) -> Candidacy {
+        let mut round_trips = self.round_trip_times.round_trips();
+        round_trips.retain(|link| !self.loses_large_packets(link.node_id));
         Candidacy {
             priority: self.config.leader_priority,
             ready,
-            round_trips: self.round_trip_times.round_trips(),
+            round_trips,
             sync_stalled: self.fitness.is_sync_stalled.load(Ordering::Relaxed),
             backing_off: self.fitness.stall_backoff.is_active(),
             last_log_index: self.log.state().last.unwrap_or(0),

@@ -11,6 +11,7 @@ use crate::harness::{
     Cluster, Family, create_tenant, create_tenant_and_family, new_family, poll_delay, propose_ok,
     propose_with_retry, start_single_node, test_deadline, wait_for_trouble,
 };
+use crate::recover::recover_and_start;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_members_remember_that_their_cluster_is_a_duplicate() {
@@ -147,4 +148,25 @@ async fn established_cluster_yields_only_once_the_older_cluster_names_it_too() {
     assert_eq!(node.duplicate_cluster_reason(), None, "one sighting is not final");
     older.stop().await;
     younger.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn established_copy_yields_to_its_original_that_does_not_name_it() {
+    let (original_slot, original) = start_single_node().await;
+    create_tenant_and_family(&original).await;
+    original.shutdown().await;
+    let (copy_slot, _, copy) = recover_and_start(&original_slot.config(), false).await;
+    copy.shutdown().await;
+
+    let original = Node::start(original_slot.config(), original_slot.seams(None)).await.unwrap();
+    original.wait_ready(test_deadline()).await.unwrap();
+    let mut config = copy_slot.config();
+    config.join = vec![original_slot.addr.clone()];
+    let mut seams = copy_slot.seams(None);
+    seams.clock = Arc::new(LaterClock);
+    let copy = Node::start(config, seams).await.unwrap();
+
+    wait_for_trouble(&copy, TroubleKind::OlderCluster).await;
+    original.shutdown().await;
+    copy.shutdown().await;
 }

@@ -82,8 +82,8 @@ async fn leader_whose_large_packets_are_lost_hands_over() {
     assert!(started_at.elapsed() < HAND_OVER_TIME_MAX, "{:?}", started_at.elapsed());
     assert_ne!(follower.status().leader, Some(cluster.nodes[leader].id()));
 
-    // The old leader now has nothing large to send, but reports its two links as cut.
-    wait_for_link_count(follower, 4).await;
+    // The old leader now has nothing large to send, but both ends report its links as cut.
+    wait_for_link_count(follower, 2).await;
     cluster.stop().await;
 }
 

@@ -33,7 +33,7 @@ fn read_tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// Recovers a new cluster from a data directory, and starts its node.
-async fn recover_and_start(
+pub async fn recover_and_start(
     source: &NodeConfig,
     revoke_all: bool,
 ) -> (NodeSlot, RecoveryReport, Node) {

@@ -11,6 +11,8 @@ pub(super) struct Evidence {
     pub(super) address: AddressOwner,
     /// The other cluster's `--join` or members lead to this cluster, too.
     pub(super) is_mutual: bool,
+    /// This cluster was restored or recovered from data that the other cluster also holds.
+    pub(super) is_copy: bool,
     /// This cluster is new or empty, so its `--join` can hardly be outdated.
     pub(super) is_new_cluster: bool,
     /// The number of consecutive searches that have found the other cluster.
@@ -39,11 +41,12 @@ pub(super) enum Relation {
 
 impl Evidence {
     pub(super) fn relation(self) -> Relation {
-        let is_confirmed = self.is_mutual && self.searches >= CONFIRMING_SEARCHES;
+        let is_related = self.is_mutual || self.is_copy;
+        let is_confirmed = is_related && self.searches >= CONFIRMING_SEARCHES;
         match self.address {
             AddressOwner::FormerMember if is_confirmed => Relation::Double,
             AddressOwner::Unknown if is_confirmed || self.is_new_cluster => Relation::Double,
-            AddressOwner::Unknown if self.is_mutual => Relation::ProbableDouble,
+            AddressOwner::Unknown if is_related => Relation::ProbableDouble,
             _ => Relation::Unrelated,
         }
     }
@@ -56,12 +59,13 @@ mod tests {
     const LASTING: Evidence = Evidence {
         address: AddressOwner::Unknown,
         is_mutual: true,
+        is_copy: false,
         is_new_cluster: false,
         searches: CONFIRMING_SEARCHES,
     };
 
     #[test]
-    fn established_cluster_yields_only_to_a_cluster_that_leads_back_to_it() {
+    fn established_cluster_yields_to_a_cluster_that_leads_back_to_it() {
         assert_eq!(Evidence { is_mutual: false, ..LASTING }.relation(), Relation::Unrelated);
         assert_eq!(Evidence { searches: 1, ..LASTING }.relation(), Relation::ProbableDouble);
         assert_eq!(LASTING.relation(), Relation::Double);

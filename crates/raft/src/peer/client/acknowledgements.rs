@@ -1,20 +1,25 @@
-//! Detects a follower that has lost log entries after it acknowledged them, for example because its
-//! disk was restored from a snapshot.
+//! Tracks the progress of the followers. Also detects a follower that has lost log entries after
+//! it acknowledged them, for example because its disk was restored from a snapshot.
 //!
 //! openraft assumes that this never happens, so it must not see such a follower's conflicts. They
 //! become failed calls instead, and the follower no longer counts towards the leader's lease.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::AppendError;
 use openraft::type_config::alias::WatchReceiverOf;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::connect::PeerCallError;
 use crate::types::{AppendResult, LogId, NodeId, TypeConfig, Vote};
+
+/// A follower counts as catching up for this long after its last progress.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
 type MetricsReceiver = WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>;
 
@@ -23,6 +28,14 @@ type MetricsReceiver = WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>;
 pub(crate) struct Acknowledgements {
     metrics: OnceLock<MetricsReceiver>,
     snapshot_steps: Mutex<BTreeMap<NodeId, u64>>,
+    progress: Mutex<BTreeMap<NodeId, FollowerProgress>>,
+}
+
+#[derive(Clone, Copy)]
+struct FollowerProgress {
+    /// Rises whenever the follower receives entries or a part of a base file.
+    counter: u64,
+    changed_at: Instant,
 }
 
 impl Acknowledgements {
@@ -39,6 +52,19 @@ impl Acknowledgements {
     /// Returns a counter that rises while the transfer of a base file to `node` makes progress.
     pub(crate) fn snapshot_steps(&self, node: NodeId) -> u64 {
         self.snapshot_steps.lock().get(&node).copied().unwrap_or(0)
+    }
+
+    /// Records that `node` has the log up to `match_index`. Returns whether the node has lately
+    /// received entries or a part of a base file.
+    pub(crate) fn sample_progress(&self, node: NodeId, match_index: u64) -> bool {
+        let counter = match_index + self.snapshot_steps(node);
+        let sample = FollowerProgress { counter, changed_at: Instant::now() };
+        let mut progress = self.progress.lock();
+        let latest = progress.entry(node).or_insert(sample);
+        if latest.counter != counter {
+            *latest = sample;
+        }
+        latest.changed_at.elapsed() < PROGRESS_TIMEOUT
     }
 
     /// Returns the newest entry that `node` has acknowledged to the leader that `vote` elected.

@@ -38,7 +38,7 @@ use crate::types::{
 
 /// Timeout for opening the stream of append requests to a peer. Opening it may need a new
 /// connection, which takes longer than openraft's per-request timeout allows.
-const PIPELINE_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const PIPELINE_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The first attempt to open an append stream times out after the RPC timeout multiplied by this
 /// factor, and the connection is then replaced. Attempts on the new connection may take the full
 /// [`PIPELINE_OPEN_TIMEOUT`].
@@ -259,14 +259,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let address = &self.address();
-        let admission = self
-            .peers
-            .recipients()
-            .wait_until_allowed(self.target, address, PIPELINE_OPEN_TIMEOUT)
-            .await;
-        admission.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
-
+        let address = &self.address_in_log;
         let send = send_snapshot::send(&self.peers, self.target, address, &vote, &snapshot);
         let result = tokio::select! {
             biased;

@@ -2,8 +2,11 @@
 //! that the peer still lacks, and an `End` message.
 //!
 //! A transfer has no overall timeout, only a stall timeout. Installing ten million rows takes
-//! minutes, during which the peer reports progress once a second. After a disconnect, openraft
-//! retries, and the peer returns the offset at which to resume.
+//! minutes, during which the peer reports progress once a second. After a disconnect, the sender
+//! reconnects, and the peer returns the offset at which to resume.
+//!
+//! The sender keeps the file open meanwhile. A retry by openraft would start over with the newest
+//! base file, so a transfer over a slow and unreliable link might never end.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +14,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use jeton_storage::disk::DiskFile;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::connect::{Lane, PeerCallError};
+use super::network::PIPELINE_OPEN_TIMEOUT;
 use super::{Peers, call_with_timeout};
 use crate::host::worker;
 use crate::peer::convert::{snapshot_begin_to_pb, vote_from_pb};
@@ -27,12 +31,16 @@ use crate::types::{NodeId, Vote};
 
 /// A transfer without progress for this long is abandoned.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of the file's bytes in one message.
-const CHUNK_BYTES: usize = 256 * 1024;
+/// For this long after its last progress, an interrupted transfer is resumed with the same file.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
+/// The delay before an interrupted transfer is resumed.
+const RESUME_DELAY: Duration = Duration::from_millis(500);
+/// Maximum number of the file's bytes in one message. Each must arrive within [`STALL_TIMEOUT`].
+const CHUNK_BYTES: usize = 64 * 1024;
 /// Bytes read from the disk at once.
-const DISK_READ_BYTES: usize = 16 * CHUNK_BYTES;
+const DISK_READ_BYTES: usize = 64 * CHUNK_BYTES;
 /// Capacity of the send queue, in messages.
-const SEND_QUEUE_CAPACITY: usize = 2;
+const SEND_QUEUE_CAPACITY: usize = 8;
 
 /// Why a base file was not installed.
 #[derive(Debug, thiserror::Error)]
@@ -81,16 +89,48 @@ pub(crate) fn parse_snapshot_index(name: &str) -> Option<u64> {
 pub(crate) async fn send(
     peers: &Peers,
     target: NodeId,
-    address: &str,
+    address_in_log: &str,
     vote: &Vote,
     snapshot: &Snapshot,
 ) -> Result<Vote, TransferError> {
-    let bytes_total = snapshot.snapshot.bytes;
     let disk = peers.disk.clone();
     let path = snapshot.snapshot.path.clone();
     let open_result = worker::run("base-open", move || disk.open(&path)).await;
     let file = open_result.and_then(|file| file).map_err(TransferError::Read)?;
 
+    let mut progressed_at: Option<Instant> = None;
+    loop {
+        let address = peers.address(target, address_in_log);
+        let on_progress = || {
+            progressed_at = Some(Instant::now());
+            peers.acknowledgements().record_snapshot_step(target);
+        };
+        let result = match begin(peers, target, &address, vote, snapshot, Arc::clone(&file)).await {
+            Ok(sender) => sender.run(on_progress).await,
+            Err(error) => Err(error),
+        };
+
+        let was_interrupted = result.as_ref().is_err_and(|error| !error.may_be_damage());
+        let has_progressed = progressed_at.is_some_and(|at| at.elapsed() < RESUME_TIMEOUT);
+        if !was_interrupted || !has_progressed {
+            return result;
+        }
+        sleep(RESUME_DELAY).await;
+    }
+}
+
+/// Opens the stream for one attempt to send `file`, and sends the `Begin` message.
+async fn begin(
+    peers: &Peers,
+    target: NodeId,
+    address: &str,
+    vote: &Vote,
+    snapshot: &Snapshot,
+    file: Arc<dyn DiskFile>,
+) -> Result<SnapshotSender, TransferError> {
+    peers.recipients().wait_until_allowed(target, address, PIPELINE_OPEN_TIMEOUT).await?;
+
+    let bytes_total = snapshot.snapshot.bytes;
     let (requests, body) = mpsc::channel(SEND_QUEUE_CAPACITY);
     let file_id = snapshot_name(snapshot, peers.identity.node);
     let begin_message = snapshot_begin_to_pb(vote, &snapshot.meta, file_id, bytes_total);
@@ -102,8 +142,7 @@ pub(crate) async fn send(
     let responses = call_with_timeout(STALL_TIMEOUT, address, call).await?;
 
     let address = address.to_owned();
-    let sender = SnapshotSender { address, file, bytes_total, requests: Some(requests), responses };
-    sender.run(|| peers.acknowledgements().record_snapshot_step(target)).await
+    Ok(SnapshotSender { address, file, bytes_total, requests: Some(requests), responses })
 }
 
 fn step_request(step: Step) -> pb::SnapshotRequest {
@@ -131,7 +170,7 @@ async fn wait_for_capacity(requests: Option<&mpsc::Sender<pb::SnapshotRequest>>)
 impl SnapshotSender {
     /// Sends chunks and processes the peer's progress reports, until the transfer succeeds or
     /// fails. Calls `on_progress` for each report that proves that chunks have arrived.
-    async fn run(mut self, on_progress: impl Fn()) -> Result<Vote, TransferError> {
+    async fn run(mut self, mut on_progress: impl FnMut()) -> Result<Vote, TransferError> {
         // The offset of the next chunk. `None` until the peer has reported how many bytes it
         // already has.
         let mut offset = None;

@@ -1,0 +1,79 @@
+//! Finds the links that lose large packets, as a tunnel with a wrong MTU does.
+//!
+//! Heartbeats are small, so they pass such a link. Each node therefore sends the other members a
+//! padded request, and they echo the padding. That tests both directions, so a leader finds the
+//! fault without its followers' reports, which may be too large to arrive.
+//!
+//! A small request accompanies each test. If that request is slow too, the member is overloaded or
+//! down, and the test doesn't count.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep_until};
+
+use super::Replica;
+use crate::types::{Member, NodeId};
+
+/// The interval of the tests at a leader, and at any node after a failed test.
+const URGENT_TEST_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval of the tests at a follower whose links work.
+const ROUTINE_TEST_INTERVAL: Duration = Duration::from_secs(3);
+/// A link counts as cut after this many failed tests without a successful one.
+const FAILED_TESTS_MAX: u32 = 3;
+
+/// For each member, the number of failed tests since the last successful one.
+#[derive(Default)]
+pub(super) struct PacketTestFailures(Mutex<BTreeMap<NodeId, u32>>);
+
+impl Replica {
+    /// Whether the link to `node` loses large packets in either direction.
+    pub(crate) fn loses_large_packets(&self, node: NodeId) -> bool {
+        let failures = self.packet_test_failures.0.lock();
+        failures.get(&node).is_some_and(|count| *count >= FAILED_TESTS_MAX)
+    }
+
+    /// Tests the links to the other members, for as long as the node runs.
+    pub(crate) async fn run_packet_tests(&self) {
+        let mut tested_at = Instant::now();
+        loop {
+            let now = Instant::now();
+            let leadership = self.leadership();
+            self.packet_test_failures.0.lock().retain(|node, _| leadership.has_member(*node));
+            let has_failures = !self.packet_test_failures.0.lock().is_empty();
+
+            if leadership.is_leader() || has_failures || now - tested_at >= ROUTINE_TEST_INTERVAL {
+                tested_at = now;
+                let members = leadership.members.iter();
+                let responsive = members.filter(|(node, _)| self.round_trip_times.responds(*node));
+                join_all(responsive.map(|(node, member)| self.test_link(*node, member))).await;
+            }
+            sleep_until(now + URGENT_TEST_INTERVAL).await;
+        }
+    }
+
+    async fn test_link(&self, node: NodeId, member: &Member) {
+        let timeout = self.config.timers.readiness_timeout() / FAILED_TESTS_MAX;
+        let large_request = self.peers.test_large_packets(node, member, timeout);
+        let small_request =
+            self.peers.measure_round_trip(node, member, Instant::now() + timeout / 2);
+        let (has_passed, small_round_trip) = join(large_request, small_request).await;
+
+        let mut failures = self.packet_test_failures.0.lock();
+        if has_passed {
+            failures.remove(&node);
+        } else if small_round_trip.is_some() {
+            let count = failures.entry(node).or_default();
+            *count = count.saturating_add(1);
+            if *count == FAILED_TESTS_MAX {
+                tracing::warn!(
+                    node,
+                    peer = member.peer_addr,
+                    "a member responds only to small requests: check the MTU of the path to it"
+                );
+            }
+        }
+    }
+}
