@@ -260,8 +260,7 @@ fn reported_active(
         return Ok(ActiveItem::reported_by(operation, reply).into_iter().collect());
     };
     let Some(tenant) = ctx.tenant(id)? else { return Ok(Vec::new()) };
-    // `Through` means that all operations of the transaction's chosen branch ran.
-    let TransactionRun::Through(replies) = &transaction.ran else { return Ok(Vec::new()) };
+    let TransactionRun::Completed(replies) = &transaction.ran else { return Ok(Vec::new()) };
 
     // Which branch ran depends on whether all the transaction's conditions were met.
     let operations_with_replies = command.branch(transaction.unmet.is_none()).iter().zip(replies);

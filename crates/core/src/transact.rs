@@ -1,7 +1,7 @@
 //! `Transact`: several operations in one command. Either all of them take effect or none.
 //!
 //! The transaction's comparisons select one of two branches, `then` or `otherwise`. The branch's
-//! operations run in order on a *draft*, which buffers their writes. If all succeed (`Through`),
+//! operations run in order on a *draft*, which buffers their writes. If all succeed (`Completed`),
 //! the draft is committed. If one is refused (`Stopped`), the draft is discarded.
 //!
 //! A refusal may have side effects: a reused token revokes its family, and a failed lookup is
@@ -54,7 +54,7 @@ pub(crate) fn transact(
         run_operations(draft_ctx, tenant, request_name, branch_operations)
     })?;
     match &run_result {
-        TransactionRun::Through(replies) => {
+        TransactionRun::Completed(replies) => {
             let reply_bytes_max = if ctx.level >= Level::OF_GRANTS {
                 limits::TRANSACTION_REPLY_BYTES_MAX
             } else {
@@ -138,7 +138,7 @@ fn run_operations(
         }
         replies.push(reply);
     }
-    Ok(TransactionRun::Through(replies))
+    Ok(TransactionRun::Completed(replies))
 }
 
 /// Returns whether the operation at `index` belongs to a pair in which `PutRecord` writes an empty

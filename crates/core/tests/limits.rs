@@ -762,7 +762,9 @@ fn keys_of_the_redis_protocol_have_limits() {
     }
 
     let read_count = KEY_READ_BYTES_MAX / KEY_VALUE_BYTES_MAX + 1;
-    assert!(run(0, zero_age, &format!("MGET{}", " a".repeat(read_count))).contains("TooMuch"));
+    assert!(
+        run(0, zero_age, &format!("MGET{}", " a".repeat(read_count))).contains("ReadLimitExceeded")
+    );
 
     assert!(parse(&format!("SRANDMEMBER s -{KEY_CHOICES_MAX}"), 0).0.is_ok());
     assert!(parse(&format!("SRANDMEMBER s -{}", KEY_CHOICES_MAX + 1), 0).0.is_err());

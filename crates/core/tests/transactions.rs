@@ -71,7 +71,7 @@ fn assert_atomic(history: &[Step], compared: &[Step], parts: &[Step], counts: &m
             let branch = if done.unmet.is_none() { &parts[..] } else { &parts[..1] };
             counts.unmet += usize::from(done.unmet.is_some());
             match &done.ran {
-                TransactionRun::Through(part_replies) => {
+                TransactionRun::Completed(part_replies) => {
                     counts.committed += 1;
                     assert_eq!(part_replies.len(), branch.len());
 
@@ -217,7 +217,9 @@ fn transaction_with_too_many_operations_in_a_branch_is_refused() {
     let build_puts = |count: usize| (0..count).map(|index| put(index as u8, 1)).collect::<Vec<_>>();
     let reply = transact(&mut world, Vec::new(), build_puts(max));
     let Ok(Done::Transacted(done)) = reply.outcome else { panic!("{reply:?}") };
-    assert!(matches!(done.ran, TransactionRun::Through(part_replies) if part_replies.len() == max));
+    assert!(
+        matches!(done.ran, TransactionRun::Completed(part_replies) if part_replies.len() == max)
+    );
 
     let reply = transact(&mut world, Vec::new(), build_puts(max + 1));
     assert!(matches!(reply.outcome, Err(Refusal::Invalid { field, .. }) if &*field == "then"));
@@ -281,7 +283,7 @@ fn assert_reply_size_limit(max: usize, level: Option<Level>) {
 
     let encoded_len = |outcome: &Result<Done, Refusal>| match outcome {
         Ok(Done::Transacted(done)) => match &done.ran {
-            TransactionRun::Through(part_replies) => codec::encode(part_replies).len(),
+            TransactionRun::Completed(part_replies) => codec::encode(part_replies).len(),
             TransactionRun::Stopped { .. } => panic!("the transaction was aborted"),
         },
         other => panic!("{other:?}"),
@@ -302,7 +304,7 @@ fn assert_reply_size_limit(max: usize, level: Option<Level>) {
     let limit = "TRANSACTION_REPLY_BYTES_MAX";
     assert!(matches!(refused, Err(Refusal::LimitReached { limit: name, .. }) if &*name == limit));
     let Ok(Done::Transacted(done)) = repeated else { panic!("{repeated:?}") };
-    assert!(matches!(done.ran, TransactionRun::Through(_)));
+    assert!(matches!(done.ran, TransactionRun::Completed(_)));
 }
 
 /// The cached reply of a transaction is read back from its row after a restart.

@@ -533,7 +533,7 @@ impl DataDir {
     ///
     /// # Errors
     /// [`DataDirError::Io`].
-    pub fn record_doubles(&self, clusters: &[ClusterId]) -> Result<(), DataDirError> {
+    pub fn record_older_clusters(&self, clusters: &[ClusterId]) -> Result<(), DataDirError> {
         let file = self.path.join(DOUBLES);
         let _guard = self.write_guard().map_err(io_error("write", &file))?;
         let lines: Vec<String> = clusters.iter().map(|cluster| format!("{cluster}\n")).collect();

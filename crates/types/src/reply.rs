@@ -60,7 +60,7 @@ impl Reply {
             Ok(Done::RecordFound(record)) => record.value.len(),
             Ok(Done::Replayed(replayed)) => replayed.seal.len(),
             Ok(Done::Transacted(transacted)) => match &transacted.ran {
-                TransactionRun::Through(replies) => replies.iter().map(Self::stored_bytes).sum(),
+                TransactionRun::Completed(replies) => replies.iter().map(Self::stored_bytes).sum(),
                 TransactionRun::Stopped { .. } => 0,
             },
             _ => 0,

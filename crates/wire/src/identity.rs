@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use jeton_types::identity::{ApiKey, Grant, Identity, KeptIdentity, KeyHash, Role};
+use jeton_types::identity::{ApiKey, Grant, Identity, KeyHash, Role, StoredIdentity};
 use jeton_types::ids::{IdentityName, UnixMs};
 
 use crate::check::Violation;
@@ -165,8 +165,8 @@ pub fn keys_to_pb(keys: &[ApiKey]) -> Vec<pb::ApiKey> {
 
 /// Encodes an identity, without the hashes of its keys.
 #[must_use]
-pub fn to_pb(name: &IdentityName, stored: &KeptIdentity) -> pb::Identity {
-    let KeptIdentity { identity: Identity { certificates, keys, grants }, version } = stored;
+pub fn to_pb(name: &IdentityName, stored: &StoredIdentity) -> pb::Identity {
+    let StoredIdentity { identity: Identity { certificates, keys, grants }, version } = stored;
     pb::Identity {
         name: name.to_string(),
         certificates: certificates.iter().map(ToString::to_string).collect(),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use jeton_types::ids::{ClientId, TenantId};
-use jeton_types::oauth_client::{KeptOauthClient, OauthClient, OauthKind, Reach};
+use jeton_types::oauth_client::{OauthClient, OauthKind, Reach, StoredOauthClient};
 
 use crate::check::{self, Violation};
 use crate::field::{Wire, decode_field};
@@ -111,8 +111,8 @@ pub fn reach_to_pb(reach: Reach) -> i32 {
 
 /// Encodes a client, without the hashes of its secrets.
 #[must_use]
-pub fn to_pb(tenant: &TenantId, id: &ClientId, stored: &KeptOauthClient) -> pb::OauthClient {
-    let KeptOauthClient { client, version } = stored;
+pub fn to_pb(tenant: &TenantId, id: &ClientId, stored: &StoredOauthClient) -> pb::OauthClient {
+    let StoredOauthClient { client, version } = stored;
     let OauthClient { kind, revoke, introspect, access_token_kind, secrets } = client;
     let (kind, audience) = kind_to_pb(kind);
     pb::OauthClient {

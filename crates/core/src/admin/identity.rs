@@ -23,7 +23,7 @@ use crate::rows::keys;
 use crate::tables::{ReadTables, TablesError};
 
 pub use crate::command::admin::identity::{
-    ApiKey, Grant, Identity, KeptIdentity, KeyHash, Role, SetIdentity,
+    ApiKey, Grant, Identity, KeyHash, Role, SetIdentity, StoredIdentity,
 };
 
 /// Returns all identities, sorted by name.
@@ -32,7 +32,7 @@ pub use crate::command::admin::identity::{
 /// [`TablesError`] if the rows can't be read.
 pub fn identities(
     tables: &dyn ReadTables,
-) -> Result<Vec<(IdentityName, KeptIdentity)>, TablesError> {
+) -> Result<Vec<(IdentityName, StoredIdentity)>, TablesError> {
     read_rows(tables, keys::all_identities(), limits::IDENTITIES_MAX, keys::parse_identity)
 }
 
@@ -43,7 +43,7 @@ pub fn identities(
 pub fn get(
     tables: &dyn ReadTables,
     name: &IdentityName,
-) -> Result<Option<KeptIdentity>, TablesError> {
+) -> Result<Option<StoredIdentity>, TablesError> {
     read_row(tables, &keys::identity(name))
 }
 
@@ -65,7 +65,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> Outcome {
     }
 
     let key = keys::identity(&command.name);
-    let stored_identity: Option<KeptIdentity> = read_row(ctx.tables, &key)?;
+    let stored_identity: Option<StoredIdentity> = read_row(ctx.tables, &key)?;
     // Version 0 means that the identity doesn't exist, in the command and in the reply.
     let version = stored_identity.as_ref().map_or(0, |stored| stored.version);
     Refusal::check_version(Some(command.version), version)?;
@@ -81,7 +81,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> Outcome {
     };
 
     check_conflicts(ctx, &command.name, identity)?;
-    let updated_identity = KeptIdentity { identity: identity.clone(), version: version + 1 };
+    let updated_identity = StoredIdentity { identity: identity.clone(), version: version + 1 };
     ctx.write(key, &updated_identity)?;
     increment_change_count(ctx)?;
     Ok(Done::IdentitySet { version: updated_identity.version })
@@ -89,11 +89,11 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> Outcome {
 
 /// Removes from every identity the roles that it has in the tenant `id`.
 pub(crate) fn withdraw_grants_in(ctx: &mut Context<'_>, id: &TenantId) -> Result<(), TablesError> {
-    for (name, KeptIdentity { mut identity, version }) in identities(ctx.tables)? {
+    for (name, StoredIdentity { mut identity, version }) in identities(ctx.tables)? {
         let old_grant_count = identity.grants.len();
         identity.grants.retain(|grant| grant.tenant.as_ref() != Some(id));
         if identity.grants.len() < old_grant_count {
-            ctx.write(keys::identity(&name), &KeptIdentity { identity, version: version + 1 })?;
+            ctx.write(keys::identity(&name), &StoredIdentity { identity, version: version + 1 })?;
             increment_change_count(ctx)?;
         }
     }
@@ -126,7 +126,7 @@ fn check_conflicts(
         return Err(Refusal::limit("IDENTITIES_MAX", limits::IDENTITIES_MAX).into());
     }
 
-    for (other, KeptIdentity { identity: other_identity, .. }) in &existing_identities {
+    for (other, StoredIdentity { identity: other_identity, .. }) in &existing_identities {
         if other == name {
             continue;
         }

@@ -18,11 +18,11 @@ use crate::rows::keys::{self, range};
 use crate::tables::{ReadTables, TablesError};
 
 pub use crate::command::admin::oauth_client::{
-    KeptOauthClient, OauthClient, OauthKind, Reach, SetOauthClient,
+    OauthClient, OauthKind, Reach, SetOauthClient, StoredOauthClient,
 };
 
 /// A stored client with its tenant and id.
-pub type Client = (TenantId, ClientId, KeptOauthClient);
+pub type Client = (TenantId, ClientId, StoredOauthClient);
 
 /// The maximum number of clients per page.
 pub const PAGE_SIZE: usize = 64;
@@ -35,7 +35,7 @@ pub fn get(
     tables: &dyn ReadTables,
     tenant: &TenantId,
     id: &ClientId,
-) -> Result<Option<KeptOauthClient>, TablesError> {
+) -> Result<Option<StoredOauthClient>, TablesError> {
     read_row(tables, &keys::oauth_client(tenant, id))
 }
 
@@ -69,7 +69,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetOauthClient) -> Outcome {
 
     let SetOauthClient { tenant, id, client, version } = command;
     let key = keys::oauth_client(tenant, id);
-    let stored_client: Option<KeptOauthClient> = read_row(ctx.tables, &key)?;
+    let stored_client: Option<StoredOauthClient> = read_row(ctx.tables, &key)?;
     // Version 0 means that the client doesn't exist, in the command and in the reply.
     let stored_version = stored_client.as_ref().map_or(0, |stored| stored.version);
     Refusal::check_version(Some(*version), stored_version)?;
@@ -90,7 +90,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetOauthClient) -> Outcome {
         increment_count(ctx)?;
     }
 
-    let updated_client = KeptOauthClient { client: client.clone(), version: version + 1 };
+    let updated_client = StoredOauthClient { client: client.clone(), version: version + 1 };
     ctx.write(key, &updated_client)?;
     Ok(Done::OauthClientSet { version: updated_client.version })
 }
@@ -125,7 +125,7 @@ fn check_secret_conflicts(
 ) -> Result<(), Error> {
     let key_range = range(keys::oauth_id(&command.id));
     let limit = limits::OAUTH_CLIENTS_MAX;
-    let clients_with_same_id: Vec<(_, KeptOauthClient)> =
+    let clients_with_same_id: Vec<(_, StoredOauthClient)> =
         read_rows(ctx.tables, key_range, limit, keys::parse_oauth_client)?;
 
     for ((tenant, _), other) in clients_with_same_id {

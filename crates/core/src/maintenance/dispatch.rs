@@ -255,7 +255,7 @@ mod which {
         if *key == keys::identity_changes() {
             visitor.visit(decode_row::<u64>)
         } else {
-            visitor.visit(decode_row::<identity::KeptIdentity>)
+            visitor.visit(decode_row::<identity::StoredIdentity>)
         }
     }
 
@@ -263,7 +263,7 @@ mod which {
         if *key == keys::oauth_client_count() {
             visitor.visit(decode_row::<u64>)
         } else {
-            visitor.visit(decode_row::<oauth_client::KeptOauthClient>)
+            visitor.visit(decode_row::<oauth_client::StoredOauthClient>)
         }
     }
 

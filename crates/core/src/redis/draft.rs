@@ -252,7 +252,7 @@ impl<'a> Draft<'a> {
             return Ok(RedisError::TooCostly.into());
         }
         if is_too_large {
-            return Ok(RedisError::TooMuch.into());
+            return Ok(RedisError::ReadLimitExceeded.into());
         }
         Ok(reply)
     }
@@ -284,7 +284,7 @@ impl<'a> Draft<'a> {
     /// Returns whether a command was refused because the draft exceeded its budget or read limit.
     pub(super) fn exceeds_limits(&self, reply: &RedisAnswer) -> bool {
         let has_read_too_much = self.bytes_read > limits::KEY_READ_BYTES_MAX;
-        let hit_read_limit = has_read_too_much && *reply == RedisError::TooMuch.into();
+        let hit_read_limit = has_read_too_much && *reply == RedisError::ReadLimitExceeded.into();
         self.budget.is_spent() || hit_read_limit
     }
 
@@ -460,7 +460,7 @@ impl<'a> Draft<'a> {
     pub(super) fn get(&mut self, name: &Bytes) -> Result<Option<&Key>, CommandAbort> {
         self.load_key(name)?;
         if self.bytes_read > limits::KEY_READ_BYTES_MAX {
-            return Err(RedisError::TooMuch.into());
+            return Err(RedisError::ReadLimitExceeded.into());
         }
         Ok(self.cached_keys[name].key.as_ref())
     }

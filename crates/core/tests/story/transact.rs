@@ -84,7 +84,7 @@ impl<S: Store> Story<S> {
         words: &StoryCommand,
         command: &Command,
     ) {
-        let (TransactionRun::Through(replies), Operation::Transact(operation)) =
+        let (TransactionRun::Completed(replies), Operation::Transact(operation)) =
             (&transacted.ran, &command.operation)
         else {
             return;
@@ -115,7 +115,7 @@ pub fn write_result(out: &mut String, transacted: &Transacted) -> std::fmt::Resu
     // transaction's own output line.
     let mut part_output = String::new();
     match &transacted.ran {
-        TransactionRun::Through(replies) => {
+        TransactionRun::Completed(replies) => {
             writeln!(out)?;
             replies.iter().for_each(|reply| words::reply(&mut part_output, reply));
         }

@@ -100,7 +100,7 @@ impl OlderClusterState {
         doubles.push(cluster);
 
         let dir = Arc::clone(&self.dir);
-        let write = move || dir.record_doubles(&doubles).map_err(io::Error::other);
+        let write = move || dir.record_older_clusters(&doubles).map_err(io::Error::other);
         match worker::run("jeton-yield", write).await.flatten() {
             Ok(()) => self.doubles.lock().push(cluster),
             Err(error) => tracing::warn!(%error, "a restart would forget the older cluster"),

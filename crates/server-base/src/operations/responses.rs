@@ -124,8 +124,8 @@ impl ResponseBuilder {
         parts: &TransactionParts,
         done: &Transacted,
     ) -> Result<Option<Vec<Option<Mac>>>, Failure> {
-        // Only a transaction that ran to its end (`Through`) issues tokens.
-        let TransactionRun::Through(replies) = &done.ran else { return Ok(Some(Vec::new())) };
+        // Only a transaction that ran to its end issues tokens.
+        let TransactionRun::Completed(replies) = &done.ran else { return Ok(Some(Vec::new())) };
 
         let mut macs = Vec::with_capacity(replies.len());
         for (part, part_reply) in parts.branch(done.unmet.is_none()).iter().zip(replies) {
@@ -168,7 +168,7 @@ pub(crate) fn log_security_events(pending: &PendingOperation, reply: &Reply) {
             security_events::log_replay_from_elsewhere(&secret.tenant, reply)
         }
         (Followup::Macs(parts), Ok(Done::Transacted(done))) => {
-            if let TransactionRun::Through(replies) = &done.ran {
+            if let TransactionRun::Completed(replies) = &done.ran {
                 for part_reply in replies {
                     security_events::log_replay_from_elsewhere(&parts.tenant, part_reply);
                 }

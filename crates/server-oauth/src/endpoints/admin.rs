@@ -5,7 +5,7 @@
 
 use jeton_core::command::{Operation, SetOauthClient};
 use jeton_core::ids::ClientId;
-use jeton_core::oauth_client::{self, Client, KeptOauthClient, OauthClient, PAGE_SIZE};
+use jeton_core::oauth_client::{self, Client, OauthClient, PAGE_SIZE, StoredOauthClient};
 use jeton_core::reply::Refusal;
 use jeton_raft::Node;
 use jeton_server_api::grpc::admin::access::merge_api_keys;
@@ -47,7 +47,7 @@ async fn set_oauth_client(
     let operation = Operation::SetOauthClient(Box::new(update));
     let new_version = call.change(operation).await?;
 
-    let client = wire::to_pb(&tenant, &id, &KeptOauthClient { client, version: new_version });
+    let client = wire::to_pb(&tenant, &id, &StoredOauthClient { client, version: new_version });
     Ok(pb::SetOauthClientResponse { client: Some(client) })
 }
 

@@ -249,7 +249,7 @@ fn parse_basic_auth(header: &[u8]) -> Option<Vec<ClientCredentials>> {
 #[cfg(test)]
 mod tests {
     use jeton_core::identity::KeyHash;
-    use jeton_core::oauth_client::KeptOauthClient;
+    use jeton_core::oauth_client::StoredOauthClient;
     use jeton_raft::SystemClock;
 
     use super::*;
@@ -372,7 +372,7 @@ mod tests {
 
         let find_stored = |id: &ClientId| -> LookupResult {
             let client = OauthClient { secrets: secrets.clone(), ..OauthClient::default() };
-            let stored_client = KeptOauthClient { client, version: 1 };
+            let stored_client = StoredOauthClient { client, version: 1 };
             let is_stored = ["kept", "web"].contains(&id.as_str());
             let tenant = TenantId::new("acme").expect("the tenant name is valid");
             Ok(Vec::from_iter(is_stored.then(|| (tenant, id.clone(), stored_client))))

@@ -289,7 +289,7 @@ impl RedisConnectionState {
 
         match results {
             // Even the first reply alone exceeds the size limit.
-            Ok(results) if results.is_empty() => vec![RedisError::TooMuch.into()],
+            Ok(results) if results.is_empty() => vec![RedisError::ReadLimitExceeded.into()],
             Ok(results) => results,
             Err(error) => vec![RedisAnswer::Error(error); commands.len()],
         }

@@ -80,7 +80,7 @@ impl RedisConnectionState {
                     memory.resize(Some(&tenant), memory.bytes() + bytes)?;
                     values.extend(part_values);
                 }
-                Err(RedisError::TooMuch | RedisError::TooCostly) if part_size > 1 => {
+                Err(RedisError::ReadLimitExceeded | RedisError::TooCostly) if part_size > 1 => {
                     part_size = KEYS_PER_PART_MAX.min(part_size / 2);
                     continue;
                 }
@@ -96,8 +96,8 @@ impl RedisConnectionState {
         Ok(if values.is_empty() { RedisAnswer::Int(sum) } else { RedisAnswer::List(values) })
     }
 
-    /// Runs `command`, which names `keys`. Fails with `TooMuch` if the request or its reply is too
-    /// large.
+    /// Runs `command`, which names `keys`. Fails with `ReadLimitExceeded` if the request or its
+    /// reply is too large.
     async fn run_part(
         &mut self,
         permit: &Permit,
@@ -109,12 +109,12 @@ impl RedisConnectionState {
         // Authorize each part, because the client may lose its access in between.
         self.authorize().await?;
         if !fits_a_request(keys) {
-            return Err(RedisError::TooMuch);
+            return Err(RedisError::ReadLimitExceeded);
         }
 
         let mut replies = self.run_commands(permit, tenant, &[command], writes).await?;
         match replies.pop() {
-            None => Err(RedisError::TooMuch),
+            None => Err(RedisError::ReadLimitExceeded),
             Some(RedisAnswer::Error(error)) => Err(error),
             Some(reply) => Ok(reply),
         }

@@ -86,7 +86,7 @@ impl BatchState {
     /// size-limit error, this restores the original error, which also identifies the limit.
     pub(super) fn finish_script(&mut self, reply: RedisAnswer) -> RedisAnswer {
         let Some(limit_error) = self.size_limit_error.take() else { return reply };
-        if let RedisAnswer::Error(RedisError::Said(text)) = &reply
+        if let RedisAnswer::Error(RedisError::Message(text)) = &reply
             && **text == limit_error.to_string()
         {
             return limit_error.into();
@@ -136,7 +136,7 @@ impl BatchState {
     ) -> mlua::Result<RedisAnswer> {
         let reply = self.draft.run(command).map_err(|error| abort_job(budget, &error))?;
         match &reply {
-            RedisAnswer::Error(error @ (RedisError::TooCostly | RedisError::TooMuch)) => {
+            RedisAnswer::Error(error @ (RedisError::TooCostly | RedisError::ReadLimitExceeded)) => {
                 self.is_full = true;
                 return Err(budget.refuse(error.clone()));
             }

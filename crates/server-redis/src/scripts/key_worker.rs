@@ -352,7 +352,7 @@ impl KeyWorker {
         let run =
             RunKeys { db: *db, guards, steps: write_commands, whole: true, ..RunKeys::default() };
         match propose(permit, &self.services, &self.scripts.subjects, tenant, run).await? {
-            Some(results) if results.len() < count => Err(RedisError::TooMuch),
+            Some(results) if results.len() < count => Err(RedisError::ReadLimitExceeded),
             Some(_) => Ok(WriteOutcome::Done),
             None => Ok(WriteOutcome::Conflict),
         }

@@ -95,7 +95,7 @@ impl RedisAnswer {
         8 + match self {
             Self::Text(text) => text.len(),
             Self::Word(words)
-            | Self::Error(RedisError::Said(words) | RedisError::OverLimit { words, .. }) => {
+            | Self::Error(RedisError::Message(words) | RedisError::OverLimit { words, .. }) => {
                 words.len()
             }
             Self::List(replies) | Self::Set(replies) => total_size(replies),

@@ -18,7 +18,7 @@ pub struct Transacted {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum TransactionRun {
     /// All operations took effect. Contains their replies, in order.
-    Through(Vec<Reply>),
+    Completed(Vec<Reply>),
     /// One operation was refused, so no operation took effect. The refusal's side effects still
     /// apply: a reuse revokes its family, a failed lookup counts towards the rate limit, and events
     /// are raised.

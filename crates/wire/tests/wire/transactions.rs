@@ -227,7 +227,7 @@ fn committed_transaction_response_round_trips() {
     };
     let done = reply::Transacted {
         unmet: Some(4),
-        ran: reply::TransactionRun::Through(vec![
+        ran: reply::TransactionRun::Completed(vec![
             reply(99, Ok(Done::RecordPut { version: 5 })),
             reply(77, Ok(Done::Rotated(rotated))),
         ]),

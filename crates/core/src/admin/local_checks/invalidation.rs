@@ -101,7 +101,7 @@ fn position_from_transaction(
     let branch = transact.branch(conditions_met);
     let executed_position = match &done.ran {
         // All operations of the branch took effect.
-        TransactionRun::Through(replies) => branch
+        TransactionRun::Completed(replies) => branch
             .iter()
             .zip(replies)
             .filter_map(|(operation, reply)| position_of(operation, reply))
@@ -112,7 +112,7 @@ fn position_from_transaction(
             .get(*refused_index as usize)
             .and_then(|operation| position_of(operation, refused_reply)),
     };
-    if conditions_met && matches!(done.ran, TransactionRun::Through(_)) {
+    if conditions_met && matches!(done.ran, TransactionRun::Completed(_)) {
         return executed_position;
     }
 

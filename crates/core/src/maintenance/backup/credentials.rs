@@ -12,8 +12,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::PAGE_ROWS;
-use crate::admin::identity::{ApiKey, KeptIdentity};
-use crate::admin::oauth_client::KeptOauthClient;
+use crate::admin::identity::{ApiKey, StoredIdentity};
+use crate::admin::oauth_client::StoredOauthClient;
 use crate::codec::decode_row;
 use crate::context::Context;
 use crate::ids::{TenantId, UnixMs};
@@ -64,7 +64,7 @@ pub(super) fn from_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>>
     if has_kind(kind::IDENTITY)
         && let Some(name) = keys::parse_identity(key)
     {
-        let KeptIdentity { identity, .. } = decode_row(value)?;
+        let StoredIdentity { identity, .. } = decode_row(value)?;
         let no_tenant = None;
         for ApiKey { number, ends_at, .. } in identity.keys {
             add_credential(name.as_str(), no_tenant, CredentialKind::ApiKey(number), ends_at);
@@ -80,7 +80,7 @@ pub(super) fn from_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>>
     } else if has_kind(kind::OAUTH_CLIENT)
         && let Some((tenant, id)) = keys::parse_oauth_client(key)
     {
-        let KeptOauthClient { client, .. } = decode_row(value)?;
+        let StoredOauthClient { client, .. } = decode_row(value)?;
         for ApiKey { number, ends_at, .. } in client.secrets {
             add_credential(
                 id.as_str(),
@@ -102,13 +102,13 @@ pub(super) fn from_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>>
 
 /// Revokes every credential that [`from_row`] reports.
 pub(super) fn revoke_all(ctx: &mut Context<'_>) -> RowsResult<()> {
-    update_rows(ctx, keys::all_identities(), |stored: &mut KeptIdentity| {
+    update_rows(ctx, keys::all_identities(), |stored: &mut StoredIdentity| {
         stored.identity.keys.clear();
         stored.identity.certificates.clear();
         stored.version += 1;
     })?;
 
-    update_rows(ctx, keys::all_oauth_clients(), |stored: &mut KeptOauthClient| {
+    update_rows(ctx, keys::all_oauth_clients(), |stored: &mut StoredOauthClient| {
         stored.client.secrets.clear();
         stored.version += 1;
     })?;

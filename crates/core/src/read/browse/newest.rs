@@ -97,11 +97,10 @@ impl ReverseScan {
             self.overflow_start.filter(|start| found_count == 0 && *start < self.before_position);
         self.window_width = if let Some(start) = self.overflow_start {
             (self.before_position - start).div_ceil(2)
-        } else if found_count == 0 {
-            self.window_width.saturating_mul(EMPTY_WINDOW_GROWTH)
+        } else if let Some(growth) = STEP_ROWS_MAX.checked_div(found_count) {
+            self.window_width.saturating_mul(growth.min(WINDOW_GROWTH_MAX) as u64).max(1)
         } else {
-            let growth = (STEP_ROWS_MAX / found_count).min(WINDOW_GROWTH_MAX);
-            self.window_width.saturating_mul(growth as u64).max(1)
+            self.window_width.saturating_mul(EMPTY_WINDOW_GROWTH)
         };
     }
 }

@@ -6,7 +6,7 @@
 //! runs.
 
 use jeton_core::command::{Operation, SetIdentity};
-use jeton_core::identity::{self, ApiKey, Identity, KeptIdentity};
+use jeton_core::identity::{self, ApiKey, Identity, StoredIdentity};
 use jeton_core::reply::Refusal;
 use jeton_raft::Node;
 use jeton_server_base::access::leader;
@@ -66,7 +66,7 @@ async fn set_identity(call: Call<pb::SetIdentityRequest>) -> MethodResult<pb::Se
     }
 
     let identity =
-        wire::to_pb(&requested_identity.name, &KeptIdentity { identity, version: new_version });
+        wire::to_pb(&requested_identity.name, &StoredIdentity { identity, version: new_version });
     Ok(pb::SetIdentityResponse { identity: Some(identity), streams })
 }
 

@@ -153,7 +153,7 @@ impl SetIdentity {
 
 /// An identity as it is stored, together with its version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptIdentity {
+pub struct StoredIdentity {
     /// The identity.
     pub identity: Identity,
     /// The version of the stored identity. It starts at 1, and increases with each change.

@@ -137,7 +137,7 @@ impl SetOauthClient {
 
 /// An OAuth client as it is stored, together with its version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptOauthClient {
+pub struct StoredOauthClient {
     /// The client.
     pub client: OauthClient,
     /// The version of the stored OAuth client. It starts at 1, and increases with each change.

@@ -75,11 +75,11 @@ pub enum RedisError {
          several",
         limits::KEY_READ_BYTES_MAX
     )]
-    TooMuch,
+    ReadLimitExceeded,
     /// Any other error, with its message. Most come from parsing a command, but the state machine
     /// also returns this variant, for a `JETON.ADOPT` whose time is in the future.
     #[error("{0}")]
-    Said(Arc<str>),
+    Message(Arc<str>),
     /// The command needs more work than its budget.
     #[error(
         "ERR this is too much work for one command, transaction or script (WORK_MAX), and nothing \
@@ -120,7 +120,7 @@ impl RedisError {
     /// Creates an error from a message that begins with a code like `ERR`.
     #[must_use]
     pub fn new(message: &str) -> Self {
-        Self::Said(Arc::from(message))
+        Self::Message(Arc::from(message))
     }
 
     /// Creates an error for an exceeded size or cost limit. Nodes count such errors by limit name.
@@ -135,7 +135,7 @@ impl RedisError {
         match self {
             Self::NameTooLong { .. } => Some("KEY_NAME_BYTES_MAX"),
             Self::ValueTooLarge { .. } => Some("KEY_VALUE_BYTES_MAX"),
-            Self::TooMuch => Some("KEY_READ_BYTES_MAX"),
+            Self::ReadLimitExceeded => Some("KEY_READ_BYTES_MAX"),
             Self::TooCostly => Some("WORK_MAX"),
             Self::OverLimit { limit, .. } => Some(limit),
             _ => None,

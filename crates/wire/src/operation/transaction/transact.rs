@@ -186,9 +186,8 @@ pub fn encode_response_with_parts(
         part::encode_response(*kind, answer, mac)
     };
 
-    // `Through` means that the branch was committed, and `Stopped` that an operation aborted it.
     let outcome = match done.ran {
-        reply::TransactionRun::Through(answers) => {
+        reply::TransactionRun::Completed(answers) => {
             let answers = answers.into_iter().enumerate();
             let answers = answers.map(|(index, answer)| {
                 encode_part(index, answer, macs.get(index).and_then(Option::as_ref))
