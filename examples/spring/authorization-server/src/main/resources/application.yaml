@@ -6,6 +6,7 @@ jeton:
   endpoints: 127.0.0.1:7401
   tenant: default
   owned-consents: true
+  owned-sessions: true
 
 spring.security:
   user:

@@ -21,11 +21,16 @@ import org.springframework.security.web.authentication.switchuser.SwitchUserGran
  *
  * @param authenticatedAt revocations after this position end the login. It is empty if an earlier
  *     release has stored the login
+ * @param recordId the login's id in the {@link SessionRecords}, if it has one
  */
 record BrowserLogin(
-    HttpSession session, Authentication authentication, Optional<Long> authenticatedAt) {
-  // The value is a string, which every serializer of Spring Session can read.
+    HttpSession session,
+    Authentication authentication,
+    Optional<Long> authenticatedAt,
+    Optional<String> recordId) {
+  // The values are strings, which every serializer of Spring Session can read.
   private static final String POSITION_ATTRIBUTE = "jeton.authenticated-at";
+  private static final String RECORD_ATTRIBUTE = "jeton.login-record";
 
   static Optional<BrowserLogin> find(HttpServletRequest request) {
     HttpSession session = request.getSession(false);
@@ -37,7 +42,10 @@ record BrowserLogin(
           authenticationIn(session.getAttribute(SPRING_SECURITY_CONTEXT_KEY));
       Optional<Long> position =
           Optional.ofNullable((String) session.getAttribute(POSITION_ATTRIBUTE)).map(Long::valueOf);
-      return stored.map(authentication -> new BrowserLogin(session, authentication, position));
+      return stored.map(
+          authentication ->
+              new BrowserLogin(
+                  session, authentication, position, recordId(session, authentication)));
     } catch (IllegalStateException invalidatedByAnotherRequest) {
       return Optional.empty();
     }
@@ -66,6 +74,28 @@ record BrowserLogin(
     session.setAttribute(POSITION_ATTRIBUTE, Long.toString(position));
   }
 
+  static void setRecordId(HttpSession session, String user, String id) {
+    session.setAttribute(RECORD_ATTRIBUTE, id + " " + user);
+  }
+
+  /** Ignores the record of a former user, which an instance without the setting leaves behind. */
+  private static Optional<String> recordId(HttpSession session, Authentication authentication) {
+    return Optional.ofNullable((String) session.getAttribute(RECORD_ATTRIBUTE))
+        .map(value -> value.split(" ", 2))
+        .filter(parts -> parts[1].equals(actor(authentication).getName()))
+        .map(parts -> parts[0]);
+  }
+
+  /** Returns false for a name that the cluster can neither store nor revoke. */
+  static boolean isSubject(String user) {
+    try {
+      AccessClaims.of(user, "");
+      return true;
+    } catch (IllegalArgumentException invalid) {
+      return false;
+    }
+  }
+
   /** Returns the names of the login's actor and, during an impersonation, of its target. */
   List<String> users() {
     return Stream.of(actor(authentication).getName(), authentication.getName()).distinct().toList();
@@ -92,6 +122,7 @@ record BrowserLogin(
     if (isCurrent()) {
       session.removeAttribute(SPRING_SECURITY_CONTEXT_KEY);
       session.removeAttribute(POSITION_ATTRIBUTE);
+      session.removeAttribute(RECORD_ATTRIBUTE);
     }
   }
 

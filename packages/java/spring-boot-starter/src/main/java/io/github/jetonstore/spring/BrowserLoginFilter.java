@@ -16,6 +16,7 @@ import java.io.IOException;
 import java.time.Duration;
 import java.util.List;
 import java.util.Objects;
+import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Supplier;
@@ -29,7 +30,7 @@ import org.springframework.util.function.SingletonSupplier;
  * request, the filter checks the session's login, or reads the position for a new login.
  *
  * <p>During an outage, the filter refuses requests that could issue codes or tokens. The
- * application's own pages keep working.
+ * application's own pages keep working, except for a logged-in user with an {@link OwnedSession}.
  */
 @Order(-102) // Between OutageFilter and RememberMeFilter.
 final class BrowserLoginFilter implements Filter {
@@ -44,6 +45,7 @@ final class BrowserLoginFilter implements Filter {
 
   private final Supplier<Tenant> tenant;
   private final Supplier<AuthorizationServerSettings> settings;
+  private final Supplier<Optional<SessionRecords>> sessions;
 
   /** Stands in for a position that can't be read. */
   private volatile long lastPosition = BrowserRequest.OLDEST_POSITION;
@@ -52,21 +54,35 @@ final class BrowserLoginFilter implements Filter {
   private volatile boolean isClusterDown;
   private final AtomicBoolean isProbing = new AtomicBoolean();
 
-  BrowserLoginFilter(Supplier<Tenant> tenant, Supplier<AuthorizationServerSettings> settings) {
+  BrowserLoginFilter(
+      Supplier<Tenant> tenant,
+      Supplier<AuthorizationServerSettings> settings,
+      Supplier<Optional<SessionRecords>> sessions) {
     this.tenant = tenant;
     this.settings = settings;
+    this.sessions = sessions;
   }
 
   @Override
   public void doFilter(ServletRequest servletRequest, ServletResponse response, FilterChain chain)
       throws IOException, ServletException {
     HttpServletRequest request = (HttpServletRequest) servletRequest;
-    chain.doFilter(isBackChannel(request) ? request : prepare(request), response);
+    if (isBackChannel(request)) {
+      chain.doFilter(request, response);
+      return;
+    }
+    sessions.get().ifPresent(records -> OwnedSession.attach(request, records));
+    try {
+      chain.doFilter(prepare(request), response);
+    } finally {
+      OwnedSession.find(request).ifPresent(OwnedSession::finish);
+    }
   }
 
   private BrowserRequest prepare(HttpServletRequest request) {
     BrowserLogin login = BrowserLogin.find(request).orElse(null);
-    if (isAuthorizing(request) || isFor(request, settings.get().getTokenEndpoint())) {
+    boolean isOwned = login != null && sessions.get().isPresent();
+    if (isOwned || isAuthorizing(request) || isFor(request, settings.get().getTokenEndpoint())) {
       return check(request, login, tenant.get());
     }
     if (!SAFE_METHODS.contains(request.getMethod())) {
@@ -113,20 +129,22 @@ final class BrowserLoginFilter implements Filter {
     if (login == null) {
       return wrap(request, track(reader.position()), null);
     }
-    AccessClaims[] claims;
-    try {
-      claims = login.users().stream().map(login::claims).toArray(AccessClaims[]::new);
-    } catch (IllegalArgumentException nameIsNoSubject) {
-      // The cluster can neither revoke this user nor store a code for her.
+    Optional<OwnedSession> owned = OwnedSession.find(request);
+    if (!login.users().stream().allMatch(BrowserLogin::isSubject)) {
+      if (owned.isPresent()) {
+        login.end();
+      }
       return wrap(request, track(reader.position()), login);
     }
 
+    AccessClaims[] claims = login.users().stream().map(login::claims).toArray(AccessClaims[]::new);
     Answer<List<Access>> answer = reader.access().check(claims);
     List<Access> decisions = answer.orElseThrow();
     long position = track(answer.position());
     boolean isImpersonating = decisions.size() > 1;
     if (decisions.get(0) instanceof Access.Denied denial) {
       if (denial.cause() == RevocationCause.SUSPENSION) {
+        owned.ifPresent(session -> session.track(login, login.recordId().orElse(null)));
         BrowserRequest suspended = wrap(request, position, login);
         // The cluster itself refuses a suspended user's codes, and a logout must see its user.
         boolean isRefusedLater = isAuthorizing(request) && !isImpersonating;
@@ -135,6 +153,8 @@ final class BrowserLoginFilter implements Filter {
         }
         return suspended;
       }
+      login.end();
+    } else if (owned.isPresent() && !owned.get().verify(login, position)) {
       login.end();
     } else if (isImpersonating && !decisions.get(1).isActive()) {
       login.endImpersonation();

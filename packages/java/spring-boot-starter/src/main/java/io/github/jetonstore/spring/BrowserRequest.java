@@ -9,6 +9,7 @@ import jakarta.servlet.http.HttpSession;
 import java.util.Enumeration;
 import java.util.Optional;
 import java.util.function.Supplier;
+import org.springframework.security.core.Authentication;
 import org.springframework.web.util.WebUtils;
 
 /**
@@ -23,6 +24,7 @@ final class BrowserRequest extends HttpServletRequestWrapper {
 
   private final Supplier<Long> position;
   private final BrowserLogin unverified;
+  private final Optional<OwnedSession> owned;
   private boolean hidesLogin;
   private SessionView view;
 
@@ -37,6 +39,7 @@ final class BrowserRequest extends HttpServletRequestWrapper {
     super(request);
     this.position = position;
     this.unverified = unverified;
+    this.owned = OwnedSession.find(request);
     request.setAttribute(ATTRIBUTE, this);
   }
 
@@ -97,15 +100,22 @@ final class BrowserRequest extends HttpServletRequestWrapper {
     @Override
     public void setAttribute(String name, Object value) {
       if (SPRING_SECURITY_CONTEXT_KEY.equals(name)) {
-        BrowserLogin.authenticationIn(value)
-            .map(authentication -> positionFor(BrowserLogin.actor(authentication).getName()))
-            .ifPresent(position -> BrowserLogin.setAuthenticatedAt(session, position));
+        BrowserLogin.authenticationIn(value).map(BrowserLogin::actor).ifPresent(this::saveLogin);
       }
       session.setAttribute(name, value);
     }
 
+    private void saveLogin(Authentication actor) {
+      long authenticatedAt = positionFor(actor.getName());
+      owned.ifPresent(login -> login.onSave(session, actor, authenticatedAt));
+      BrowserLogin.setAuthenticatedAt(session, authenticatedAt);
+    }
+
     @Override
     public void removeAttribute(String name) {
+      if (SPRING_SECURITY_CONTEXT_KEY.equals(name)) {
+        owned.ifPresent(OwnedSession::onChange);
+      }
       session.removeAttribute(name);
     }
 
@@ -137,6 +147,7 @@ final class BrowserRequest extends HttpServletRequestWrapper {
     @Override
     public void setMaxInactiveInterval(int seconds) {
       session.setMaxInactiveInterval(seconds);
+      owned.ifPresent(login -> login.onTimeoutChange(session));
     }
 
     @Override
@@ -151,6 +162,7 @@ final class BrowserRequest extends HttpServletRequestWrapper {
 
     @Override
     public void invalidate() {
+      owned.ifPresent(OwnedSession::onChange);
       session.invalidate();
     }
 

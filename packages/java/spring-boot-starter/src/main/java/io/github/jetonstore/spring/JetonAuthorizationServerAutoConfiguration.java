@@ -63,10 +63,18 @@ public final class JetonAuthorizationServerAutoConfiguration {
   @ConditionalOnSingleCandidate(JetonOAuth2AuthorizationService.class)
   BrowserLoginFilter jetonBrowserLoginFilter(
       ObjectProvider<JetonOAuth2AuthorizationService> authorizations,
-      ObjectProvider<AuthorizationServerSettings> settings) {
+      ObjectProvider<AuthorizationServerSettings> settings,
+      Environment environment) {
+    boolean ownsSessions = environment.getProperty("jeton.owned-sessions", Boolean.class, false);
     // Spring creates filters before most other beans, so look these up at the first request.
     return new BrowserLoginFilter(
-        SingletonSupplier.of(() -> authorizations.getObject().tenant()), lazySettings(settings));
+        SingletonSupplier.of(() -> authorizations.getObject().tenant()),
+        lazySettings(settings),
+        SingletonSupplier.of(
+            () ->
+                ownsSessions
+                    ? Optional.of(new SessionRecords(authorizations.getObject()))
+                    : Optional.empty()));
   }
 
   @Bean

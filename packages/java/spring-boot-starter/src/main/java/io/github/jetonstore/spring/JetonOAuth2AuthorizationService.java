@@ -76,7 +76,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   private static final String ACCESS_KIND = "spring:access-token";
 
   /** The maximum lifetime of a stored record, just below the cluster's limit of 400 days. */
-  private static final Duration LIFETIME_MAX = Duration.ofDays(399);
+  static final Duration LIFETIME_MAX = Duration.ofDays(399);
 
   /** The lifetime of an authorization without tokens, whose user is still on the consent page. */
   private static final Duration PENDING_CONSENT_LIFETIME = Duration.ofHours(1);
@@ -282,6 +282,9 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       if (refreshToken == null && isUserLogin(authorization)) {
         // Without a family, this record stands for the login.
         record.login(readMark.hasAccessToken ? "" : address);
+      } else if (!address.isEmpty() && hasOnlyCode(authorization)) {
+        // Until its exchange, a code ends with a revocation of the browser's address.
+        record.login(address);
       }
       if (readMark.version > 0 && readMark.by == By.ID) {
         // Require the version that was read, so that only one of two requests that redeem the same

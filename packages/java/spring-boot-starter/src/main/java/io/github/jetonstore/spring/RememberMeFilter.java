@@ -63,6 +63,13 @@ final class RememberMeFilter implements Filter, SmartInitializingSingleton {
     if (installed.isEmpty()) {
       chain.doFilter(request, response);
     } else {
+      for (RevocableRememberMe services : installed) {
+        OwnedSession.find(request)
+            .ifPresent(
+                session ->
+                    session.beforeLogin(
+                        user -> services.onLogin((HttpServletRequest) request, user)));
+      }
       chain.doFilter(
           request,
           new CookieResponse((HttpServletRequest) request, (HttpServletResponse) response));

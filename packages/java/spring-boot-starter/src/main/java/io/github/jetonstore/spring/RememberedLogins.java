@@ -10,6 +10,7 @@ import io.github.jetonstore.Step;
 import io.github.jetonstore.StoredRecord;
 import io.github.jetonstore.Tenant;
 import io.github.jetonstore.Transaction;
+import io.github.jetonstore.TransactionResult;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.Optional;
@@ -39,7 +40,11 @@ final class RememberedLogins {
 
   /** Returns a cookie's login if it is active or suspended. */
   Optional<StoredRecord> find(Digest cookie) {
-    return get(new RecordKey(LOGIN_KIND, cookie));
+    return get(key(cookie));
+  }
+
+  static RecordKey key(Digest cookie) {
+    return new RecordKey(LOGIN_KIND, cookie);
   }
 
   private Optional<StoredRecord> get(RecordKey key) {
@@ -52,13 +57,13 @@ final class RememberedLogins {
    * suspended.
    *
    * @param previous the login that the cookie continues, or null
+   * @return whether the login was stored
    */
-  void store(
+  boolean store(
       Digest cookie, String user, long authenticatedAt, Duration lifetime, StoredRecord previous) {
-    RecordKey key = new RecordKey(LOGIN_KIND, cookie);
-    Instant end = JetonOAuth2AuthorizationService.capAtMaxLifetime(Instant.now().plus(lifetime));
+    Instant end = expiry(lifetime);
     NewRecord login =
-        new NewRecord(key)
+        new NewRecord(key(cookie))
             .roots(Roots.NONE.withSubject(user))
             .login(authorizations.address())
             .authenticatedAt(authenticatedAt)
@@ -66,8 +71,22 @@ final class RememberedLogins {
     if (previous != null) {
       login.madeFrom(previous.key());
     }
-    NewRecord known = new NewRecord(new RecordKey(KNOWN_KIND, cookie)).expiresAt(end);
-    tenant.transact(new Transaction().then(Step.putRecord(login), Step.putRecord(known)));
+    Transaction steps =
+        new Transaction().then(Step.putRecord(login), Step.putRecord(known(cookie, end)));
+    return tenant.transact(steps) instanceof TransactionResult.Performed;
+  }
+
+  /** Marks a new cookie whose login was refused, so that it never passes for an older cookie. */
+  void reject(Digest cookie, Duration lifetime) {
+    tenant.records().put(known(cookie, expiry(lifetime))).orElseThrow();
+  }
+
+  private static NewRecord known(Digest cookie, Instant end) {
+    return new NewRecord(new RecordKey(KNOWN_KIND, cookie)).expiresAt(end);
+  }
+
+  private static Instant expiry(Duration lifetime) {
+    return JetonOAuth2AuthorizationService.capAtMaxLifetime(Instant.now().plus(lifetime));
   }
 
   Access check(String user, long authenticatedAt) {

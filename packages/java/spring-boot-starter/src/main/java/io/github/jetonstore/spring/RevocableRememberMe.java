@@ -70,13 +70,18 @@ final class RevocableRememberMe implements RememberMeServices {
     }
     RotationResponse rotation = new RotationResponse(response);
     Authentication user = services.autoLogin(request, rotation);
+    if (user != null && !BrowserLogin.isSubject(user.getName())) {
+      return OwnedSession.find(request).isPresent() ? null : user;
+    }
     if (user == null || login == null && isDenied(user.getName(), origin, request, response)) {
       return null;
     }
+    Cookie cookie = Objects.requireNonNullElse(rotation.successor, presented);
     if (login == null || rotation.successor != null) {
-      Cookie cookie = Objects.requireNonNullElse(rotation.successor, presented);
       logins.store(id(cookie), user.getName(), origin, lifetime(cookie), login);
     }
+    OwnedSession.find(request)
+        .ifPresent(session -> session.onRestore(RememberedLogins.key(id(cookie))));
     return user;
   }
 
@@ -114,17 +119,35 @@ final class RevocableRememberMe implements RememberMeServices {
     try {
       Cookie presented = WebUtils.getCookie(request, cookieName);
       if (presented != null && (isDeleted || !id(presented).equals(id(cookie)))) {
-        logins.end(id(presented));
+        end(request, presented);
       }
       if (!isDeleted) {
         long position =
             BrowserRequest.currentPosition(user.getName()).orElse(BrowserRequest.OLDEST_POSITION);
-        logins.store(id(cookie), user.getName(), position, lifetime(cookie), null);
+        if (!logins.store(id(cookie), user.getName(), position, lifetime(cookie), null)) {
+          logins.reject(id(cookie), lifetime(cookie));
+        }
       }
     } catch (JetonException e) {
       // An exception would skip the rest of Spring's logout, and leave the web session active.
       LOG.log(System.Logger.Level.WARNING, "The change of a remember-me cookie was not stored", e);
     }
+  }
+
+  /** Ends the cookie of the browser's former user, who would return when the new login ends. */
+  void onLogin(HttpServletRequest request, String user) {
+    Cookie presented = WebUtils.getCookie(request, cookieName);
+    if (presented != null) {
+      logins
+          .find(id(presented))
+          .filter(login -> !login.roots().subject().equals(user))
+          .ifPresent(login -> end(request, presented));
+    }
+  }
+
+  private void end(HttpServletRequest request, Cookie cookie) {
+    logins.end(id(cookie));
+    OwnedSession.find(request).ifPresent(session -> session.onCookieEnd(id(cookie)));
   }
 
   private static boolean isDeletion(Cookie cookie) {

@@ -10,13 +10,17 @@ import io.github.jetonstore.AccessClaims;
 import io.github.jetonstore.DevNode;
 import io.github.jetonstore.JetonClient;
 import io.github.jetonstore.JetonException;
+import io.github.jetonstore.RecordKey;
 import io.github.jetonstore.Tenant;
 import jakarta.servlet.FilterChain;
 import jakarta.servlet.http.HttpServletRequest;
+import jakarta.servlet.http.HttpSession;
 import java.net.HttpCookie;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.concurrent.FutureTask;
+import java.util.function.Consumer;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Tag;
@@ -28,6 +32,7 @@ import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.boot.health.contributor.Status;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.mock.web.MockHttpServletRequest;
+import org.springframework.mock.web.MockHttpSession;
 import org.springframework.security.authentication.TestingAuthenticationToken;
 import org.springframework.security.core.context.SecurityContextImpl;
 import org.springframework.security.oauth2.jwt.Jwt;
@@ -219,7 +224,8 @@ class AuthorizationServerTest {
   void failedCheckKeepsALoginAtItsPositionAndIssuesNoCode() throws Exception {
     Tenant failing = server.getBean(JetonClient.class).tenant("missing").strict();
     var filter =
-        new BrowserLoginFilter(() -> failing, AuthorizationServerSettings.builder()::build);
+        new BrowserLoginFilter(
+            () -> failing, AuthorizationServerSettings.builder()::build, Optional::empty);
     var request = new MockHttpServletRequest("GET", "/pages/me");
     var context = new SecurityContextImpl(new TestingAuthenticationToken("alice", ""));
     request.getSession().setAttribute("SPRING_SECURITY_CONTEXT", context);
@@ -233,6 +239,155 @@ class AuthorizationServerTest {
     assertThat(BrowserLogin.find(request).flatMap(BrowserLogin::authenticatedAt)).contains(7L);
     request.setRequestURI("/oauth2/authorize");
     assertThrows(JetonException.class, () -> filter.doFilter(request, null, saveAgain));
+  }
+
+  /** Passes a page view with owned sessions through the filter, and returns the resulting login. */
+  private static Optional<BrowserLogin> visit(
+      Tenant checked, HttpSession session, Consumer<HttpSession> page) throws Exception {
+    var records = new SessionRecords(server.getBean(JetonOAuth2AuthorizationService.class));
+    var filter =
+        new BrowserLoginFilter(
+            () -> checked,
+            AuthorizationServerSettings.builder()::build,
+            () -> Optional.of(records));
+    var request = new MockHttpServletRequest("GET", "/pages/me");
+    request.setSession(session);
+    filter.doFilter(
+        request,
+        null,
+        (wrapped, response) -> page.accept(((HttpServletRequest) wrapped).getSession()));
+    return BrowserLogin.find(request);
+  }
+
+  private static Consumer<HttpSession> saveLogin(String user) {
+    var context = new SecurityContextImpl(new TestingAuthenticationToken(user, ""));
+    return session -> session.setAttribute("SPRING_SECURITY_CONTEXT", context);
+  }
+
+  private static RecordKey logIn(HttpSession session, String user) throws Exception {
+    Optional<BrowserLogin> login = visit(tenant, session, saveLogin(user));
+    return RecordKey.of(SessionRecords.KIND, login.flatMap(BrowserLogin::recordId).orElseThrow());
+  }
+
+  @Test
+  void failedCheckRefusesAnOwnedSessionButKeepsIt() throws Exception {
+    Tenant failing = server.getBean(JetonClient.class).tenant("missing").strict();
+    var session = new MockHttpSession();
+    logIn(session, "vera");
+    assertThrows(JetonException.class, () -> visit(failing, session, page -> {}));
+    assertThat(visit(failing, new MockHttpSession(), page -> {})).isEmpty();
+    assertThat(visit(tenant, session, page -> {})).isPresent();
+  }
+
+  @Test
+  void sessionStaysEndedAfterTheClusterHasForgottenAnErasure() throws Exception {
+    var session = new MockHttpSession();
+    logIn(session, "wanda");
+    jeton("subject", "erase", "wanda");
+    // No revocation applies to this position, as if the erasure were forgotten.
+    BrowserLogin.setAuthenticatedAt(session, tenant.position());
+    assertThat(visit(tenant, session, page -> {})).isEmpty();
+  }
+
+  @Test
+  void lateSaveDoesNotReplaceAnEndedRecord() throws Exception {
+    var session = new MockHttpSession();
+    RecordKey key = logIn(session, "vera");
+    Consumer<HttpSession> end = page -> tenant.records().delete(key).orElseThrow();
+    visit(tenant, session, end.andThen(saveLogin("vera")));
+    assertThat(visit(tenant, session, page -> {})).isEmpty();
+  }
+
+  @Test
+  void recordFollowsItsSessionsTimeoutAndLogout() throws Exception {
+    var session = new MockHttpSession();
+    RecordKey key = logIn(session, "vera");
+    visit(tenant, session, page -> page.setMaxInactiveInterval(7200));
+    assertThat(tenant.records().get(key).orElseThrow().value()).asString().isEqualTo("PT2H10M");
+    visit(tenant, session, HttpSession::invalidate);
+    assertThat(tenant.records().get(key).toOptional()).isEmpty();
+  }
+
+  @Test
+  void revocationOfAnAddressEndsItsSessionsAndCodes() throws Exception {
+    Login bystander = new Login(server, "dave", "web");
+    var service = server.getBean(JetonOAuth2AuthorizationService.class);
+    service.setOrigin(true);
+    try {
+      Login login = rememberedLogin("", "xena");
+      Login.Response code = login.authorize();
+      jeton("revoke", "--ip", "127.0.0.1");
+      assertEquals("nobody", login.user());
+      assertEquals("invalid_grant", login.exchange(code).text("error"));
+      assertEquals("dave", bystander.user());
+      login.submit("/login", "username", "xena", "password", Login.PASSWORD);
+      assertEquals(200, login.refresh(login.tokens()).status());
+    } finally {
+      service.setOrigin(false);
+    }
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"", "/persistent"})
+  void logoutEndsSessionsThatItsCookieHasRestored(String path) throws Exception {
+    Login login = rememberedLogin(path, "yara");
+    Login phone = rememberedLogin(path, "yara");
+    assertEquals("yara", phone.userAfterRestart(path, phone.lastingCookies()));
+    Login thief = new Login(server, "dave", "web");
+    assertEquals("yara", thief.userAfterRestart(path, login.lastingCookies()));
+    login.submit(path + "/logout");
+    assertEquals("nobody", thief.user());
+    assertEquals("yara", phone.user());
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {Login.PASSWORD, "mistyped"})
+  void restoredSessionSurvivesEnteringAPassword(String password) throws Exception {
+    Login login = rememberedLogin("", "yara");
+    login.userAfterRestart("", login.lastingCookies());
+    login.submit("/login", "username", "yara", "password", password, "remember-me", "on");
+    assertEquals("yara", login.user());
+  }
+
+  @Test
+  void switchOfUsersEndsTheFormerUsersCookie() throws Exception {
+    Login login = rememberedLogin("", "yara");
+    login.submit("/login", "username", "zoe", "password", Login.PASSWORD);
+    assertEquals("zoe", login.user());
+    tenant.logOut("zoe");
+    assertEquals("nobody", login.user());
+  }
+
+  @Test
+  void loginDuringASuspensionStaysRefused() throws Exception {
+    jeton("suspend", "--subject", "abby");
+    Login login = rememberedLogin("", "abby");
+    jeton("resume", "--subject", "abby");
+    assertEquals("nobody", login.user());
+  }
+
+  @Test
+  void nameThatNoRevocationCanReachGetsNoSession() throws Exception {
+    for (String user : List.of("x".repeat(257), "a\tb")) {
+      Login login = new Login(server, user, "web");
+      assertEquals(
+          503, login.submit("/login", "username", user, "password", Login.PASSWORD).status());
+      assertEquals("nobody", login.user());
+    }
+  }
+
+  @Test
+  @Tag("slow")
+  void withoutOwnedSessionsAnyNameWorksAndLogoutsStillApply() throws Exception {
+    try (var unowned = TestServer.start(List.of(node.address()), "default", false)) {
+      Login login = new Login(unowned, "bella", "web");
+      assertEquals("bella", login.user());
+      assertThat(jeton("subject", "export", "bella")).doesNotContain(SessionRecords.KIND);
+      tenant.logOut("bella");
+      assertEquals("nobody", login.user());
+      login.submit("/login", "username", "a\tb", "password", Login.PASSWORD, "remember-me", "on");
+      assertEquals("a\tb", login.userAfterRestart("", login.lastingCookies()));
+    }
   }
 
   @Test

@@ -63,6 +63,7 @@ class LoginPages {
   /** Makes the session look as release 0.3.0 has stored it. */
   private static ServerResponse removePosition(ServerRequest request) {
     request.session().removeAttribute("jeton.authenticated-at");
+    request.session().removeAttribute("jeton.login-record");
     return ServerResponse.ok().build();
   }
 }

@@ -28,10 +28,16 @@ class TestServer {
 
   /** Starts the server on a free port, with its state in the given nodes. */
   static ConfigurableApplicationContext start(List<String> endpoints, String tenant) {
+    return start(endpoints, tenant, true);
+  }
+
+  static ConfigurableApplicationContext start(
+      List<String> endpoints, String tenant, boolean ownsSessions) {
     return startWith(
         "jeton.endpoints=" + String.join(",", endpoints),
         "jeton.tenant=" + tenant,
         "jeton.owned-consents=true",
+        "jeton.owned-sessions=" + ownsSessions,
         "jeton.secret=a secret that all instances have");
   }
 

@@ -1,0 +1,148 @@
+package io.github.jetonstore.spring;
+
+import io.github.jetonstore.Digest;
+import io.github.jetonstore.JetonException;
+import io.github.jetonstore.OpaqueToken;
+import io.github.jetonstore.RecordKey;
+import jakarta.servlet.ServletRequest;
+import jakarta.servlet.http.HttpServletRequest;
+import jakarta.servlet.http.HttpSession;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Optional;
+import java.util.function.Consumer;
+import org.springframework.security.authentication.RememberMeAuthenticationToken;
+import org.springframework.security.core.Authentication;
+
+/** Applies one request's logins and logouts to the {@link SessionRecords}. */
+final class OwnedSession {
+  private static final System.Logger LOG = System.getLogger("jeton");
+  private static final String ATTRIBUTE = OwnedSession.class.getName();
+
+  private final HttpServletRequest request;
+  private final SessionRecords records;
+  private final List<Consumer<String>> loginListeners = new ArrayList<>();
+
+  // The login that this request has found or saved, and its record. Both may be null.
+  private Authentication actor;
+  private String recordId;
+
+  /** The record from before this request first changed the login, or null. */
+  private String formerRecordId;
+
+  private RecordKey restoringCookie;
+
+  private OwnedSession(HttpServletRequest request, SessionRecords records) {
+    this.request = request;
+    this.records = records;
+  }
+
+  static void attach(HttpServletRequest request, SessionRecords records) {
+    request.setAttribute(ATTRIBUTE, new OwnedSession(request, records));
+  }
+
+  /** Returns empty unless {@code jeton.owned-sessions} is set. */
+  static Optional<OwnedSession> find(ServletRequest request) {
+    return Optional.ofNullable((OwnedSession) request.getAttribute(ATTRIBUTE));
+  }
+
+  /**
+   * Returns false if the login's record has ended. A login from before the setting gets its record
+   * now.
+   *
+   * @param position a position at which the login's user was not logged out
+   */
+  boolean verify(BrowserLogin login, long position) {
+    HttpSession session = login.session();
+    String id = login.recordId().orElse(null);
+    if (id == null) {
+      id = OpaqueToken.random().expose();
+      String user = login.users().get(0);
+      if (!login.isCurrent()
+          || !records.store(id, session, user, position, null)
+          || !login.isCurrent()) {
+        return false;
+      }
+      BrowserLogin.setRecordId(session, user, id);
+    } else if (!records.renew(id, session)) {
+      return false;
+    }
+    track(login, id);
+    return true;
+  }
+
+  /** Notes the login with which the request begins. The id may be null. */
+  void track(BrowserLogin login, String id) {
+    actor = BrowserLogin.actor(login.authentication());
+    recordId = id;
+  }
+
+  void onRestore(RecordKey cookie) {
+    restoringCookie = cookie;
+  }
+
+  /** Stores a new login. A login that is saved again keeps its record, which may have ended. */
+  void onSave(HttpSession session, Authentication saved, long authenticatedAt) {
+    onChange();
+    if (!isSameLogin(saved)) {
+      loginListeners.forEach(listener -> listener.accept(saved.getName()));
+      String id = OpaqueToken.random().expose();
+      RecordKey cookie = actor == null ? restoringCookie : null;
+      // After a refusal, the id has no record, so the next request ends the login.
+      records.store(id, session, saved.getName(), authenticatedAt, cookie);
+      actor = saved;
+      recordId = id;
+    }
+    BrowserLogin.setRecordId(session, saved.getName(), recordId);
+  }
+
+  private boolean isSameLogin(Authentication saved) {
+    // A remembered user who enters her password no longer depends on the cookie.
+    return recordId != null
+        && actor.getName().equals(saved.getName())
+        && (saved instanceof RememberMeAuthenticationToken
+            || !(actor instanceof RememberMeAuthenticationToken));
+  }
+
+  /** Notes that the request replaces or removes the login. */
+  void onChange() {
+    if (formerRecordId == null) {
+      formerRecordId = recordId;
+    }
+  }
+
+  void onTimeoutChange(HttpSession session) {
+    if (recordId != null) {
+      records.renew(recordId, session);
+    }
+  }
+
+  /**
+   * Ends a cookie's other sessions. This one stays: a mistyped password deletes the cookie, too.
+   */
+  void onCookieEnd(Digest cookie) {
+    records.endRestored(cookie, Optional.ofNullable(recordId));
+  }
+
+  /** Adds a listener that receives the user of each new login. If it throws, the login fails. */
+  void beforeLogin(Consumer<String> listener) {
+    loginListeners.add(listener);
+  }
+
+  /**
+   * Deletes the record of a login that the request has ended, and not just moved to a new session.
+   */
+  void finish() {
+    if (formerRecordId == null
+        || BrowserLogin.find(request)
+            .flatMap(BrowserLogin::recordId)
+            .equals(Optional.of(formerRecordId))) {
+      return;
+    }
+    try {
+      records.end(formerRecordId);
+    } catch (JetonException e) {
+      LOG.log(System.Logger.Level.WARNING, "The record of an ended web session was not deleted", e);
+    }
+  }
+}
