@@ -5,8 +5,7 @@ server.port: 9000
 jeton:
   endpoints: 127.0.0.1:7401
   tenant: default
-  owned-consents: true
-  owned-sessions: true
+  owners: true
 
 spring.security:
   user:

@@ -65,7 +65,7 @@ public final class JetonAuthorizationServerAutoConfiguration {
       ObjectProvider<JetonOAuth2AuthorizationService> authorizations,
       ObjectProvider<AuthorizationServerSettings> settings,
       Environment environment) {
-    boolean ownsSessions = environment.getProperty("jeton.owned-sessions", Boolean.class, false);
+    boolean ownsSessions = environment.getProperty("jeton.owners", Boolean.class, false);
     // Spring creates filters before most other beans, so look these up at the first request.
     return new BrowserLoginFilter(
         SingletonSupplier.of(() -> authorizations.getObject().tenant()),
@@ -98,7 +98,7 @@ public final class JetonAuthorizationServerAutoConfiguration {
   JetonOAuth2AuthorizationConsentService jetonAuthorizationConsentService(
       Tenant tenant, Environment environment) {
     var service = new JetonOAuth2AuthorizationConsentService(tenant, secrets());
-    Optional.ofNullable(environment.getProperty("jeton.owned-consents", Boolean.class))
+    Optional.ofNullable(environment.getProperty("jeton.owners", Boolean.class))
         .ifPresent(service::setOwned);
     return service;
   }

@@ -32,8 +32,8 @@ public final class JetonOAuth2AuthorizationConsentService
     implements OAuth2AuthorizationConsentService {
   private static final String KIND = "spring:consent";
   private static final String OWNERLESS_WARNING =
-      "Consents survive the erasure of their user. Set jeton.owned-consents to true to end them"
-          + " with her, or to false to keep them without this warning";
+      "Consents and the sessions of your login page can survive the erasure of their user. Set"
+          + " jeton.owners to true to end them with her, or to false to silence this warning";
 
   /** The lifetime of an owned consent, just below the cluster's limit for records with roots. */
   private static final Duration OWNED_LIFETIME = Duration.ofDays(399);

@@ -41,7 +41,7 @@ final class OwnedSession {
     request.setAttribute(ATTRIBUTE, new OwnedSession(request, records));
   }
 
-  /** Returns empty unless {@code jeton.owned-sessions} is set. */
+  /** Returns empty unless {@code jeton.owners} is set. */
   static Optional<OwnedSession> find(ServletRequest request) {
     return Optional.ofNullable((OwnedSession) request.getAttribute(ATTRIBUTE));
   }

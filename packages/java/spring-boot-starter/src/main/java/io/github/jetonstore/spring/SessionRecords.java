@@ -14,7 +14,7 @@ import java.time.Duration;
 import java.util.Optional;
 
 /**
- * Stores a login record for each {@link BrowserLogin}, if {@code jeton.owned-sessions} is set. The
+ * Stores a login record for each {@link BrowserLogin}, if {@code jeton.owners} is set. The
  * web session holds the record's id. A login whose record is missing has ended, even if the cluster
  * no longer knows why.
  */

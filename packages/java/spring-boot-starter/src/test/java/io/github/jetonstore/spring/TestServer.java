@@ -36,8 +36,7 @@ class TestServer {
     return startWith(
         "jeton.endpoints=" + String.join(",", endpoints),
         "jeton.tenant=" + tenant,
-        "jeton.owned-consents=true",
-        "jeton.owned-sessions=" + ownsSessions,
+        "jeton.owners=" + ownsSessions,
         "jeton.secret=a secret that all instances have");
   }
 
