@@ -22,6 +22,7 @@ import * as logins from "./logins.js";
 import { GONE_CODES, ProtocolError } from "./protocol-error.js";
 import { RecordRotation } from "./record-rotation.js";
 import { requests, write, type ProviderRequest } from "./request.js";
+import { possibleNewId } from "./session-move.js";
 import { originOf, sessions, sourceOf, sources, type Source } from "./source.js";
 
 /** An object that the provider stores. */
@@ -116,6 +117,9 @@ export class JetonAdapter {
    */
   async upsert(id: string, payload: Payload, expiresIn?: number): Promise<undefined> {
     const { model, grants, owners } = this.#config;
+    if (model === "Session" && (await this.#moveSession(id, payload, expiresIn))) {
+      return;
+    }
     if (typeof expiresIn === "number" && expiresIn <= 0) {
       await this.destroy(id);
       return;
@@ -138,6 +142,32 @@ export class JetonAdapter {
       }
     };
     await write(model, () => Promise.all([put(), grants.hint(grantId, id)]));
+  }
+
+  /**
+   * Completes the change of a session's id that `destroy` has postponed, and returns whether the
+   * session is stored. If the cluster refuses the change, only ends the old id.
+   */
+  async #moveSession(id: string, payload: Payload, expiresIn?: number): Promise<boolean> {
+    const request = requests.getStore();
+    if (request?.sessionMove?.newId !== id) {
+      return false;
+    }
+
+    const { oldId, found } = request.sessionMove;
+    const writeOptions = await this.#withLogin(payload, this.#writeOptions(payload, expiresIn));
+    const successor = this.#records.record(id, JSON.stringify(payload), writeOptions);
+    const hasExpired = expiresIn !== undefined && expiresIn <= 0;
+    let isMoved = false;
+    await write("Session", async () => {
+      await this.#previous?.destroy(oldId);
+      isMoved = !hasExpired && (await this.#records.rename(oldId, found, successor));
+      if (!isMoved && !(await this.#records.end(oldId))) {
+        request.hasDeletedEndedSession = true;
+      }
+      request.sessionMove = undefined;
+    });
+    return isMoved;
   }
 
   /**
@@ -302,11 +332,20 @@ export class JetonAdapter {
    * `DEADLINE_EXCEEDED` if the call fails.
    */
   async find(id: string): Promise<Payload | undefined> {
-    const { model, grants, owners } = this.#config;
     const session = {};
-    if (model === "Session") {
+    if (this.#config.model === "Session") {
       sessions.enterWith(session);
+      const newId = possibleNewId(id);
+      if (newId && (await this.#records.findToEnd(newId)) !== undefined) {
+        return await this.#find(newId, session);
+      }
     }
+    return await this.#find(id, session);
+  }
+
+  /** Returns the payload of an id, and notes its login in `session`. */
+  async #find(id: string, session: object): Promise<Payload | undefined> {
+    const { model, grants, owners } = this.#config;
 
     // A prefetched grant that lacks its owner is read again below, where it gets the owner.
     const lacksOwner = owners.areNamed && requests.getStore()?.grant?.roots.subject === undefined;
@@ -339,6 +378,10 @@ export class JetonAdapter {
       return payload;
     }
 
+    const request = requests.getStore();
+    if (model === "Session" && request !== undefined) {
+      request.session ??= { id, found };
+    }
     const { accountId, loginTs } = payload;
     const { originPosition: origin, roots } = found.record;
     Object.assign(session, { origin, accountId, loginTs, device: roots.device });
@@ -468,6 +511,14 @@ export class JetonAdapter {
     const request = requests.getStore();
     if (model === "AccessToken" && request !== undefined) {
       request.accessToken = undefined;
+    }
+
+    const { oldId, jti: newId } = request?.context.oidc?.session ?? {};
+    const beginsMove = model === "Session" && oldId === id && request?.sessionMove === undefined;
+    if (beginsMove && request?.session?.id === id && newId) {
+      // The provider stores the new id next, and `upsert` then makes both changes at once.
+      request.sessionMove = { oldId, newId, found: request.session.found };
+      return;
     }
 
     // Start the write before any `await`, so that a concurrent `revokeByGrantId` waits for it.

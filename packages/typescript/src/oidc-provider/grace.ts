@@ -22,6 +22,7 @@
 import { checkResultMs } from "../values.js";
 import { ProtocolError } from "./protocol-error.js";
 import { requests, type ProviderContext, type ProviderRequest } from "./request.js";
+import { setMoveCookie } from "./session-move.js";
 
 /**
  * Creates middleware for `oidc-provider`. A client that presents a refresh token again within its
@@ -92,7 +93,10 @@ async function finish(request: ProviderRequest): Promise<void> {
   // A new login needs its cookie, as does a form whose CSRF token is in the session's state.
   const session = context.oidc?.session;
   const isEmpty = session?.accountId === undefined && session?.state === undefined;
-  if (request.isSessionRefused || (request.hasSuspendedSession && isEmpty)) {
+  if (request.sessionMove !== undefined) {
+    keepSessionCookie(context);
+    setMoveCookie(context, request.sessionMove);
+  } else if (request.isSessionRefused || (request.hasSuspendedSession && isEmpty)) {
     keepSessionCookie(context);
   }
 

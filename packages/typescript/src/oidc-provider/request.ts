@@ -32,7 +32,29 @@ interface OidcContext {
     emit(event: string, ...details: unknown[]): unknown;
     cookieName?(type: "session"): string;
   };
-  readonly session?: { readonly accountId?: unknown; readonly state?: unknown } | undefined;
+  readonly session?: ProviderSession | undefined;
+  readonly cookies?: {
+    get(name: string, options: object): string | undefined;
+    set(name: string, value: string, options: object): unknown;
+  };
+}
+
+interface ProviderSession {
+  readonly jti?: string | undefined;
+  /** The id that the session had before this request changed it. */
+  readonly oldId?: string | undefined;
+  readonly accountId?: unknown;
+  readonly state?: unknown;
+  readonly exp?: number | undefined;
+  readonly transient?: boolean | undefined;
+}
+
+/** A change of a session's id. */
+export interface SessionMove {
+  readonly oldId: string;
+  readonly newId: string;
+  /** The session as the request has read it under its old id. */
+  readonly found: StoredValue;
 }
 
 /** The state that the adapters of all models share during one request. */
@@ -49,6 +71,10 @@ export interface ProviderRequest {
    * clears the field, because the grant may have changed.
    */
   grant?: StoredRecord | undefined;
+  /** The first session that this request has read, which is the browser's. */
+  session?: { readonly id: string; readonly found: StoredValue };
+  /** The change of the session's id, until the cluster has accepted or refused it. */
+  sessionMove?: SessionMove | undefined;
   /** Whether the browser's cookie belongs to a suspended session. */
   hasSuspendedSession?: boolean;
   /** Whether the session that this request has deleted, as for a new id, had already ended. */

@@ -307,6 +307,27 @@ export class SealedRecords {
     return hasConsumed;
   }
 
+  /**
+   * Ends the value that was read from `oldKey` as `found`, and stores `successor` in the same
+   * transaction. Returns `false` if the value has ended meanwhile, or the successor is refused.
+   */
+  async rename(oldKey: string, found: StoredValue, successor: NewRecord): Promise<boolean> {
+    const { kind, key, createdPosition: created } = found.record;
+    const steps = [
+      // This write is refused unless the very record that was read still exists.
+      step.putRecord({ kind, key, created, lifetimeMs: TOMBSTONE_LIFETIME_MS }),
+      step.consume({ kind, key }),
+      step.putRecord(successor),
+    ];
+    if ((await this.#tenant.transact({ steps })).outcome !== "done") {
+      return false;
+    }
+    if (this.#secrets.peppers.length > 1) {
+      await this.end(oldKey);
+    }
+    return true;
+  }
+
   /** Deletes a value. If its record was consumed, the cluster still remembers the consumption. */
   async delete(key: string): Promise<void> {
     // The value has a different record for each storage secret. Delete all of them in one

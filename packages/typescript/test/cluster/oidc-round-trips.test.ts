@@ -30,6 +30,8 @@ let roundTrips: RoundTripCounter;
  */
 let other: ReturnType<typeof jetonAdapter>;
 let grantId: string;
+/** With another time, a browser's second interaction would be a new login. */
+const LOGIN_TIME = Math.floor(Date.now() / 1_000);
 
 before(async () => {
   cluster = await Cluster.start(1);
@@ -81,7 +83,7 @@ async function interact(request: IncomingMessage, response: ServerResponse): Pro
   grant.addOIDCScope("openid offline_access");
   grant.addResourceScope(API, "api");
   grantId = await grant.save();
-  const result = { login: { accountId: "alice" }, consent: { grantId } };
+  const result = { login: { accountId: "alice", ts: LOGIN_TIME }, consent: { grantId } };
   await provider.interactionFinished(request, response, result);
 }
 
@@ -130,8 +132,8 @@ test("a slow request neither renames an ended session nor sets its cookie", asyn
   t.mock.method(sessions, "destroy", async (id: string) => {
     uid = Provider.ctx?.oidc.session?.uid ?? "";
     slowResponse = Provider.ctx?.res;
-    await destroy(id); // A concurrent logout.
     await destroy(id);
+    await destroy(id); // A concurrent logout.
   });
   await codeFrom(issuer, browser);
   assert(slowResponse);

@@ -15,7 +15,14 @@ import Provider from "oidc-provider";
 import type { Tenant } from "../../src/index.js";
 import { jetonAdapter, refreshGrace } from "../../src/oidc-provider/index.js";
 import { Cluster } from "../support/nodes.js";
-import { Browser, codeFrom, post, REDIRECT, type JsonResponse } from "../support/providers.js";
+import {
+  authorization,
+  Browser,
+  codeFrom,
+  post,
+  REDIRECT,
+  type JsonResponse,
+} from "../support/providers.js";
 import { until } from "../support/until.js";
 
 const GRACE_MS = 100;
@@ -118,6 +125,32 @@ test("token reuse is detected even if the write that starts the grace period is 
   assert.equal((await refresh(login)).status, 400);
   assert(!(await isActive(newest)));
 });
+
+for (const lost of ["request", "response"]) {
+  test(`a session survives a lost ${lost} while its id changes`, async (t) => {
+    const browser = new Browser();
+    const login = await logIn(browser, { scope: "openid" });
+    const transact = tenant.transact.bind(tenant);
+    const fail = async (transaction: Parameters<typeof transact>[0]): Promise<never> => {
+      if (lost === "response") {
+        await transact(transaction);
+      }
+      throw new Error("the cluster is unreachable");
+    };
+    t.mock.method(tenant, "transact", fail, { times: 1 });
+    assert.equal((await browser.open(authorization(issuer).url, REDIRECT)).status, 500);
+
+    const silent = { scope: "openid", prompt: "none" };
+    assert(await isActive(await logIn(browser, silent)));
+
+    // A logout leaves the session under neither id.
+    const token = await provider.AccessToken.adapter.find(String(login.body["access_token"]));
+    const uid = token?.sessionUid ?? assert.fail();
+    await ((await provider.Session.findByUid(uid)) ?? assert.fail()).destroy();
+    assert.equal(await provider.Session.findByUid(uid), undefined);
+    await assert.rejects(logIn(browser, silent), /login_required/u);
+  });
+}
 
 test("a logout during a suspension ends that browser's session and its tokens", async () => {
   const browser = new Browser();
