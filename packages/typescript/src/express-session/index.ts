@@ -94,6 +94,10 @@ export class JetonStore extends Store {
   readonly #reads = new WeakMap<object, { id: string; read: SessionRead | undefined }>();
   /** The session objects whose cookie was generated in their own request, and so can't be planted. */
   readonly #freshSessions = new WeakSet<SessionData>();
+  /** The requests that have destroyed a session themselves. */
+  readonly #destroyingRequests = new WeakSet<Authentication>();
+  /** For each request that has regenerated an ended login, the user whom it must not restore. */
+  readonly #endedOwners = new WeakMap<Authentication, string>();
 
   /**
    * Creates a store in the given tenant.
@@ -160,10 +164,31 @@ export class JetonStore extends Store {
   ): ReturnType<Store["createSession"]> {
     const id = request.sessionID;
     if (this.#reads.get(request)?.id !== id) {
-      guardCookie(request, id, async () => (await this.#sessions.exists(id)) ?? false);
+      guardExpressCookie(request, id, async () => (await this.#sessions.exists(id)) ?? false);
     }
     this.#rememberRead(request, id);
     return super.createSession(request, data);
+  }
+
+  /**
+   * Gives a request of Express a new session. If the request's login has ended meanwhile, the new
+   * session can't have the same user, unless the request has made the logout itself.
+   */
+  override regenerate(...[request, callback]: Parameters<Store["regenerate"]>): void {
+    const authentication = this.#authentications.get(request);
+    const { id, read } = this.#reads.get(request) ?? {};
+    const owner = id === request.sessionID ? read?.subject : undefined;
+    if (!authentication || owner === undefined || this.#destroyingRequests.has(authentication)) {
+      super.regenerate(request, callback);
+      return;
+    }
+
+    this.#records.findToEnd(request.sessionID).then((found) => {
+      if (found?.text === undefined) {
+        this.#endedOwners.set(authentication, owner);
+      }
+      super.regenerate(request, callback);
+    }, callback);
   }
 
   /** Stores a session, unless it has ended. The callback receives any error. */
@@ -174,7 +199,7 @@ export class JetonStore extends Store {
     if (request !== undefined) {
       this.#trackNewSession(request, saving);
     }
-    settleCallback(saving, callback);
+    settleCallback(this.#guardFastifyCookie(id, session, saving), callback);
   }
 
   /**
@@ -182,7 +207,8 @@ export class JetonStore extends Store {
    * callback receives an error with the code `ENOENT`.
    */
   compareAndSet(id: string, generation: string, session: SessionData, callback: Callback): void {
-    settleCallback(this.#compareAndSet(id, generation, session), callback);
+    const saving = this.#compareAndSet(id, generation, session);
+    settleCallback(this.#guardFastifyCookie(id, session, saving), callback);
   }
 
   /**
@@ -201,6 +227,10 @@ export class JetonStore extends Store {
 
   /** Ends a session permanently. The callback receives any error. */
   override destroy(id: string, callback: Callback = ignore): void {
+    const authentication = authentications.getStore();
+    if (authentication !== undefined) {
+      this.#destroyingRequests.add(authentication);
+    }
     settleCallback(this.#end(id), callback);
   }
 
@@ -222,7 +252,7 @@ export class JetonStore extends Store {
   #trackNewSession(request: SessionRequest, saving: Promise<void>): void {
     const id = String(storeIdOf(request));
     const remembered = this.#reads.get(request);
-    if (remembered?.id === id && remembered.read !== undefined) {
+    if (remembered?.id === id && (remembered.read !== undefined || isSuspended(request.session))) {
       return;
     }
 
@@ -230,13 +260,39 @@ export class JetonStore extends Store {
       this.#rememberRead(request, id);
     });
     saved.catch(ignore);
-    guardCookie(request, id, () =>
+    guardExpressCookie(request, id, () =>
       saved.then(
         async () => (await this.#sessions.exists(id)) ?? true,
         // The write may have happened nevertheless.
         () => true,
       ),
     );
+  }
+
+  /**
+   * Waits for a save, and checks the session again if the response leaves later. Without `rolling`,
+   * Fastify sends the cookie of a session that the route has saved, and doesn't ask the store again.
+   */
+  async #guardFastifyCookie(
+    id: string,
+    session: SessionData,
+    saving: Promise<void>,
+  ): Promise<void> {
+    await saving;
+    const request = requestOf(session);
+    const cookie = valueAt(session, "encryptedSessionId");
+    if (request === undefined || typeof cookie !== "string") {
+      return;
+    }
+
+    let isJustSaved = true;
+    setImmediate(() => (isJustSaved = false));
+    const isSameLogin = (text: string): boolean =>
+      generationOf(JSON.parse(text), id) === generationOf(session, id);
+    const check = async (): Promise<boolean> =>
+      isJustSaved ||
+      ((await this.#sessions.exists(id, isSameLogin)) ?? this.#freshSessions.has(session));
+    guardCookie(valueAt(this.#responses.get(request), "raw"), cookie, check);
   }
 
   async #end(id: string): Promise<void> {
@@ -267,6 +323,12 @@ export class JetonStore extends Store {
     const subject = this.#sessions.subjectOf(text);
     if (this.#isPlaceholder(session, subject)) {
       await this.#endIfOwnerRemoved(id, session);
+      return;
+    }
+
+    const authentication = this.#authenticationOf(session);
+    const endedOwner = authentication && this.#endedOwners.get(authentication);
+    if (subject !== undefined && subject === endedOwner && !authentication?.hasLoggedOut) {
       return;
     }
 
@@ -472,6 +534,10 @@ export class JetonStore extends Store {
     const wanted = typeof originalMaxAge === "number" ? originalMaxAge : this.#idleMs;
     return { idleMs: Math.min(Math.max(IDLE_MS_MIN, wanted), LIFETIME_MAX_MS) };
   }
+}
+
+function guardExpressCookie(request: object, id: string, check: () => Promise<boolean>): void {
+  guardCookie(valueAt(request, "res"), `=s:${id}.`, check);
 }
 
 /** Returns an empty session that the framework accepts for the cookie of a suspended session. */

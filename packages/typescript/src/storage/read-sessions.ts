@@ -175,11 +175,17 @@ export class ReadSessions {
     this.#recordRead(id, { ...(this.lastRead(id) ?? read), readAt: now() });
   }
 
-  /** Returns whether a session is active or suspended, or `undefined` if the read fails. */
-  async exists(id: string): Promise<boolean | undefined> {
+  /**
+   * Returns whether a session is active or suspended, or `undefined` if the read fails. If `matches`
+   * is given, it must also accept the stored session.
+   */
+  async exists(id: string, matches?: (text: string) => boolean): Promise<boolean | undefined> {
     const options = { includeSuspended: true, timeoutMs: COOKIE_CHECK_TIMEOUT_MS };
     const current = await this.readValue(id, options).catch(() => undefined);
-    return current === undefined ? undefined : current.text !== undefined;
+    if (current === undefined) {
+      return undefined;
+    }
+    return current.text !== undefined && (matches?.(current.text) ?? true);
   }
 
   /** Returns the owner of a session, or `undefined` if it has none or owners are turned off. */

@@ -126,6 +126,65 @@ test("Fastify: a request with an ended session doesn't delete the browser's cook
   assert.deepEqual((await app.inject({ url: "/", cookies: { [name]: value } })).cookies, []);
 });
 
+test("Express: regenerate() doesn't restore a login that another request has ended", async (t) => {
+  const store = new JetonStore(tenant, { secret, subject: true });
+  const app = express().use(session({ store, secret, resave: false, saveUninitialized: false }));
+  app.use(store.trackLogins);
+  app.get("/out", (request, response) => request.session.destroy(() => response.end()));
+  app.get("/:logout/:user", async (request, response) => {
+    if (request.params.logout === "other") {
+      await fetch(`${url}/out`, { headers: { cookie: request.headers.cookie ?? "" } });
+    } else if (request.params.logout === "own") {
+      await promisify(store.destroy.bind(store))(request.sessionID);
+    }
+    await promisify(request.session.regenerate.bind(request.session))();
+    request.session.user = request.params.user;
+    response.end();
+  });
+  const server = app.listen(0, "127.0.0.1");
+  await once(server, "listening");
+  t.after(() => {
+    server.close().closeAllConnections();
+  });
+
+  const url = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}`;
+  for (const path of ["/none/erin", "/own/erin", "/other/erin", "/other/frank"]) {
+    const cookie = cookiesOf(await fetch(`${url}/none/erin`));
+    const response = await fetch(url + path, { headers: { cookie } });
+    assert.equal(cookiesOf(response) === "", path === "/other/erin", path);
+  }
+});
+
+test("Fastify: an early save doesn't resend the cookie of an ended login", async (t) => {
+  const store = new JetonStore(tenant, { secret, subject: true });
+  const app = fastify({ forceCloseConnections: true });
+  await app.register(fastifyCookie);
+  const options = { store, secret, saveUninitialized: false, rolling: false };
+  await app.register(fastifySession, { ...options, cookie: { secure: false } });
+  app.addHook("onRequest", store.trackLogins);
+  app.get("/in", async (request) => {
+    await request.session.regenerate();
+    return (request.session.user = "grace");
+  });
+  app.get("/out", (request) => request.session.destroy());
+  app.get("/page", () => "a page");
+  app.get<{ Params: { meanwhile: string } }>("/slow/:meanwhile", async (request) => {
+    await request.session.save();
+    const headers = { cookie: request.headers.cookie ?? "" };
+    await fetch(`${url}/${request.params.meanwhile}`, { headers });
+    return "done";
+  });
+  const url = await app.listen({ host: "127.0.0.1", port: 0 });
+  t.after(() => app.close());
+
+  for (const meanwhile of ["page", "in", "out"]) {
+    const cookie = cookiesOf(await fetch(`${url}/in`));
+    const response = await fetch(`${url}/slow/${meanwhile}`, { headers: { cookie } });
+    assert.equal(cookiesOf(response), meanwhile === "page" ? cookie : "", meanwhile);
+    assert.equal(await response.text(), "done");
+  }
+});
+
 const account = { name: "Carol", email: "carol@example.com", password: "correct horse" };
 
 /** Returns options for better-auth, with a new database and without slow password hashes. */
