@@ -22,7 +22,6 @@ use tokio::time::{Instant, sleep};
 
 use super::transfer::LeaderTransfer;
 use crate::replica::Replica;
-use crate::types::leadership::is_majority;
 use crate::types::{NodeId, TypeConfig};
 use timers::{FollowerTimers, StallTimer};
 
@@ -61,7 +60,7 @@ enum Stall {
     HungDisk,
     /// The leader's entries reach no majority.
     NoCommits,
-    /// The links to a majority lose large packets. If only incoming packets are lost, the leader
+    /// Large packets pass to no majority and back. If only incoming packets are lost, the leader
     /// still commits, but its followers can't forward their writes.
     LostPackets,
 }
@@ -158,7 +157,7 @@ impl LogWatchdog<'_> {
             if self.commits.stalled_for >= timeout && !is_catching_up {
                 return Some(Stall::NoCommits);
             }
-            if !is_majority(voters, |voter: &NodeId| !self.replica.loses_large_packets(*voter)) {
+            if self.replica.is_isolated_by_lost_packets(voters) {
                 return Some(Stall::LostPackets);
             }
         }

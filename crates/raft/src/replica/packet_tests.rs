@@ -7,7 +7,7 @@
 //! A small request accompanies each test. If that request is slow too, the member is overloaded or
 //! down, and the test doesn't count.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::{join, join_all};
@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use super::Replica;
+use crate::types::leadership::is_majority;
 use crate::types::{Member, NodeId};
 
 /// The interval of the tests at a leader, and at any node after a failed test.
@@ -30,9 +31,19 @@ pub(super) struct PacketTestFailures(Mutex<BTreeMap<NodeId, u32>>);
 
 impl Replica {
     /// Whether the link to `node` loses large packets in either direction.
-    pub(crate) fn loses_large_packets(&self, node: NodeId) -> bool {
+    pub(super) fn loses_large_packets(&self, node: NodeId) -> bool {
         let failures = self.packet_test_failures.0.lock();
         failures.get(&node).is_some_and(|count| *count >= FAILED_TESTS_MAX)
+    }
+
+    /// Whether some links lose large packets, and the remaining ones reach no majority of `voters`.
+    pub(crate) fn is_isolated_by_lost_packets(&self, voters: &BTreeSet<NodeId>) -> bool {
+        let has_working_link = |voter: NodeId| {
+            self.round_trip_times.responds(voter) && !self.loses_large_packets(voter)
+        };
+        let reaches_majority =
+            is_majority(voters, |voter| *voter == self.id() || has_working_link(*voter));
+        !reaches_majority && voters.iter().any(|voter| self.loses_large_packets(*voter))
     }
 
     /// Tests the links to the other members, for as long as the node runs.

@@ -12,18 +12,22 @@ use crate::replica::Replica;
 use crate::types::NodeId;
 use crate::types::leadership::is_majority;
 
-/// Returns the voters that could commit without this leader: they work, and reach a majority of
-/// working voters. Returns none if this node doesn't lead.
+/// Returns the voters that could commit without this leader: they respond to it, and reach a
+/// majority of voters with working disks. That majority may include voters that the leader doesn't
+/// reach. Returns none if this node doesn't lead.
 pub(super) fn find_all(replica: &Replica, metrics: &Metrics) -> Vec<NodeId> {
     let leadership = replica.leadership();
     if !leadership.is_leader() {
         return Vec::new();
     }
     let mut working_voters = leadership.voters();
-    working_voters.retain(|node| *node != replica.id() && is_working(replica, metrics, *node));
+    working_voters.retain(|node| *node != replica.id() && has_working_disk(replica, *node));
 
     let mut successors = Vec::new();
     for &node in &working_voters {
+        if !responds_to_heartbeats(replica, metrics, node) {
+            continue;
+        }
         let is_supporter =
             |voter: &NodeId| working_voters.contains(voter) && reaches(replica, node, *voter);
         if leadership.voter_sets.iter().all(|voters| is_majority(voters, is_supporter)) {
@@ -46,16 +50,18 @@ pub(super) fn choose(
     successors.iter().copied().min_by_key(sort_key)
 }
 
-/// Whether `node` responds to heartbeats, and has not reported a full or hanging disk.
-fn is_working(replica: &Replica, metrics: &Metrics, node: NodeId) -> bool {
+fn responds_to_heartbeats(replica: &Replica, metrics: &Metrics, node: NodeId) -> bool {
     let Some(heartbeats) = &metrics.heartbeat else { return false };
     let Some(Some(acknowledged_at)) = heartbeats.get(&node) else { return false };
+    acknowledged_at.elapsed() < replica.config().timers.election_max * 2
+}
 
-    let responds = acknowledged_at.elapsed() < replica.config().timers.election_max * 2;
+/// Whether `node` has reported neither a full nor a hanging disk.
+fn has_working_disk(replica: &Replica, node: NodeId) -> bool {
     let is_disk_full =
         replica.liveness().last_report(node, |report| report.disk_full) == Some(true);
     let is_disk_hung = last_candidacy(replica, node).is_some_and(|report| report.sync_stalled);
-    responds && !is_disk_full && !is_disk_hung
+    !is_disk_full && !is_disk_hung
 }
 
 /// Whether `from` has a working link to `to`. Without a report, all links are assumed to work.
