@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use jeton_client::admin::ClusterStatus;
-use jeton_client::{Client, Config, Reach, Tls};
+use jeton_client::{Client, Config, Reach};
 use tokio::time::{Instant, sleep};
 
 use crate::distances::{Relays, RoundTrips};
@@ -66,6 +66,9 @@ pub struct ClusterSpec {
     pub adjustable_clocks: bool,
     /// Whether all connections must use TLS, with certificates made for this cluster.
     pub tls: bool,
+    /// Whether the cluster's clients present a certificate for [`crate::pki::OPERATOR_NAME`].
+    /// Without `tls`, the nodes accept other clients without TLS, too.
+    pub operator_certificate: bool,
     /// Whether each node writes an audit log: see [`Cluster::audit_log`].
     pub audited: bool,
     /// The host of each node, by index. Nodes beyond the end of this list run on loopback.
@@ -106,6 +109,7 @@ impl ClusterSpec {
             settings: Vec::new(),
             adjustable_clocks: false,
             tls: false,
+            operator_certificate: false,
             audited: false,
             hosts: Vec::new(),
             first_client_address: None,
@@ -187,7 +191,11 @@ impl Cluster {
 
         let peers: Vec<String> = addresses.iter().map(|(_, peer)| peer.to_string()).collect();
         let bootstrap_expect = spec.bootstrap_expect.unwrap_or(spec.nodes);
-        let pki = if spec.tls { Some(Pki::new(&dir)?) } else { None };
+        let pki = if spec.tls || spec.operator_certificate {
+            Some(Pki::for_cluster(&dir, spec.tls, spec.operator_certificate)?)
+        } else {
+            None
+        };
         let relays = spec.round_trips.clone().map(Relays::new);
         let mut cluster = Self {
             spec,
@@ -211,14 +219,12 @@ impl Cluster {
         let peers: Vec<String> =
             self.nodes.iter().map(|node| node.peer_address.to_string()).collect();
         let index = self.nodes.len();
-        // With a `bootstrap_expect` of 0, the node doesn't try to form a cluster.
-        self.start_node(
-            allocate_address(&self.spec, index)?,
-            allocate_address(&self.spec, index)?,
-            0,
-            &peers,
-        )?;
-        Ok(self.nodes.len() - 1)
+        let client_address = allocate_address(&self.spec, index)?;
+        let peer_address = allocate_address(&self.spec, index)?;
+        // The node must not try to form a cluster of its own.
+        let bootstrap_expect = 0;
+        self.start_node(client_address, peer_address, bootstrap_expect, &peers)?;
+        Ok(index)
     }
 
     /// Partitions `node` from its peers by holding back their messages. Clients can still reach the
@@ -299,9 +305,9 @@ impl Cluster {
         self.dir.join(&self.nodes[node].name).join(AUDIT_LOG)
     }
 
-    /// Returns the path of the CA certificate, or `None` if the cluster doesn't use TLS.
-    pub fn authorities(&self) -> Option<&Path> {
-        self.pki.as_ref().map(Pki::authorities)
+    /// Returns the cluster's certificates, or `None` if the cluster doesn't use TLS.
+    pub fn pki(&self) -> Option<&Pki> {
+        self.pki.as_ref()
     }
 
     /// Number of nodes.
@@ -368,7 +374,7 @@ impl Cluster {
         let config = Config::new(endpoints);
         match (&self.configure_client, &self.pki) {
             (Some(configure_client), _) => configure_client(config),
-            (None, Some(pki)) => config.tls(Tls::new().authorities(pki.authorities())),
+            (None, Some(pki)) => config.tls(pki.client_tls()),
             (None, None) => config,
         }
     }
@@ -446,27 +452,31 @@ impl Cluster {
     pub async fn leader(&self, timeout: Duration) -> Result<usize> {
         let deadline = Instant::now() + timeout;
         loop {
-            // Count how many nodes report each leader id. A node that knows no leader counts for id
-            // 0.
-            let mut votes: BTreeMap<u64, usize> = BTreeMap::new();
-            let mut index_by_id: BTreeMap<u64, usize> = BTreeMap::new();
-            for node in 0..self.nodes.len() {
-                if let Ok(status) = self.status(node).await {
-                    index_by_id.insert(status.node_id, node);
-                    *votes.entry(status.leader_id.unwrap_or_default()).or_default() += 1;
-                }
+            if let Some(leader) = self.agreed_leader().await {
+                return Ok(leader);
             }
-
-            let majority = votes.iter().find(|(_, votes)| **votes * 2 > self.nodes.len());
-            if let Some(index) = majority.and_then(|(leader, _)| index_by_id.get(leader)) {
-                return Ok(*index);
-            }
-
             if Instant::now() > deadline {
                 bail!("no leader that a majority agrees on within {timeout:?}");
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Asks each node once. Returns the index of the leader that a majority reports, if that leader
+    /// responds too.
+    async fn agreed_leader(&self) -> Option<usize> {
+        // A node that knows no leader counts as a vote for id 0.
+        let mut votes: BTreeMap<u64, usize> = BTreeMap::new();
+        let mut index_by_id: BTreeMap<u64, usize> = BTreeMap::new();
+        for node in 0..self.nodes.len() {
+            if let Ok(status) = self.status(node).await {
+                index_by_id.insert(status.node_id, node);
+                *votes.entry(status.leader_id.unwrap_or_default()).or_default() += 1;
+            }
+        }
+
+        let (leader_id, _) = votes.iter().find(|(_, count)| **count * 2 > self.nodes.len())?;
+        index_by_id.get(leader_id).copied()
     }
 
     /// Sends SIGKILL to one node.
@@ -672,7 +682,8 @@ fn server_args(
 
     // A segment size in `spec.flags` takes precedence over `spec.log_segment_bytes`.
     const SEGMENT_FLAG: &str = "--log-segment-bytes";
-    let has_segment_flag = spec.flags.iter().any(|flag| flag == SEGMENT_FLAG);
+    let has_segment_flag =
+        spec.flags.iter().any(|flag| flag.to_string_lossy().starts_with(SEGMENT_FLAG));
     if !has_segment_flag && let Some(bytes) = spec.log_segment_bytes {
         args.extend([SEGMENT_FLAG.into(), bytes.to_string().into()]);
     }

@@ -137,16 +137,17 @@ impl Clients {
         let candidates = parse_credentials(headers, form)?;
 
         // All clients are compared, so that the duration doesn't reveal which ids exist.
-        let is_match = |client: &&Arc<GatewayClient>| {
-            let matches_client =
-                |credentials: &ClientCredentials| credentials.matches_configured(client, names);
-            let is_valid = candidates
-                .iter()
-                .fold(false, |is_valid, credentials| is_valid | matches_client(credentials));
-            is_valid & tenant.is_none_or(|tenant| client.tenant == tenant)
-        };
-        let mut matching_clients: Vec<_> =
-            self.configured_clients.iter().filter(is_match).cloned().collect();
+        let mut matching_clients = Vec::new();
+        for client in &self.configured_clients {
+            let mut is_valid = false;
+            for credentials in &candidates {
+                is_valid |= credentials.matches_configured(client, names);
+            }
+            let is_in_tenant = tenant.is_none_or(|tenant| client.tenant == tenant);
+            if is_valid & is_in_tenant {
+                matching_clients.push(Arc::clone(client));
+            }
+        }
 
         // Look among the clients stored in the cluster only as long as no client has matched the
         // credentials.
@@ -174,7 +175,7 @@ impl Clients {
             // Clients of several tenants match, so the caller must name the tenant. This can happen
             // with a public client's id or with a certificate, which, unlike a secret, tenants may
             // share.
-            _ => Err(OAuthError::which_tenant()),
+            _ => Err(OAuthError::ambiguous_tenant()),
         }
     }
 }
@@ -188,7 +189,7 @@ fn parse_credentials(
     let header = values.next();
     let second_header = values.next();
     if second_header.is_some() {
-        return Err(OAuthError::two_methods());
+        return Err(OAuthError::conflicting_credentials());
     }
 
     let id = form.get("client_id");
@@ -200,7 +201,7 @@ fn parse_credentials(
     };
 
     if secret.is_some() {
-        return Err(OAuthError::two_methods());
+        return Err(OAuthError::conflicting_credentials());
     }
     let mut candidates =
         parse_basic_auth(header.as_bytes()).ok_or_else(OAuthError::invalid_client)?;
@@ -208,7 +209,7 @@ fn parse_credentials(
     // Some clients also send their id in the form. It must match the id in the header.
     candidates.retain(|credentials| id.is_none_or(|id| id == credentials.id.as_str()));
     if candidates.is_empty() {
-        return Err(OAuthError::two_methods());
+        return Err(OAuthError::conflicting_credentials());
     }
     Ok(candidates)
 }
@@ -248,7 +249,7 @@ fn parse_basic_auth(header: &[u8]) -> Option<Vec<ClientCredentials>> {
 #[cfg(test)]
 mod tests {
     use jeton_core::identity::KeyHash;
-    use jeton_core::oauth_client::KeptOauthClient;
+    use jeton_core::oauth_client::StoredOauthClient;
     use jeton_raft::SystemClock;
 
     use super::*;
@@ -371,7 +372,7 @@ mod tests {
 
         let find_stored = |id: &ClientId| -> LookupResult {
             let client = OauthClient { secrets: secrets.clone(), ..OauthClient::default() };
-            let stored_client = KeptOauthClient { client, version: 1 };
+            let stored_client = StoredOauthClient { client, version: 1 };
             let is_stored = ["kept", "web"].contains(&id.as_str());
             let tenant = TenantId::new("acme").expect("the tenant name is valid");
             Ok(Vec::from_iter(is_stored.then(|| (tenant, id.clone(), stored_client))))

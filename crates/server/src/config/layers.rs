@@ -194,20 +194,7 @@ impl Layers {
             apply_file(&mut report, path, text);
         }
 
-        for known in KEYS {
-            let name = Config::env_name(known.name);
-            if let Some((_, text)) = self.environment.iter().find(|(variable, _)| *variable == name)
-            {
-                let origin = Origin::Environment(name);
-                match env_value_problem(known.name, text) {
-                    Some(why) => {
-                        let key = known.name.to_owned();
-                        report.faults.push(ConfigError::Damaged { key, origin, why });
-                    }
-                    None => apply_text(&mut report, known.name, text, origin),
-                }
-            }
-        }
+        apply_environment(&mut report, &self.environment);
 
         for (flag, text) in &self.flags {
             let key = flag.replace('-', "_");
@@ -229,7 +216,7 @@ impl Layers {
 fn env_value_problem(key: &str, text: &str) -> Option<&'static str> {
     match key {
         // These values are TOML, and may span several lines.
-        "gateway_clients" | "access_token_keys" | "subject_issuers" => None,
+        "gateway_clients" | "access_token_keys" | "subject_issuers" | "limits" => None,
         // Whitespace around the entries is ignored.
         "join" => value_problem(text.trim()),
         _ => value_problem(text),
@@ -253,7 +240,37 @@ fn apply_file(report: &mut ConfigReport, path: &Path, text: &str) {
     }
 }
 
+fn apply_environment(report: &mut ConfigReport, environment: &[(String, String)]) {
+    for key in KEYS {
+        let variable = Config::env_name(key.name);
+        let Some((_, text)) = environment.iter().find(|(name, _)| *name == variable) else {
+            continue;
+        };
+
+        let origin = Origin::Environment(variable);
+        if let Some(why) = env_value_problem(key.name, text) {
+            report.faults.push(ConfigError::Damaged { key: key.name.to_owned(), origin, why });
+        } else {
+            apply_text(report, key.name, text, origin);
+        }
+    }
+}
+
 fn apply_text(report: &mut ConfigReport, key: &str, text: &str, origin: Origin) {
     let result = report.config.set_text(key, text);
     report.record(key, result, origin);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn toml_arrays_in_the_environment_may_span_lines() {
+        for key in ["gateway_clients", "access_token_keys", "subject_issuers", "limits"] {
+            let mut report = ConfigReport::default();
+            apply_environment(&mut report, &[(Config::env_name(key), "\n[\n]\n".to_owned())]);
+            assert!(report.faults.is_empty(), "{key}: {:?}", report.faults);
+        }
+    }
 }
