@@ -63,7 +63,8 @@ use crate::transport::router::Target;
 
 /// The method of gRPC's health checking protocol.
 const HEALTH_CHECK_PATH: &str = "/grpc.health.v1.Health/Check";
-/// The encoded response of a healthy node: field 1 (`status`) with the value 1 (`SERVING`).
+/// The protobuf-encoded response of a healthy node: field 1 (`status`) with the value 1
+/// (`SERVING`).
 const HEALTH_SERVING_RESPONSE: [u8; 2] = [8, 1];
 
 /// A handle to the administration API. The [module documentation](self) describes which node
@@ -157,8 +158,8 @@ impl Admin {
 
     /// Forms a cluster of the nodes at these peer addresses, which must include the responding
     /// node's own. If `members` is empty, the node uses the members that it was started with. All
-    /// nodes must be running and empty, with `bootstrap_expect` 0. The call can be repeated: a node
-    /// that already belongs to a cluster returns that cluster's id.
+    /// nodes must be running and empty, with the setting `bootstrap_expect` at 0. The call can be
+    /// repeated: a node that already belongs to a cluster returns that cluster's id.
     ///
     /// # Errors
     /// [`Error::Failed`] if the cluster can't be formed, and the [common
@@ -248,8 +249,8 @@ impl Admin {
     }
 
     /// Writes a checkpoint on the responding node, and returns the log index that it covers. If
-    /// `base` is true, the node also writes a base file, and purges the log entries that the base
-    /// file covers.
+    /// `base` is true, the node also writes a full snapshot (base file), and purges the log entries
+    /// that the snapshot covers.
     ///
     /// # Errors
     /// [`Error::Failed`] if the cluster's current state doesn't allow the operation, and the
@@ -260,10 +261,10 @@ impl Admin {
         deadline: impl Into<Deadline>,
     ) -> Result<Checkpoint, Error> {
         let request = pb::CheckpointRequest { base };
-        let write_response = self.call(RetryPolicy::Never, deadline, request).await?;
+        let checkpoint_response = self.call(RetryPolicy::Never, deadline, request).await?;
         // In the response, 0 means that no base file was written.
-        let base_index = (write_response.base_index != 0).then_some(write_response.base_index);
-        Ok(Checkpoint { index: write_response.checkpoint_index, base_index })
+        let base_index = (checkpoint_response.base_index != 0).then_some(checkpoint_response.base_index);
+        Ok(Checkpoint { index: checkpoint_response.checkpoint_index, base_index })
     }
 
     /// Sends a read-only request to any node.
@@ -329,10 +330,11 @@ impl Admin {
         call: impl Fn(KeyedChannel) -> ResponseFuture<T>,
     ) -> Result<T, Error> {
         let config = self.client.config();
-        let mut reason = "no endpoint was given".to_owned();
+        let mut last_error = "no endpoint was given".to_owned();
         let mut access_denial = None;
 
         for uri in &config.endpoints {
+            // The outer error means that connecting failed, and the inner one that the call failed.
             let attempt = async {
                 let channel = timeout(config.connect_timeout, node::channel(uri, config)).await;
                 let channel = channel.map_err(|_| "it did not respond in time".to_owned())??;
@@ -343,11 +345,11 @@ impl Admin {
             let call_result = match timeout(start_timeout, attempt).await {
                 Ok(Ok(call_result)) => call_result,
                 Ok(Err(connect_error)) => {
-                    reason = format!("{uri}: {connect_error}");
+                    last_error = format!("{uri}: {connect_error}");
                     continue;
                 }
                 Err(_elapsed) => {
-                    reason = format!("{uri}: it did not respond in time");
+                    last_error = format!("{uri}: it did not respond in time");
                     continue;
                 }
             };
@@ -362,11 +364,11 @@ impl Admin {
                 // the caller's identity. Remember the denial, and try the next node.
                 access_denial = Some(Error::Denied { message });
             } else {
-                reason = message;
+                last_error = message;
             }
         }
 
-        Err(access_denial.unwrap_or(Error::Unavailable { why: reason }))
+        Err(access_denial.unwrap_or(Error::Unavailable { why: last_error }))
     }
 }
 
@@ -376,11 +378,11 @@ fn encode_once(request: &impl UnaryRequest) -> RequestEncoder<'static> {
     Box::new(move |_| bytes.clone())
 }
 
-/// Waits up to `silence_max` for the next message of a stream. Returns `None` when the stream has
+/// Waits up to `read_timeout` for the next message of a stream. Returns `None` when the stream has
 /// ended.
-async fn next_part<T>(parts: &mut Streaming<T>, silence_max: Duration) -> Result<Option<T>, Error> {
+async fn next_part<T>(stream: &mut Streaming<T>, read_timeout: Duration) -> Result<Option<T>, Error> {
     let unavailable_error = |reason: &str| Error::Unavailable { why: reason.to_owned() };
-    let part = timeout(silence_max, parts.message()).await;
+    let part = timeout(read_timeout, stream.message()).await;
     let part = part.map_err(|_| unavailable_error("the node stopped responding"))?;
     part.map_err(|status| unavailable_error(&Failure::from(&status).message))
 }

@@ -1,4 +1,5 @@
-//! The results of calls.
+//! The results of calls. Most contain a [`Position`]: the place of a write in the replicated log,
+//! which orders all writes. A *family* is the chain of refresh tokens of one authorization.
 
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ pub enum Rotation {
     Superseded {
         /// The generation of the family's newest token.
         head: Generation,
-        /// The position at which the cluster evaluated the request.
+        /// The log position at which the cluster evaluated the request.
         position: Position,
     },
     /// The token was refused. A refusal is final, so don't retry.
@@ -46,7 +47,7 @@ pub enum Validation {
 pub struct Read<T> {
     /// The result.
     pub value: T,
-    /// The position up to which the result reflects all writes.
+    /// The log position up to which the result reflects all writes.
     pub position: Position,
     /// The maximum staleness of the result, measured by monotonic clocks. `None` if it is unknown.
     pub age: Option<Duration>,
@@ -70,7 +71,7 @@ impl<T> Read<T> {
 /// The result of a change to a family or record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Updated {
-    /// The position of the write that changed the family or record.
+    /// The log position of the write that changed the family or record.
     pub position: Position,
     /// The new version of the family or record. Pass it to the next conditional update.
     pub version: u64,
@@ -79,7 +80,7 @@ pub struct Updated {
 /// The result of a revocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Revoked {
-    /// The revocation is in force from this position on.
+    /// The revocation is in force from this log position on.
     pub position: Position,
     /// The effect of the revocation. Every variant means success.
     pub outcome: Revocation,

@@ -114,9 +114,9 @@ impl KeySource {
             Self::None => None,
             Self::Text(key) => Some(key.clone()),
             Self::File(path) => {
-                // If the read below blocks, `_wait` makes the process log which file it is waiting
+                // If the read below hangs, `_hang_guard` makes the process log which file it is waiting
                 // for.
-                let _wait = jeton_tls::waiting::Wait::for_file(path);
+                let _hang_guard = jeton_tls::waiting::Wait::for_file(path);
                 let text = std::fs::read_to_string(path).map(Zeroizing::new);
                 let text = text.map_err(|error| format!("{}: {error}", path.display()))?;
                 Some(ApiKey::new(&text).map_err(|error| format!("{}: {error}", path.display()))?)

@@ -49,6 +49,7 @@ impl Validator {
     }
 }
 
+/// Converts a duration to whole milliseconds, saturating on overflow.
 pub(crate) fn millis(duration: Duration) -> DurationMs {
     DurationMs(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
 }

@@ -151,7 +151,8 @@ impl Client {
                 }
             };
 
-            // A call that is never retried may use its whole deadline for one attempt.
+            // With `Never`, a request that times out can't be resent, so the call may use its whole
+            // deadline for one attempt.
             let attempt_timeout = if policy == RetryPolicy::Never {
                 Duration::MAX
             } else {
@@ -161,15 +162,15 @@ impl Client {
         })
     }
 
-    /// Runs `attempt` on one node after another, as `policy` allows, until a node responds or the
-    /// deadline passes. The first attempt goes to `target` and is limited by `attempt_timeout`.
+    /// Calls `run_attempt` on one node after another, as `policy` allows, until a node responds or
+    /// the deadline passes. The first attempt goes to `target` and is limited by `attempt_timeout`.
     async fn call_with_retries<T, F, A>(
         &self,
         target: Target,
         policy: RetryPolicy,
         attempt_timeout: Duration,
         deadline: Deadline,
-        attempt: F,
+        run_attempt: F,
     ) -> Result<T, Error>
     where
         F: Fn(Arc<Node>, Attempt) -> A,
@@ -180,18 +181,18 @@ impl Client {
         let mut now = started_at;
         // The leader's address, if the next attempt should go there. With `None`, the router
         // chooses the node.
-        let mut redirect = self.router.initial_endpoint(target);
+        let mut leader_uri = self.router.initial_endpoint(target);
 
         loop {
             let current_attempt = Attempt { started_at, deadline: retry_state.start_attempt(now) };
-            let connection = match redirect.take() {
+            let connection = match leader_uri.take() {
                 Some(leader) => self.router.node_at(&leader, current_attempt.deadline).await,
                 None => self.router.node(current_attempt.deadline).await,
             };
 
             let (node, result) = match connection {
                 Ok(node) => {
-                    let result = attempt(Arc::clone(&node), current_attempt).await;
+                    let result = run_attempt(Arc::clone(&node), current_attempt).await;
                     (Some(node), result)
                 }
                 Err(reason) => (None, Err(CallError::NotSent(reason.into()))),
@@ -205,14 +206,15 @@ impl Client {
             tracing::debug!(?error, "an attempt failed");
             let (leader, delay) =
                 self.prepare_retry(&mut retry_state, error, node.as_ref(), deadline).await?;
-            redirect = leader;
+            leader_uri = leader;
             tokio::time::sleep(delay).await;
             now = Instant::now();
         }
     }
 
     /// Handles a failed attempt, and switches away from its node if necessary. Returns the leader's
-    /// address if the call is redirected, and the delay before the next attempt.
+    /// address if the call is redirected, and the delay before the next attempt. Fails with the
+    /// call's final error if there will be no retry.
     async fn prepare_retry(
         &self,
         retry_state: &mut RetryState<'_>,

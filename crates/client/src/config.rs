@@ -63,8 +63,9 @@ pub struct Config {
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) clock: fn() -> Duration,
     pub(crate) network: Option<Arc<dyn Network>>,
+    /// The TLS settings as the caller gave them.
     tls: Option<Tls>,
-    /// The validated TLS configuration.
+    /// The TLS configuration that [`Config::validate`] builds from `tls`.
     pub(crate) client_tls: Option<Arc<ClientTls>>,
     pub(crate) key: KeySource,
     pub(crate) cluster: SharedClusterId,
@@ -86,8 +87,8 @@ impl Config {
         }
     }
 
-    /// Creates a configuration with default settings. Pass at least one client port address as
-    /// `host:port`. A string may contain several addresses, separated by commas.
+    /// Creates a configuration with default settings. Pass the client address of at least one node,
+    /// as `host:port`. A string may contain several addresses, separated by commas.
     pub fn new<I, S>(endpoints: I) -> Self
     where
         I: IntoIterator<Item = S>,
@@ -223,8 +224,8 @@ impl Config {
     }
 
     /// Sets which addresses the client may connect to. Default [`Reach::Members`]. Set
-    /// [`Reach::Configured`] if clients can't use the members' own addresses: behind an address
-    /// translation, a tunnel, or a firewall that lets only some nodes through.
+    /// [`Reach::Configured`] if clients can't use the members' own addresses: behind NAT, a tunnel,
+    /// or a firewall that lets only some nodes through.
     #[must_use]
     pub fn reach(mut self, reach: Reach) -> Self {
         self.reach = reach;

@@ -1,8 +1,8 @@
 //! Errors of calls, grouped by what the caller can do about them.
 //!
-//! `rotate` and `validate` return a *refusal*, such as a spent token or an expired family, as part
-//! of their result, because callers must handle it routinely. Other calls return a refusal as
-//! [`Error::Refused`].
+//! `rotate` and `validate` return a *refusal*, the cluster's definite "no" (for example to a reused
+//! or expired token), as part of their result, because callers must handle it routinely. Other
+//! calls return a refusal as [`Error::Refused`].
 
 use std::time::Duration;
 
@@ -112,8 +112,8 @@ pub enum Error {
         /// A description of the protocol violation.
         what: String,
     },
-    /// The client can't decrypt a successor or a single-flight result that another caller has
-    /// sealed. If this happens in a rotation, the presented token is spent, and only the other
+    /// The client can't decrypt a successor token or a single-flight result that another caller has
+    /// encrypted. If this happens in a rotation, the presented token is spent, and only the other
     /// caller has its successor.
     #[error("the value that another caller stored can't be opened")]
     Seal(#[from] SealError),
@@ -151,8 +151,8 @@ impl Error {
         Self::Protocol { what: what.to_string() }
     }
 
-    /// Creates the error that a strict tenant returns instead of a refusal, if the cause is a
-    /// mistake in the calling program rather than the user's login.
+    /// Creates the error that a [strict](crate::Tenant::strict) tenant handle returns instead of a
+    /// refusal, if the cause is a mistake in the calling program rather than the user's login.
     pub(crate) fn caller_fault(reason: &str, message: String) -> Self {
         // `STALE_REQUEST` means that the request id is too old for the cluster to remember. So it
         // is unknown whether an earlier attempt with that id succeeded.

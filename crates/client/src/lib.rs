@@ -14,6 +14,7 @@
 //! match acme.rotate(&issued.token, RotateContext::new("web"), deadline).await? {
 //!     // All concurrent callers receive the same successor.
 //!     Rotation::Rotated(issued) | Rotation::Replayed(issued) => {
+//!         // The first `expose` returns a `TokenText`, and the second its `&str`.
 //!         respond_with(issued.token.expose().expose());
 //!     }
 //!     Rotation::Superseded { .. } => { /* use the newer token that a concurrent call received */ }
@@ -24,7 +25,9 @@
 //! # fn respond_with(_: &str) {}
 //! ```
 //!
-//! * The client mints and seals the secrets. The cluster receives digests and seals, never a usable
+//! * A *family* is the chain of refresh tokens that descend from one authorization by rotation.
+//! * A [`Position`] identifies a write in the replicated log. Later writes have higher positions.
+//! * The client generates all secrets. The cluster receives hashes and ciphertexts, never a usable
 //!   token.
 //! * All outstanding operations share one gRPC stream. The `transport` module describes this
 //!   stream, and what happens to its operations when the connection breaks.

@@ -10,7 +10,7 @@ use jeton_tls::{Dialer, OutgoingConnection};
 use jeton_types::command::RedisError;
 use jeton_types::ids::TenantId;
 use jeton_types::reply::RedisAnswer;
-use jeton_wire::resp::Version;
+use jeton_wire::resp::Version as RespVersion;
 use tokio::io::{
     AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, ReadHalf, WriteHalf,
 };
@@ -25,7 +25,7 @@ use crate::transport::node::select_dialer;
 /// The maximum length of a reply line. Error replies are the longest.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
 /// The maximum size of a Redis string.
-const TEXT_BYTES_MAX: usize = 512 * 1024 * 1024;
+const BULK_STRING_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// The maximum nesting depth of arrays in a reply.
 const DEPTH_MAX: usize = 8;
 
@@ -75,8 +75,9 @@ impl RedisConnection {
                 }
             };
 
-            // Without an API key, send an empty password instead of a placeholder. A node without
-            // access control can't verify passwords, and would report that it has received one.
+            // `AUTH` is needed even without an API key, because its user name selects the tenant.
+            // The password is then empty: a node without access control would report any other
+            // password as one that it can't verify.
             let password = key.as_ref().map_or("", |key| key.reveal());
             let replies = connection.ask(&[vec!["AUTH", tenant.as_str(), password]]).await?;
             match replies.into_iter().next() {
@@ -90,8 +91,8 @@ impl RedisConnection {
         Err(last_error)
     }
 
-    async fn open(mut dial: Dialer, address: Uri) -> io::Result<Self> {
-        let (reader, writer) = tokio::io::split(dial.call(address).await?.into_inner());
+    async fn open(mut dialer: Dialer, address: Uri) -> io::Result<Self> {
+        let (reader, writer) = tokio::io::split(dialer.call(address).await?.into_inner());
         Ok(Self { reader: BufReader::new(reader), writer })
     }
 
@@ -105,10 +106,11 @@ impl RedisConnection {
     ) -> io::Result<Vec<RedisAnswer>> {
         let mut bytes = Vec::new();
         for args in commands {
-            // A command is encoded as an array of bulk strings.
+            // A command is encoded as an array of bulk strings, so the reply encoder serves for
+            // commands, too.
             let args = args.iter().map(|arg| Bytes::copy_from_slice(arg.as_ref()));
             let args = RedisAnswer::List(args.map(RedisAnswer::Text).collect());
-            Version::Two.write(&args, &mut bytes);
+            RespVersion::Two.write(&args, &mut bytes);
         }
 
         let Self { reader, writer } = self;
@@ -145,7 +147,8 @@ fn read_reply(reader: &mut Reader, depth: usize) -> BoxFuture<'_, io::Result<Red
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
 
-        // The first character is the reply's type. A negative length means nil.
+        // The first character is the reply's type: `+` simple string, `-` error, `:` integer, `$`
+        // bulk string, `*` array. A negative length means nil.
         let line = String::from_utf8_lossy(&line);
         let (kind, rest) = line.trim_end().split_at_checked(1).ok_or_else(protocol_error)?;
         let parse_integer = || rest.parse::<i64>().map_err(|_| protocol_error());
@@ -156,7 +159,7 @@ fn read_reply(reader: &mut Reader, depth: usize) -> BoxFuture<'_, io::Result<Red
             ":" => RedisAnswer::Int(parse_integer()?),
             "$" => match usize::try_from(parse_integer()?) {
                 Err(_) => RedisAnswer::Nil,
-                Ok(len) if len <= TEXT_BYTES_MAX => {
+                Ok(len) if len <= BULK_STRING_BYTES_MAX => {
                     // Also read the CRLF that follows the string.
                     let mut text = vec![0; len + 2];
                     reader.read_exact(&mut text).await?;

@@ -33,6 +33,7 @@ impl Tls {
     /// Validates the files, and builds the TLS configuration.
     pub(crate) fn build(self) -> Result<Arc<ClientTls>, String> {
         let Files { certificate, key, .. } = &self.files;
+        // In `Files`, an empty path means that the file is not configured.
         let is_set = |path: &Path| !path.as_os_str().is_empty();
         if is_set(certificate) != is_set(key) {
             return Err("has a certificate or a key, and needs both".to_owned());
@@ -66,7 +67,7 @@ impl Tls {
         self
     }
 
-    /// Allows TLS 1.2 for nodes that support no later version.
+    /// Lowers the minimum version from TLS 1.3 to TLS 1.2, for nodes that support no later version.
     #[must_use]
     pub fn or_1_2(mut self) -> Self {
         self.min_version = Oldest::V1_2;

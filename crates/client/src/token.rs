@@ -89,14 +89,15 @@ pub struct Issued<T = RefreshToken> {
     pub family: FamilyId,
     /// The token's generation within its family. The first token has generation 0.
     pub generation: Generation,
-    /// The position at which the token was issued. Pass it to `Consistency::AtLeast` reads, and put
-    /// it into the `jpos` claim of the access tokens that you issue along with this token.
+    /// The log position at which the token was issued. Pass it to `Consistency::AtLeast` reads, and
+    /// put it into the `jpos` claim of the access tokens that you issue along with this token.
     pub position: Position,
     /// The family's absolute expiry.
     pub expires_at: UnixMs,
     /// When the family expires unless it is rotated first.
     pub idle_expires_at: UnixMs,
-    /// The families that were revoked to keep a new family within its cap, oldest first.
+    /// The families that were revoked to make room for a new family under its
+    /// [cap](crate::NewFamily::cap), oldest first.
     pub evicted: Vec<FamilyId>,
     /// Whether the tenant exceeds its soft quota of stored families. Only set for a new family.
     pub over_soft_quota: bool,
@@ -111,14 +112,15 @@ impl Issued {
         issued: &answer::IssuedTokenParts,
         position: Position,
     ) -> Result<Self, Error> {
-        let key = issued.key.ok_or_else(|| Error::protocol("a native token has no mac"))?;
+        // `issued.key` holds the token's MAC, and the id of the tenant key that computed it.
+        let signature = issued.key.ok_or_else(|| Error::protocol("a native token has no mac"))?;
         let native = NativeToken {
-            kid: key.kid,
+            kid: signature.kid,
             tenant_tag: tenant_tag(tenant),
             family: issued.family,
             generation: issued.generation,
             secret,
-            mac: key.mac,
+            mac: signature.mac,
         };
         Ok(Self::from_parts(RefreshToken(Arc::new(native)), issued, position))
     }

@@ -34,6 +34,9 @@ use marks::RevocationIndex;
 /// The interval at which the view removes expired revocations from its index.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The number of watcher errors buffered for callers of [`RevocationView::fresh`].
+const ERROR_CHANNEL_CAPACITY: usize = 16;
+
 /// The behaviour of a view that is older than [`ViewOptions::max_staleness`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OnStale {
@@ -117,9 +120,9 @@ struct SharedViewState {
 
 impl SharedViewState {
     /// Installs a rebuilt index. `None` means that the current index stays in use.
-    fn replace_index(&self, marks: Option<RevocationIndex>) {
-        if let Some(marks) = marks {
-            self.revocation_index.store(Arc::new(marks));
+    fn replace_index(&self, rebuilt_index: Option<RevocationIndex>) {
+        if let Some(index) = rebuilt_index {
+            self.revocation_index.store(Arc::new(index));
         }
     }
 
@@ -142,16 +145,16 @@ impl Tenant {
     /// # Errors
     /// [`Error::Entropy`] if no random key can be generated.
     pub fn view(&self, options: ViewOptions) -> Result<RevocationView, Error> {
-        let seed = u64::from_le_bytes(self.client.random_bytes()?);
+        let hash_seed = u64::from_le_bytes(self.client.random_bytes()?);
         let shared = Arc::new(SharedViewState {
-            revocation_index: ArcSwap::from_pointee(RevocationIndex::new(seed)),
+            revocation_index: ArcSwap::from_pointee(RevocationIndex::new(hash_seed)),
             clock: self.client.config().clock,
             confirmed_at_ns: AtomicU64::new(0),
             received_position: watch::Sender::new(Position(0)),
-            errors: broadcast::Sender::new(16),
+            errors: broadcast::Sender::new(ERROR_CHANNEL_CAPACITY),
         });
 
-        let update_loop = run_updates(self.clone(), Arc::clone(&shared), options, seed);
+        let update_loop = run_updates(self.clone(), Arc::clone(&shared), options, hash_seed);
         let task = tokio::spawn(update_loop).abort_handle();
         Ok(RevocationView { shared, tenant: self.strict(), options, task })
     }
@@ -168,40 +171,40 @@ async fn run_updates(
     tenant: Tenant,
     shared: Arc<SharedViewState>,
     options: ViewOptions,
-    seed: u64,
+    hash_seed: u64,
 ) {
     let mut watcher = tenant.watch(Begin::Snapshot, options.probe_every, options.silence_max);
     let mut prune_at = Instant::now() + PRUNE_INTERVAL;
     loop {
         let position = match watcher.receive().await {
-            Ok(Notice::Snapshot { entries, place }) => {
+            Ok(Notice::Snapshot { entries, place: cursor }) => {
                 shared
                     .revocation_index
-                    .store(Arc::new(RevocationIndex::from_snapshot(seed, &entries)));
-                place.position
+                    .store(Arc::new(RevocationIndex::from_snapshot(hash_seed, &entries)));
+                cursor.position
             }
             Ok(Notice::Changed(entry)) => {
                 let enlarged_index = shared.revocation_index.load().apply(&entry);
                 shared.replace_index(enlarged_index);
                 entry.position
             }
-            Ok(Notice::Fresh { place, .. }) => {
+            Ok(Notice::Fresh { place: cursor, .. }) => {
                 shared
                     .revocation_index
                     .load()
                     .set_horizon(watcher.history_start, watcher.formed_at);
-                // While a sweep still has events to write, the view lacks revocations and is not
-                // fresh.
+                // The cluster writes the events of a bulk revocation gradually, in a background
+                // sweep. Until that ends, the view lacks revocations and is not fresh.
                 if !watcher.is_incomplete {
                     shared.set_confirmed_at(watcher.confirmed_at);
                 }
 
                 if Instant::now() >= prune_at {
                     prune_at = Instant::now() + PRUNE_INTERVAL;
-                    let pruned_index = shared.revocation_index.load().prune(place.at);
+                    let pruned_index = shared.revocation_index.load().prune(cursor.at);
                     shared.replace_index(pruned_index);
                 }
-                place.position
+                cursor.position
             }
             // The tenant or the API key may be created later, so keep retrying.
             Err(error) => {
@@ -213,7 +216,8 @@ async fn run_updates(
             }
         };
 
-        // Notify even if the position is unchanged: tasks that wait for freshness must check again.
+        // Notify even if the log position is unchanged: tasks that wait for freshness must check
+        // again.
         shared.received_position.send_replace(position);
     }
 }
@@ -246,6 +250,7 @@ impl RevocationView {
             return Verdict::Stale(self.staleness());
         }
 
+        // A view that has never loaded doesn't get here: its index covers no token.
         if self.options.on_stale == OnStale::Allow {
             return Verdict::Active;
         }
@@ -287,7 +292,7 @@ impl RevocationView {
         self.shared.confirmed_at().map(|at| (self.shared.clock)().saturating_sub(at))
     }
 
-    /// Returns the position up to which the view has received all events.
+    /// Returns the log position up to which the view has received all events.
     #[must_use]
     pub fn position(&self) -> Position {
         *self.shared.received_position.borrow()
@@ -311,7 +316,7 @@ impl RevocationView {
         self.len() == 0
     }
 
-    /// Waits until the view is fresh and contains everything up to `position`.
+    /// Waits until the view is fresh and contains every event up to the log position `position`.
     ///
     /// # Errors
     /// [`Error::DeadlineExceeded`] if the view doesn't become fresh in time. Until the view has
@@ -326,7 +331,8 @@ impl RevocationView {
 
         let is_fresh = |received: &Position| {
             // After a new snapshot, the view can't accept tokens until a heartbeat response has
-            // reported the start of the retained history.
+            // reported the start of the retained history. With empty claims, `covers` tests only
+            // that.
             let knows_history_start =
                 self.shared.revocation_index.load().covers(&Claims::default());
             let age = self.staleness();
@@ -351,6 +357,7 @@ impl RevocationView {
 
 /// Returns whether `text` is a valid id. Printable ASCII takes a fast path.
 fn is_valid_id(text: &str) -> bool {
+    // Unlike `all`, this `fold` has no early exit, so the compiler can vectorize it.
     let is_printable_ascii =
         text.bytes().fold(true, |all, byte| all & (b' '..=b'~').contains(&byte));
     (1..=ID_BYTES_MAX).contains(&text.len())

@@ -5,10 +5,11 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use jeton_server::Config;
 use jeton_server::config::KEYS;
 
-/// Shorter names for frequent flags.
+/// Shorter names for frequently used flags, as pairs of configuration key and alias.
 const ALIASES: [(&str, &str); 2] = [("client_listen", "listen"), ("client_advertise", "advertise")];
 
-/// The settings that were given as flags, as pairs of key and value in the order of `KEYS`.
+/// The settings that were given as flags, as pairs of key and value in the order of `KEYS`. The
+/// values of a repeated flag are joined with commas.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SettingFlags(pub Vec<(String, String)>);
 
@@ -21,7 +22,9 @@ impl Args for SettingFlags {
 
             // A flag may be repeated only if its setting is a list, that is, if its default is a
             // TOML array.
-            let is_list = Config::default().shown(key.name).is_some_and(|v| v.starts_with('['));
+            let is_list = Config::default()
+                .shown(key.name)
+                .is_some_and(|default_toml| default_toml.starts_with('['));
             let mut arg = Arg::new(key.name)
                 .long(flag)
                 .help(help)

@@ -14,7 +14,8 @@ use crate::client::{CallFuture, Deadline};
 use crate::error::Error;
 use crate::transport::retry::RetryPolicy;
 
-/// The data that [`Admin::check_audit_lines`] needs to verify one line of an audit log.
+/// The data that [`Admin::check_audit_lines`] needs to verify one line of an audit log. The cluster
+/// does the verification, because it holds the MAC key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AuditLine {
     /// The id of the audit log that contains the line. A log is a chain of lines that are linked by
@@ -27,10 +28,10 @@ pub struct AuditLine {
 }
 
 /// The cluster's record of one node's audit log. It identifies the last line that the node has
-/// reported writing.
+/// reported writing, so that a truncated log can be detected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AuditChain {
-    /// The chain's id.
+    /// The id of the audit log.
     pub chain: ChainId,
     /// The node that wrote the log.
     pub node: u64,
@@ -47,26 +48,26 @@ pub struct AuditChain {
 #[derive(Debug)]
 pub struct AuditLogStream {
     response_stream: Streaming<pb::ReadAuditLogResponse>,
-    silence_max: Duration,
+    chunk_timeout: Duration,
 }
 
 impl Admin {
     /// The maximum number of lines in one call of [`Admin::check_audit_lines`].
     pub const AUDIT_LINES_MAX: usize = 4_096;
 
-    /// Streams the audit log of the first endpoint that responds. `silence_max` is the timeout for
-    /// each chunk.
+    /// Streams the audit log of the first endpoint that responds. `chunk_timeout` is the timeout
+    /// for each chunk.
     ///
     /// # Errors
     /// [`Error::Denied`] if the caller lacks the permission. [`Error::Unavailable`] if no node
     /// sends a log. That error reports why the last node failed.
-    pub fn audit_log(&self, silence_max: Duration) -> CallFuture<'_, AuditLogStream> {
+    pub fn audit_log(&self, chunk_timeout: Duration) -> CallFuture<'_, AuditLogStream> {
         Box::pin(async move {
             let start_call = |channel| {
                 AuditServiceClient::new(channel).read_audit_log(pb::ReadAuditLogRequest {})
             };
-            let response_stream = self.open_stream(silence_max, start_call).await?;
-            Ok(AuditLogStream { response_stream, silence_max })
+            let response_stream = self.open_stream(chunk_timeout, start_call).await?;
+            Ok(AuditLogStream { response_stream, chunk_timeout })
         })
     }
 
@@ -117,6 +118,6 @@ impl AuditLogStream {
     /// # Errors
     /// [`Error::Unavailable`] if the transfer failed.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        Ok(next_part(&mut self.response_stream, self.silence_max).await?.map(|part| part.data))
+        Ok(next_part(&mut self.response_stream, self.chunk_timeout).await?.map(|part| part.data))
     }
 }

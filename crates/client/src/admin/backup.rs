@@ -15,7 +15,7 @@ use crate::error::Error;
 #[derive(Debug)]
 pub struct BackupStream {
     response_stream: Streaming<pb::CreateBackupResponse>,
-    silence_max: Duration,
+    chunk_timeout: Duration,
     total_bytes: u64,
     received_bytes: u64,
 }
@@ -25,15 +25,15 @@ impl Admin {
     /// node that responds creates and sends the whole backup, so a failed transfer can't be
     /// resumed.
     ///
-    /// `begin` is the timeout for creating the backup, and `silence_max` is the timeout for each
-    /// chunk after that.
+    /// `start_timeout` is the timeout for creating the backup, and `chunk_timeout` is the timeout
+    /// for each chunk after that.
     ///
     /// # Errors
     /// [`Error::Denied`] if the caller lacks the permission. [`Error::Unavailable`] if no node
     /// creates a backup. That error reports why the last node failed.
-    pub fn backup(&self, begin: Duration, silence_max: Duration) -> CallFuture<'_, BackupStream> {
+    pub fn backup(&self, start_timeout: Duration, chunk_timeout: Duration) -> CallFuture<'_, BackupStream> {
         let encrypt = false;
-        self.begin_backup(begin, silence_max, encrypt)
+        self.begin_backup(start_timeout, chunk_timeout, encrypt)
     }
 
     /// Streams a backup like [`Admin::backup`]. If the node's files are encrypted, the node
@@ -44,17 +44,17 @@ impl Admin {
     /// creates a backup. That error reports why the last node failed.
     pub fn encrypted_backup(
         &self,
-        begin: Duration,
-        silence_max: Duration,
+        start_timeout: Duration,
+        chunk_timeout: Duration,
     ) -> CallFuture<'_, BackupStream> {
         let encrypt = true;
-        self.begin_backup(begin, silence_max, encrypt)
+        self.begin_backup(start_timeout, chunk_timeout, encrypt)
     }
 
     fn begin_backup(
         &self,
         start_timeout: Duration,
-        silence_max: Duration,
+        chunk_timeout: Duration,
         encrypt: bool,
     ) -> CallFuture<'_, BackupStream> {
         Box::pin(async move {
@@ -62,7 +62,7 @@ impl Admin {
                 BackupServiceClient::new(channel).create_backup(pb::CreateBackupRequest { encrypt })
             };
             let response_stream = self.open_stream(start_timeout, start_call).await?;
-            Ok(BackupStream { response_stream, silence_max, total_bytes: 0, received_bytes: 0 })
+            Ok(BackupStream { response_stream, chunk_timeout, total_bytes: 0, received_bytes: 0 })
         })
     }
 }
@@ -73,12 +73,13 @@ impl BackupStream {
     /// # Errors
     /// [`Error::Unavailable`] if the transfer failed or ended too early.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        match next_part(&mut self.response_stream, self.silence_max).await? {
-            Some(part) => {
-                self.total_bytes = part.total_bytes;
-                self.received_bytes += part.data.len() as u64;
-                Ok(Some(part.data))
+        match next_part(&mut self.response_stream, self.chunk_timeout).await? {
+            Some(chunk) => {
+                self.total_bytes = chunk.total_bytes;
+                self.received_bytes += chunk.data.len() as u64;
+                Ok(Some(chunk.data))
             }
+            // The stream ended early. The total is still 0 if no chunk has arrived at all.
             None if self.received_bytes < self.total_bytes || self.total_bytes == 0 => {
                 let why = format!(
                     "the transfer ended at {} of {} bytes",

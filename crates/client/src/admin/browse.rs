@@ -1,4 +1,4 @@
-//! The listings and statistics that the console displays.
+//! The listings and statistics that the web console displays.
 
 use jeton_wire::pb::admin_v1 as pb;
 pub use jeton_wire::pb::admin_v1::{
@@ -37,8 +37,9 @@ impl Admin {
         self.read(deadline, pb::ListEventsRequest { tenant, kind: kind.into(), page_token }).await
     }
 
-    /// Returns a page of a subject's logins of one kind, each with its state. Families can also be
-    /// listed for all subjects, with an empty `subject`. Pass an empty `page_token` at first.
+    /// Returns a page of a subject's logins of one kind, each with its state. If `kind` selects
+    /// refresh token families, an empty `subject` lists those of all subjects. Pass an empty
+    /// `page_token` for the first page.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).

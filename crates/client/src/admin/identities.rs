@@ -40,8 +40,8 @@ pub struct HeldKey {
     pub ends_at: Option<UnixMs>,
 }
 
-/// A Shared Signals stream that no longer has an owner, because its owner was removed or lost the
-/// permission to own it.
+/// An event stream ([`Stream`](super::Stream), OpenID Shared Signals) that no longer has an owner,
+/// because its owner was removed or lost the permission to own it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReleasedStream {
@@ -79,11 +79,11 @@ impl Identity {
         Self { name: name.into(), ..Self::default() }
     }
 
-    fn to_pb(&self, new: Option<(&ApiKey, Option<UnixMs>)>) -> pb::Identity {
+    fn to_pb(&self, new_key: Option<(&ApiKey, Option<UnixMs>)>) -> pb::Identity {
         pb::Identity {
             name: self.name.clone(),
             certificates: self.certificates.clone(),
-            keys: encode_keys(&self.keys, new.map(|(key, ends_at)| (key.hash(), ends_at))),
+            keys: encode_keys(&self.keys, new_key.map(|(key, ends_at)| (key.hash(), ends_at))),
             grants: jeton_wire::identity::grants_to_pb(&self.grants),
             version: self.version,
         }
@@ -109,23 +109,24 @@ impl Identity {
     }
 }
 
-/// Converts API keys or client secrets to protobuf: first the existing `keys`, and then `new`, the
-/// hash and expiry time of a key to add.
+/// Converts API keys or client secrets to protobuf: first the existing `keys`, and then `new_key`,
+/// the hash and expiry time of a key to add. An existing key is identified by its number alone,
+/// because the client doesn't have its hash.
 pub(super) fn encode_keys(
     keys: &[HeldKey],
-    new: Option<(KeyHash, Option<UnixMs>)>,
+    new_key: Option<(KeyHash, Option<UnixMs>)>,
 ) -> Vec<pb::ApiKey> {
     let existing_keys = keys.iter().map(|key| pb::ApiKey {
         number: key.number,
         ends_at_unix_ms: key.ends_at.map(|at| at.0),
         ..pb::ApiKey::default()
     });
-    let new = new.map(|(hash, ends_at)| pb::ApiKey {
+    let new_key = new_key.map(|(hash, ends_at)| pb::ApiKey {
         sha256: hash.0.to_vec().into(),
         ends_at_unix_ms: ends_at.map(|at| at.0),
         ..pb::ApiKey::default()
     });
-    existing_keys.chain(new).collect()
+    existing_keys.chain(new_key).collect()
 }
 
 /// Decodes keys from the cluster's response.

@@ -10,21 +10,22 @@ impl Admin {
     /// leader, that an access token or a session is active. In exchange, revocations wait for all
     /// nodes.
     ///
-    /// By default, local checks also cover the record kinds that the adapters use. `more` adds
-    /// record kinds, and `except` excludes them. Returns all covered record kinds.
+    /// By default, local checks also cover the record kinds that Jeton's framework adapters use.
+    /// `extra_kinds` adds record kinds, and `excluded_kinds` excludes them. Returns all covered
+    /// record kinds.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors). The call is safe to retry.
     pub async fn enable_local_checks(
         &self,
-        more: &[String],
-        except: &[String],
+        extra_kinds: &[String],
+        excluded_kinds: &[String],
         deadline: impl Into<Deadline>,
     ) -> Result<Vec<String>, Error> {
         let request = pb::SetLocalChecksRequest {
             enabled: Some(true),
-            record_kinds: more.to_vec(),
-            except_record_kinds: except.to_vec(),
+            record_kinds: extra_kinds.to_vec(),
+            except_record_kinds: excluded_kinds.to_vec(),
         };
         let response = self.call(RetryPolicy::Never, deadline, request).await?;
         Ok(response.local_checks.unwrap_or_default().record_kinds)

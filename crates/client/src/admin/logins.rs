@@ -50,7 +50,8 @@ pub struct MemberHistory {
 }
 
 impl MemberHistory {
-    /// Returns whether the member has every event from `since` on.
+    /// Returns whether the member has every event from `since` on: its history reaches back at
+    /// least that far, and it has lost no event.
     #[must_use]
     pub fn knows_all(&self, since: UnixMs) -> bool {
         self.lost == 0 && self.since.is_some_and(|start| start <= since)
@@ -83,6 +84,7 @@ impl Admin {
             response.logins.into_iter().map(token::family::decode).collect::<Result<_, _>>();
         let decode_member_history = |member: v1::MemberHistory| MemberHistory {
             node_id: member.node_id,
+            // On the wire, 0 means that the time is not set.
             since: Some(UnixMs(member.since_unix_ms)).filter(|since| since.0 > 0),
             lost: member.lost,
         };

@@ -1,4 +1,5 @@
-//! Clients of the OAuth endpoints.
+//! Manages the OAuth clients that may call Jeton's revocation (RFC 7009) and introspection (RFC
+//! 7662) endpoints.
 
 use jeton_types::identity::KeyHash;
 use jeton_types::ids::UnixMs;
@@ -28,9 +29,10 @@ pub struct OauthClient {
     pub revoke: Reach,
     /// The set of tokens that the client may introspect.
     pub introspect: Reach,
-    /// The record kind in which the tenant stores its reference access tokens, if any.
+    /// The record kind in which the tenant stores its reference (opaque, non-JWT) access tokens, if
+    /// any.
     pub access_token_kind: Option<String>,
-    /// The client's secrets, oldest first.
+    /// The metadata of the client's secrets, oldest first.
     pub secrets: Vec<HeldKey>,
     /// The client's version, which increases with each change. It is 0 if the client has not been
     /// stored yet.
@@ -53,7 +55,7 @@ impl OauthClient {
         }
     }
 
-    fn to_pb(&self, new: Option<(KeyHash, Option<UnixMs>)>) -> pb::OauthClient {
+    fn to_pb(&self, new_secret: Option<(KeyHash, Option<UnixMs>)>) -> pb::OauthClient {
         let (kind, audience) = oauth_client::kind_to_pb(&self.kind);
         pb::OauthClient {
             tenant: self.tenant.clone(),
@@ -63,14 +65,14 @@ impl OauthClient {
             revoke: oauth_client::reach_to_pb(self.revoke),
             introspect: oauth_client::reach_to_pb(self.introspect),
             access_token_kind: self.access_token_kind.clone().unwrap_or_default(),
-            secrets: encode_keys(&self.secrets, new),
+            secrets: encode_keys(&self.secrets, new_secret),
             version: self.version,
         }
     }
 
     fn from_pb(client: pb::OauthClient) -> Result<Self, Error> {
-        let request = oauth_client::from_pb(Some(&client));
-        let decoded_client = request.map_err(Error::protocol)?.client;
+        let decoded = oauth_client::from_pb(Some(&client));
+        let decoded_client = decoded.map_err(Error::protocol)?.client;
         Ok(Self {
             kind: decoded_client.kind,
             revoke: decoded_client.revoke,

@@ -22,7 +22,9 @@ impl SettingsChange {
         self.0
     }
 
-    /// Sets the default grace of families. Default 30 s, at most one hour.
+    /// Sets the default grace period of refresh token families: how long a spent (already rotated)
+    /// token still returns its successor instead of counting as reuse. Default 30 s, at most one
+    /// hour.
     #[must_use]
     pub fn grace_default(mut self, grace: Duration) -> Self {
         self.0.grace_default_ms = Some(millis(grace).0);
@@ -46,7 +48,8 @@ impl SettingsChange {
         self
     }
 
-    /// Sets the default idle lifetime of families. Default 30 days.
+    /// Sets the default idle lifetime, after which a family that wasn't rotated expires. Default 30
+    /// days.
     #[must_use]
     pub fn idle_default(mut self, idle: Duration) -> Self {
         self.0.idle_default_ms = Some(millis(idle).0);

@@ -1,19 +1,20 @@
-//! Manages issuers and streams. An issuer signs a tenant's events, and a stream delivers those
-//! events to a receiver.
+//! Manages the delivery of security events, such as revocations, to other systems (OpenID Shared
+//! Signals Framework). An issuer signs a tenant's events, and a stream delivers those events to a
+//! receiver.
 
 use std::time::Duration;
 
 use jeton_types::ids::{Position, UnixMs};
 use jeton_types::stream::Status;
 use jeton_wire::pb::admin_v1 as pb;
-use pb::stream::Delivery as Pb;
+use pb::stream::Delivery as PbDelivery;
 
 use super::Admin;
 use crate::client::Deadline;
 use crate::error::Error;
 use crate::transport::retry::RetryPolicy;
 
-/// The name and the keys with which a tenant signs its events and status lists.
+/// The name and the keys with which a tenant signs its events and OAuth Token Status Lists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Issuer {
@@ -64,12 +65,12 @@ impl IssuerChange {
         self
     }
 
-    /// Rotates the signing key. `ahead` is how long the new public key is published before the
-    /// issuer starts signing with the new key: 1 h if it is `None`, and at most 7 days.
+    /// Rotates the signing key. `publish_ahead` is how long the new public key is published before
+    /// the issuer starts signing with the new key: 1 h if it is `None`, and at most 7 days.
     #[must_use]
-    pub fn new_key(mut self, ahead: Option<Duration>) -> Self {
+    pub fn new_key(mut self, publish_ahead: Option<Duration>) -> Self {
         self.0.new_key = true;
-        self.0.publish_ahead_ms = ahead.map(|ahead| ahead.as_millis() as u64);
+        self.0.publish_ahead_ms = publish_ahead.map(|publish_ahead| publish_ahead.as_millis() as u64);
         self
     }
 
@@ -158,9 +159,9 @@ pub struct Stream {
     /// Whether events identify users and tokens only in the subject format `opaque`. Set this for
     /// receivers that don't support the format `iss_sub`. `None` keeps the current value.
     pub opaque_subjects: Option<bool>,
-    /// The position up to which the receiver has acknowledged all events.
+    /// The log position up to which the receiver has acknowledged all events.
     pub heard: Position,
-    /// The time at which the receiver acknowledged the events up to the position in
+    /// The time at which the receiver acknowledged the events up to the log position in
     /// [`Self::heard`].
     pub heard_at: UnixMs,
     /// The time of the oldest unacknowledged event.
@@ -201,9 +202,9 @@ impl Stream {
             tenant: self.tenant.clone(),
             id: self.id.clone(),
             delivery: Some(match self.delivery.clone() {
-                Delivery::Poll => Pb::Poll(true),
-                Delivery::Push(url) => Pb::PushUrl(url),
-                Delivery::Logout(url) => Pb::LogoutUrl(url),
+                Delivery::Poll => PbDelivery::Poll(true),
+                Delivery::Push(url) => PbDelivery::PushUrl(url),
+                Delivery::Logout(url) => PbDelivery::LogoutUrl(url),
             }),
             audience: self.audience.clone(),
             events: self.events.clone(),
@@ -219,9 +220,9 @@ impl Stream {
     fn from_pb(stream: pb::Stream) -> Self {
         Self {
             delivery: match stream.delivery {
-                Some(Pb::PushUrl(url)) => Delivery::Push(url),
-                Some(Pb::LogoutUrl(url)) => Delivery::Logout(url),
-                Some(Pb::Poll(_)) | None => Delivery::Poll,
+                Some(PbDelivery::PushUrl(url)) => Delivery::Push(url),
+                Some(PbDelivery::LogoutUrl(url)) => Delivery::Logout(url),
+                Some(PbDelivery::Poll(_)) | None => Delivery::Poll,
             },
             status: match pb::StreamStatus::try_from(stream.status) {
                 Ok(pb::StreamStatus::Paused) => Status::Paused,

@@ -26,7 +26,8 @@ pub struct ClusterStatus {
     pub last_log_index: u64,
     /// Last index that the node has applied.
     pub applied_index: u64,
-    /// Position of the last command that the node has applied.
+    /// The log position of the last command that the node has applied. A log entry can hold a batch
+    /// of commands, so this differs from the log index.
     pub position: Position,
     /// All members, including the node.
     pub members: Vec<Member>,
@@ -39,9 +40,9 @@ pub struct ClusterStatus {
     pub log_entries: u64,
     /// Commands that the node applied since it started.
     pub commands_applied: u64,
-    /// Index of the node's newest checkpoint.
+    /// The last log index in the node's newest checkpoint, which stores recent state changes.
     pub checkpoint_index: u64,
-    /// Index of the node's newest base file.
+    /// The last log index in the node's newest full snapshot (base file), if it has one.
     pub base_index: Option<u64>,
     /// The node's lifecycle state.
     pub state: NodeState,
@@ -127,7 +128,8 @@ pub struct Member {
     /// The offset of the member's wall clock from the cluster's median, in milliseconds. `None` if
     /// no leader has reported it.
     pub clock_skew_ms: Option<i64>,
-    /// The highest level that the member's release supports. `None` if no leader has reported it.
+    /// The highest feature level that the member's release supports. `None` if no leader has
+    /// reported it.
     pub level: Option<u32>,
     /// Whether the member was reachable recently. `None` if that is unknown.
     pub reachable: Option<bool>,
@@ -258,6 +260,7 @@ impl Member {
     }
 }
 
+/// Decodes a protobuf field in which 0 means "not set".
 fn non_zero(number: u64) -> Option<u64> {
     (number != 0).then_some(number)
 }

@@ -13,7 +13,7 @@ use crate::transport::retry::RetryPolicy;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeptRow {
-    /// The row as a JSON object, without tokens, digests and seals.
+    /// The row as a JSON object, without tokens in any form: plain, hashed or encrypted.
     pub json: String,
     /// The payload or value that the caller stored; empty if there is none.
     pub payload: Bytes,
@@ -51,8 +51,8 @@ pub struct Erased {
 }
 
 impl Admin {
-    /// Returns a page of a subject's personal data. Pass `None` as `after` for the first page, and
-    /// the previous page for each following page.
+    /// Returns a page of a subject's personal data. Pass `None` as `previous_page` for the first
+    /// page, and the previous page for each following page.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -60,18 +60,18 @@ impl Admin {
         &self,
         tenant: &str,
         subject: &str,
-        after: Option<&SubjectPage>,
+        previous_page: Option<&SubjectPage>,
         deadline: impl Into<Deadline>,
     ) -> Result<SubjectPage, Error> {
         let request = v1::ExportSubjectRequest {
             tenant: tenant.to_owned(),
             subject: subject.to_owned(),
-            page_token: after.map(|page| page.next_page_token.clone()).unwrap_or_default(),
+            page_token: previous_page.map(|page| page.next_page_token.clone()).unwrap_or_default(),
         };
         let page = self.read(deadline, request).await?;
 
-        let row = |row: v1::KeptRow| KeptRow { json: row.json, payload: row.payload };
-        let rows = page.rows.into_iter().map(row).collect();
+        let decode_row = |row: v1::KeptRow| KeptRow { json: row.json, payload: row.payload };
+        let rows = page.rows.into_iter().map(decode_row).collect();
         Ok(SubjectPage { rows, next_page_token: page.next_page_token })
     }
 

@@ -23,8 +23,8 @@ pub struct TenantPage {
 }
 
 impl Admin {
-    /// Creates a tenant and its first token key, and returns the tenant. Omitted settings get their
-    /// defaults.
+    /// Creates a tenant and the first key for its tokens' MACs, and returns the tenant. Omitted
+    /// settings get their defaults.
     ///
     /// # Errors
     /// [`Error::Failed`] with `ALREADY_EXISTS`, and the [common errors](Error#common-errors).
@@ -65,7 +65,7 @@ impl Admin {
     ) -> Result<TenantView, Error> {
         let request = pb::CreateTenantRequest {
             tenant,
-            request_id: self.request_id()?,
+            request_id: self.new_request_id()?,
             reuse_name,
             settings: Some(settings.encode()),
             age_ms: 0,
@@ -90,7 +90,7 @@ impl Admin {
         deadline: impl Into<Deadline>,
     ) -> Result<TenantView, Error> {
         let tenant = validate_tenant_name(tenant)?;
-        let request_id = self.request_id()?;
+        let request_id = self.new_request_id()?;
         let request = pb::SetTenantRequest {
             tenant,
             request_id,
@@ -107,8 +107,8 @@ impl Admin {
     /// Revokes all tokens and sessions of a tenant, and deletes the tenant with all of its data.
     /// Only [`Admin::create_tenant_reusing_name`] can use its name again.
     ///
-    /// The deletion may take several requests, and `each_call` is the timeout of each request.
-    /// Returns the number of rows that were removed.
+    /// The deletion may take several requests, and `request_timeout` is the timeout of each
+    /// request. Returns the number of rows that were removed.
     ///
     /// # Errors
     /// [`Error::Failed`] with `NOT_FOUND`, and the [common errors](Error#common-errors). The call
@@ -116,7 +116,7 @@ impl Admin {
     pub async fn delete_tenant(
         &self,
         tenant: impl IntoId<TenantId>,
-        each_call: std::time::Duration,
+        request_timeout: std::time::Duration,
     ) -> Result<u64, Error> {
         let request =
             pb::DeleteTenantRequest { tenant: validate_tenant_name(tenant)?, forever: true };
@@ -124,7 +124,7 @@ impl Admin {
         let mut rows = 0;
         loop {
             let step_response =
-                self.call(RetryPolicy::Idempotent, each_call, request.clone()).await?;
+                self.call(RetryPolicy::Idempotent, request_timeout, request.clone()).await?;
             rows += step_response.removed;
             if !step_response.more {
                 return Ok(rows);
@@ -179,7 +179,7 @@ impl Admin {
         deadline: impl Into<Deadline>,
     ) -> Result<Kid, Error> {
         let tenant = validate_tenant_name(tenant)?;
-        let request_id = self.request_id()?;
+        let request_id = self.new_request_id()?;
         let request = pb::RotateTenantKeyRequest { tenant, request_id, age_ms: 0 };
         let response =
             self.call_idempotent(deadline, request, |request| &mut request.age_ms).await?;
@@ -189,8 +189,9 @@ impl Admin {
     }
 
     /// Marks one of the keys that authenticate the tenant's native tokens as compromised. An
-    /// attacker could use that key to forge spent tokens. So from then on, reuse of a token that
-    /// was issued with the key no longer revokes the token's family.
+    /// attacker could use that key to forge already rotated tokens, and present them to trigger
+    /// reuse detection and log users out. So from then on, reuse of a token that was issued with
+    /// the key no longer revokes the token's family.
     ///
     /// # Errors
     /// [`Error::Failed`] with `NOT_FOUND`, and the [common errors](Error#common-errors).
@@ -201,7 +202,7 @@ impl Admin {
         deadline: impl Into<Deadline>,
     ) -> Result<(), Error> {
         let tenant = validate_tenant_name(tenant)?;
-        let request_id = self.request_id()?;
+        let request_id = self.new_request_id()?;
         let request =
             pb::MarkKeyCompromisedRequest { tenant, request_id, kid: u32::from(kid.0), age_ms: 0 };
         self.call_idempotent(deadline, request, |request| &mut request.age_ms).await.map(|_| ())
@@ -240,7 +241,7 @@ impl Admin {
         deadline: impl Into<Deadline>,
     ) -> Result<(), Error> {
         let tenant = validate_tenant_name(tenant)?;
-        let request_id = self.request_id()?;
+        let request_id = self.new_request_id()?;
         let kind = validate_id("kind", kind)?;
         let request = pb::SetRecordKindRequest {
             tenant,
@@ -285,22 +286,22 @@ impl Admin {
         kinds.map_err(Error::protocol)
     }
 
-    /// Sends a write that has a request id, and so is safe to retry. `age_ms` returns the request's
-    /// age field, which each attempt sets to the time since the first attempt.
+    /// Sends a write that has a request id, and so is safe to retry. `age_field` returns the
+    /// request's age field, which each attempt sets to the time since the first attempt.
     fn call_idempotent<M: UnaryRequest + Clone + 'static>(
         &self,
         deadline: impl Into<Deadline>,
         request: M,
-        age_ms: fn(&mut M) -> &mut u64,
+        age_field: fn(&mut M) -> &mut u64,
     ) -> CallFuture<'_, M::Response> {
         self.call_with_timing(RetryPolicy::Idempotent, deadline, move |timing| {
             let mut request = request.clone();
-            *age_ms(&mut request) = timing.age_ms;
+            *age_field(&mut request) = timing.age_ms;
             request
         })
     }
 
-    fn request_id(&self) -> Result<Bytes, Error> {
+    fn new_request_id(&self) -> Result<Bytes, Error> {
         Ok(Bytes::copy_from_slice(&self.client.new_request_id()?.0))
     }
 }

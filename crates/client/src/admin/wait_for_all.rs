@@ -1,4 +1,4 @@
-//! Waits until every member has applied a position.
+//! Waits until every member of the cluster has applied the log up to a given position.
 
 use std::time::Duration;
 
@@ -16,13 +16,13 @@ use crate::transport::retry::RetryPolicy;
 const RESPONSE_MARGIN: Duration = Duration::from_millis(250);
 /// `wait_for_all` sends another request only if at least this much time remains until its deadline.
 const RETRY_TIME_MIN: Duration = Duration::from_millis(500);
-/// The longest time for which one request has the node wait for the other members, in milliseconds.
+/// The maximum server-side wait of one request, in milliseconds.
 const WAIT_MAX_MS: u64 = 60_000;
 
 /// Members that did not confirm in time that they have applied a position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pending {
-    /// The node id and client address of each member that has not confirmed the position.
+    /// The node id and client address of each member that has not confirmed the log position.
     pub nodes: Vec<(u64, String)>,
     /// How long after this response the lagging members may still serve stale data. Until then, a
     /// read with bounded staleness at such a member may miss the write at the awaited position.
@@ -44,7 +44,8 @@ impl Admin {
         let deadline = deadline.into();
         loop {
             // Have the node wait for less than the attempt's timeout. Otherwise the attempt would
-            // time out before the response with the list of lagging members arrives.
+            // time out before the response with the list of lagging members arrives. If time is
+            // short, the margin takes at most half of it.
             let build_request = |timing: AttemptTiming| {
                 let wait = timing
                     .remaining

@@ -1,5 +1,6 @@
 //! Tracks when a lease must be renewed, and the deadline at which its holder must stop relying on
-//! it. `lease.rs` explains why that deadline always passes before the lease expires in the cluster.
+//! it. `operations/lease.rs` explains why that deadline always passes before the lease expires in
+//! the cluster.
 
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ const RENEWAL_INTERVAL_DIVISOR: u32 = 3;
 /// The state of a lease, shared with the [`Renewer`](crate::client::renewer::Renewer).
 pub(crate) struct LeaseState {
     pub(crate) tenant: Tenant,
+    /// The lock, holder and fencing token that identify the lease.
     pub(crate) name: LeaseName,
     pub(crate) ttl: Duration,
     /// The holder's local deadline, which is earlier than the lease's expiry in the cluster.
@@ -41,7 +43,8 @@ impl LeaseState {
 
     /// Restarts the lease's TTL and renewal interval from `sent_at`, the time at which a successful
     /// renewal request was sent. Unlike [`Self::record_renewal`], this works even if the lease's
-    /// local deadline has already passed.
+    /// local deadline has already passed. That is safe only during acquisition, before the caller
+    /// has the lease and could have seen it as lost.
     pub(crate) fn restart(&self, sent_at: Instant) {
         self.deadline.send_replace(local_deadline(sent_at, self.ttl));
         self.set_renew_at(sent_at + self.ttl / RENEWAL_INTERVAL_DIVISOR);
@@ -92,7 +95,7 @@ impl LeaseState {
 }
 
 /// Returns the time until which the holder may rely on a lease that it requested or renewed at
-/// `sent_at`. That is `ttl` later, minus a margin for clock drift.
+/// `sent_at`. That is `ttl` later, minus a margin for clock drift: 14.4 s for a TTL of 15 s.
 fn local_deadline(sent_at: Instant, ttl: Duration) -> Instant {
     // The holder's clock may run slow while the leader's runs fast, so allow for the drift twice.
     sent_at + ttl * (100 - 2 * CLOCK_DRIFT_PERCENT) / 100

@@ -3,6 +3,10 @@
 //!
 //! A single task runs as long as there are leases to renew. It holds only weak references, so a
 //! dropped lease is no longer renewed.
+//!
+//! All timing scales with the TTL. A 15 s lease is renewed every 5 s, or up to 2.5 s earlier to
+//! join a batch. The first attempt times out after 2.5 s, and a failed renewal is retried after 0.5
+//! s.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -41,6 +45,7 @@ struct RenewalQueue {
 #[derive(Default)]
 pub(crate) struct Renewer {
     queue: Mutex<RenewalQueue>,
+    /// Wakes the task when a lease is added or a renewal ends, which changes the next due time.
     wakeup: Notify,
 }
 
@@ -130,9 +135,9 @@ async fn renew(batch: &[Arc<LeaseState>]) {
     let attempt_timeout = shortest_ttl / ATTEMPT_TIMEOUT_DIVISOR;
 
     match first.tenant.renew_with_timeout(&names, attempt_timeout, Deadline::from(deadline)).await {
-        Ok(lost) => {
+        Ok(lost_indexes) => {
             for (index, lease) in batch.iter().enumerate() {
-                if lost.contains(&index) {
+                if lost_indexes.contains(&index) {
                     lease.mark_lost();
                 } else {
                     lease.record_renewal(sent_at);

@@ -118,11 +118,13 @@ impl Tenant {
                 .client
                 .call_with_retries(Target::Any, policy, attempt_timeout, deadline, run_attempt)
                 .await?;
+            // Member discovery starts lazily, so that a client that makes only administration calls
+            // stays on its node. This does nothing once discovery is running.
             self.client.router.start_discovery();
 
             // These three refusals indicate a mistake in the program that uses this client, not a
             // problem with the user's login. A strict tenant turns them into errors.
-            if let Some((_, Some(refusal))) = operation::outcome(&response)
+            if let Some((_kind, Some(refusal))) = operation::outcome(&response)
                 && let Code::TenantUnknown | Code::NameReused | Code::StaleRequest = refusal.code()
             {
                 let reason = refusal.code().as_str_name().trim_start_matches("CODE_");
@@ -148,7 +150,8 @@ impl Tenant {
         )
     }
 
-    /// Builds the header of a mutation, with a new request id if none is given.
+    /// Builds the header of a mutation, with `request_id` if it is given, else with the id of a
+    /// [repeatable](Tenant::repeatable) handle, else with a new id.
     pub(crate) fn header(&self, request_id: Option<RequestId>) -> Result<Header<'_>, Error> {
         Ok(Header::new(&self.tenant, self.request_name(self.preset_request_id(request_id)?)?))
     }
@@ -159,8 +162,8 @@ impl Tenant {
         self.header(None)
     }
 
-    /// Builds a request header with a newly generated request id. Use this in calls that send
-    /// several writes, each of which needs its own id.
+    /// Builds a request header with a newly generated request id, even on a repeatable handle. Use
+    /// this in calls that send several writes, each of which needs its own id.
     pub(crate) fn new_header(&self) -> Result<Header<'_>, Error> {
         Ok(Header::new(&self.tenant, self.request_name(None)?))
     }
@@ -182,7 +185,7 @@ pub(crate) fn split_random<const N: usize>(random: &[u8]) -> ([u8; N], &[u8]) {
     (*first, rest)
 }
 
-/// Returns a mutation's result and position, or its refusal as an error.
+/// Returns a mutation's result and log position, or its refusal as an error.
 pub(crate) fn into_result<T>(response: WriteOutcome<T>) -> Result<(T, Position), Error> {
     let WriteOutcome { position, outcome } = response;
     outcome.map(|value| (value, position)).map_err(Error::Refused)

@@ -29,8 +29,8 @@ impl Tenant {
     /// seconds after that time, or for the tenant's `access_ttl_max` if `expires_at` is `None`. For
     /// an expired token, the outcome is `Unknown`, not an error.
     ///
-    /// An `expires_at` before 2001 was probably given in seconds. A [strict](Tenant::strict) tenant
-    /// rejects such a value, and other tenants ignore it.
+    /// An `expires_at` before 2001 was probably given in seconds. A [strict](Tenant::strict) handle
+    /// rejects such a value. Any other handle treats it as `None`.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if `expires_at` is further ahead than `access_ttl_max`, and the
@@ -59,8 +59,9 @@ impl Tenant {
 
     /// Reserves an entry in an OAuth Token Status List for an access token. Call this when you
     /// issue the token, and put the result into its `status.status_list` claim. `claims` are the
-    /// token's claims; omit those that its family already has. `expires_at` is the token's `exp`
-    /// claim, and defaults to the tenant's `access_ttl_max` from now.
+    /// token's claims; omit those that are already stored with its refresh token family.
+    /// `expires_at` is the token's `exp` claim, and defaults to the tenant's `access_ttl_max` from
+    /// now.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if the tenant has no issuer, and the [common
@@ -80,7 +81,7 @@ impl Tenant {
 
     /// Sends an OpenID CAEP event about a subject to all receivers of revocation events. For
     /// example, send `credential-change` after a password change. `details` is a JSON object with
-    /// the event's CAEP fields. Returns the event's position, which orders it relative to
+    /// the event's CAEP fields. Returns the event's log position, which orders it relative to
     /// revocations.
     ///
     /// # Errors
@@ -142,8 +143,8 @@ impl Tenant {
         Ok(read)
     }
 
-    /// Returns the cluster's current position. Read it before you check a user's credentials, and
-    /// pass it to [`crate::NewFamily::authenticated_at`].
+    /// Returns the cluster's current log position. Read it before you check a user's credentials,
+    /// and pass it to [`crate::NewFamily::authenticated_at`].
     ///
     /// # Errors
     /// [`Error::Refused`] with `TenantUnknown`, [`Error::InvalidArgument`], and the [common
@@ -156,6 +157,7 @@ impl Tenant {
     }
 }
 
+/// Validates the ids in `claims`. Errors name the argument as `field`, such as `tokens[2]`.
 fn validate_claims(field: &str, claims: &Claims<'_>) -> Result<AccessClaims, Error> {
     let mut validator = Validator::default();
     let validated_claims = AccessClaims {

@@ -1,17 +1,17 @@
 //! The format in which a record's value is sealed, so that the store can't read it.
 //!
-//! A random data key encrypts the value. The sealed value also contains encrypted copies of the
-//! data key, called wraps: one for each key that must open the value, which is the record's own key
-//! or the plain text of an index key. Anyone with one of these keys can open the value. The cluster
-//! has only their digests.
+//! This is envelope encryption. A random data key encrypts the value, and is stored with it in
+//! encrypted copies, called wraps. There is one wrap for each *opener*: a secret derived from a key
+//! by which the record is looked up (its primary key or a secondary index key). So a caller that
+//! knows any of those keys can decrypt the value. The cluster has only their digests.
 //!
-//! Below, `‖` is concatenation, numbers in parentheses are lengths in bytes, and `lock` is the key
+//! Below, `‖` is concatenation, numbers in parentheses are lengths in bytes, and `kek` is the key
 //! that encrypts one wrap.
 //!
 //! ```text
 //! context = u16 len(tenant) ‖ tenant ‖ u16 len(kind) ‖ kind ‖ key digest (16)
-//! lock    = HKDF-SHA256(ikm = secret, salt = context, info = "jeton/record/1") (32)
-//! wrap    = nonce (24) ‖ XChaCha20-Poly1305(lock, nonce, aad = context, data key (32))    72 bytes
+//! kek     = HKDF-SHA256(ikm = secret, salt = context, info = "jeton/record/1") (32)
+//! wrap    = nonce (24) ‖ XChaCha20-Poly1305(kek, nonce, aad = context, data key (32))    72 bytes
 //! value   = 0x01 ‖ u8 count ‖ wrap × count
 //!           ‖ nonce (24) ‖ XChaCha20-Poly1305(data key, nonce, aad = context, plain value)
 //! ```
@@ -108,8 +108,8 @@ fn seal(context: &[u8], value: &[u8], openers: &[RecordSecret], random: &[u8]) -
     let (mut nonces, _) = random.as_chunks();
     let mut next_nonce = || nonces.split_off_first().expect("enough randomness was drawn");
 
-    let count = u8::try_from(openers.len()).expect("there are at most OPENERS_MAX openers");
-    let mut sealed = vec![VERSION, count];
+    let wrap_count = u8::try_from(openers.len()).expect("there are at most OPENERS_MAX openers");
+    let mut sealed = vec![VERSION, wrap_count];
     for opener in openers {
         sealed.extend(key_wrapper(opener, context).seal(next_nonce(), data_key));
     }
@@ -124,14 +124,14 @@ fn open(
     secret: &RecordSecret,
 ) -> Result<Zeroizing<Vec<u8>>, RecordSealError> {
     let length_error = RecordSealError::Length { len: sealed.len() };
-    let ([version, count], rest) = sealed.split_first_chunk::<2>().ok_or(length_error)?;
+    let ([version, wrap_count], rest) = sealed.split_first_chunk::<2>().ok_or(length_error)?;
     if *version != VERSION {
         return Err(RecordSealError::Version { version: *version });
     }
 
-    let wrapped_keys_len = usize::from(*count) * WRAP_BYTES;
-    let (wrapped_keys, value) = rest.split_at_checked(wrapped_keys_len).ok_or(length_error)?;
-    if value.len() < NONCE_BYTES + TAG_BYTES {
+    let wrapped_keys_len = usize::from(*wrap_count) * WRAP_BYTES;
+    let (wrapped_keys, encrypted_value) = rest.split_at_checked(wrapped_keys_len).ok_or(length_error)?;
+    if encrypted_value.len() < NONCE_BYTES + TAG_BYTES {
         return Err(length_error);
     }
 
@@ -142,7 +142,7 @@ fn open(
     let data_key = data_key.and_then(|key| Some(Zeroizing::new(*key.first_chunk()?)));
     let data_key = data_key.ok_or(RecordSealError::Authentication)?;
 
-    let decrypted_value = Sealer::from_key(&data_key, context.to_vec()).open(value);
+    let decrypted_value = Sealer::from_key(&data_key, context.to_vec()).open(encrypted_value);
     decrypted_value.ok_or(RecordSealError::Authentication)
 }
 

@@ -1,4 +1,10 @@
-//! The operations on families and refresh tokens of one tenant.
+//! The operations on a tenant's refresh tokens and their families. A family is the chain of tokens
+//! that descend from one authorization by rotation.
+//!
+//! This module issues *native* tokens, whose secrets this library generates. A rotation sends the
+//! successor's digest and a *seal*: the successor's secret, encrypted with the presented token's
+//! secret. If that token is presented again within the grace period, the cluster returns the seal
+//! (a *replay*). The caller thus gets the same successor, which the cluster can't read.
 
 pub(crate) mod types;
 
@@ -32,10 +38,10 @@ use crate::transport::retry::RetryPolicy;
 impl Tenant {
     /// Creates a family and issues its first token.
     ///
-    /// # Errors
-    /// [`Error::Refused`] with `TenantUnknown`, `SessionDead`, `Suspended`, `AlreadyExists`,
-    /// `CapReached` or `LimitReached`, or with `Revoked` if a cutoff after `authenticated_at`
-    /// applies to the family. Also fails with the [common errors](Error#common-errors).
+    /// # Errors [`Error::Refused`] with `TenantUnknown`, `SessionDead`, `Suspended`,
+    /// `AlreadyExists`, `CapReached` or `LimitReached`, or with `Revoked` if a revocation after
+    /// `authenticated_at` applies to the family. Also fails with the [common
+    /// errors](Error#common-errors).
     pub async fn create_family(
         &self,
         new: NewFamily,
@@ -56,6 +62,7 @@ impl Tenant {
     ) -> Result<(CreateFamily, Secret), Error> {
         // The random bytes are the first token's secret, followed by the 16-byte family id.
         let mut random = Zeroizing::new([0; SECRET_BYTES + 16]);
+        // A repeatable write must send the same command each time, so it has fixed values.
         match &self.repeatable_write {
             Some(write) => random.copy_from_slice(&write.family_secret_and_id[..]),
             None => self.client.fill_random(&mut random[..])?,
@@ -82,7 +89,7 @@ impl Tenant {
     ) -> Result<Rotation, Error> {
         let prepared_rotation = self.prepare_native_rotation(token, context)?;
         let header =
-            self.header(Some(prepared_rotation.request))?.mac(Some(&prepared_rotation.mac));
+            self.header(Some(prepared_rotation.request_id))?.mac(Some(&prepared_rotation.mac));
         let response = self.mutate(header, &prepared_rotation.rotate, deadline).await?;
         self.finish_rotation(prepared_rotation.parts, response)
     }
@@ -110,7 +117,7 @@ impl Tenant {
         let (successor, random) = split_secret(&random[..]);
         let (nonce, random) = split_random(random);
         let seal = seal::seal(&native_token.secret, seal_context, &successor, &nonce);
-        let request =
+        let request_id =
             self.preset_request_id(context.request)?.unwrap_or(RequestId(split_random(random).0));
 
         let (presented, mac) = native_token.presented();
@@ -124,7 +131,7 @@ impl Tenant {
             origin: context.origin,
         };
         let parts = NativeRotationParts { token: token.clone(), client, successor };
-        Ok(NativeRotation { rotate, mac, request, parts })
+        Ok(NativeRotation { rotate, mac, request_id, parts })
     }
 
     fn seal_context<'a>(&'a self, token: &NativeToken, client: &'a ClientId) -> SealContext<'a> {
@@ -152,15 +159,15 @@ impl Tenant {
         };
 
         Ok(match outcome {
-            Ok(rotate::Rotated::Rotated(token)) => {
-                Rotation::Rotated(build_issued_token(successor, &token)?)
+            Ok(rotate::Rotated::Rotated(metadata)) => {
+                Rotation::Rotated(build_issued_token(successor, &metadata)?)
             }
-            Ok(rotate::Rotated::Replayed { token, seal }) => {
+            Ok(rotate::Rotated::Replayed { token: metadata, seal }) => {
                 let stored_successor = seal::open(&native_token.secret, seal_context, &seal)?;
                 // If the sealed successor is the one that this call generated, an earlier attempt
                 // of this call rotated the token. Report that as a rotation, not as a replay.
                 let is_own_successor = stored_successor == successor;
-                let issued_token = build_issued_token(stored_successor, &token)?;
+                let issued_token = build_issued_token(stored_successor, &metadata)?;
                 if is_own_successor {
                     Rotation::Rotated(issued_token)
                 } else {
@@ -190,7 +197,7 @@ impl Tenant {
         check.validator.finish()?;
 
         let (token, mac) = token.to_presented();
-        let token = || encode::presented(&token, mac.as_ref());
+        let encode_token = || encode::presented(&token, mac.as_ref());
         let client = check.client.as_ref();
         let binding = &check.binding;
         let consistency = check.consistency;
@@ -198,7 +205,7 @@ impl Tenant {
         let build_request = || {
             Request::Validate(validate::encode_request(
                 self.id(),
-                token(),
+                encode_token(),
                 client,
                 binding,
                 consistency,
@@ -216,7 +223,7 @@ impl Tenant {
 
     /// Confirms that the OAuth client has received `token`, which must be its family's newest
     /// token. From 5 s after this call, the token's predecessor can no longer be replayed. Returns
-    /// the write's position.
+    /// the write's log position.
     ///
     /// # Errors
     /// [`Error::Refused`] if the token isn't the newest token of an active family, and the [common
@@ -233,8 +240,8 @@ impl Tenant {
     }
 
     /// Reports that `token` was rotated, but that its successor never reached the OAuth client.
-    /// The token then gets the same successor again until that successor is used. Call this within
-    /// 10 minutes of the rotation. Returns the write's position.
+    /// Presenting the token again then returns the same successor, until that successor is used.
+    /// Call this within 10 minutes of the rotation. Returns the write's log position.
     ///
     /// # Errors
     /// [`Error::Refused`] if the rotation can't be replayed any more, and the [common
@@ -271,7 +278,7 @@ impl Tenant {
     }
 
     /// Changes a family, if its version still equals the version in `update`. Returns the new
-    /// version and the write's position.
+    /// version and the write's log position.
     ///
     /// # Errors
     /// [`Error::Refused`] with `VersionMismatch`, `NotFound`, `Revoked` or `Expired`, and the
@@ -306,8 +313,8 @@ impl Tenant {
         into_revoked(response)
     }
 
-    /// Revokes one family, and returns the revocation's position and outcome. `reason` may have up
-    /// to 256 bytes, and appears in events and refusals.
+    /// Revokes one family, and returns the revocation's log position and outcome. `reason` may have
+    /// up to 256 bytes, and appears in events and refusals.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -344,7 +351,7 @@ impl Tenant {
 pub(crate) struct NativeRotation {
     pub(crate) rotate: Rotate,
     pub(crate) mac: Mac,
-    pub(crate) request: RequestId,
+    pub(crate) request_id: RequestId,
     pub(crate) parts: NativeRotationParts,
 }
 

@@ -12,8 +12,8 @@
 //! messages, failed nodes or incorrect wall clocks.
 //!
 //! A process may be paused until after its deadline, so check [`Lease::is_held`] just before any
-//! step that must not happen twice. Also send the fence with each request, so that the guarded
-//! resource can reject requests from a former holder.
+//! step that must not happen twice. Also send the fencing token ([`Lease::fence`]) with each
+//! request, so that the guarded resource can reject requests from a former holder.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -160,8 +160,8 @@ impl Lease {
         release_result
     }
 
-    /// Stops renewing the lease without releasing the lock, and returns the lease's name. The lease
-    /// expires unless the caller renews it by that name.
+    /// Stops renewing the lease without releasing the lock, and returns the values that identify
+    /// the lease. The lease expires unless the caller passes them to [`Tenant::renew_leases`].
     #[must_use]
     pub fn into_name(self) -> LeaseName {
         self.release_on_drop.store(false, Ordering::Release);
@@ -210,6 +210,7 @@ impl LeaseWatch {
             let deadline = *self.deadline.borrow_and_update();
             tokio::select! {
                 biased;
+                // The channel closes only after the lease has been dropped.
                 changed = self.deadline.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep_until(deadline) => {
                     // Check again, because a renewal may have extended the deadline just as the

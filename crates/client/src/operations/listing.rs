@@ -1,4 +1,4 @@
-//! Lists families page by page, and counts them.
+//! Lists refresh token families page by page, and counts them.
 
 use jeton_types::ids::{ClientId, DeviceId, GrantId, SessionId, SubjectId};
 use jeton_types::read::{FamilyQuery, FamilyView};
@@ -106,8 +106,8 @@ impl Families {
 
     /// Sets the page size, 1 to 1,000. Default 100.
     #[must_use]
-    pub fn page_size(mut self, families: u32) -> Self {
-        self.page_size = families;
+    pub fn page_size(mut self, page_size: u32) -> Self {
+        self.page_size = page_size;
         self
     }
 
@@ -163,7 +163,7 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Read<FamilyPage>, Error> {
         families.validator.finish()?;
-        let page = page.unwrap_or_default();
+        let page_token = page.unwrap_or_default();
         if families.page_size == 0 {
             return Err(Error::violation("page_size", "is 0: ask for 1 to 1,000 families"));
         }
@@ -174,7 +174,7 @@ impl Tenant {
                 self.id(),
                 query,
                 *page_size,
-                page,
+                page_token,
                 *consistency,
             ))
         };

@@ -1,5 +1,6 @@
-//! The operations on locks: acquiring, renewing and releasing them, and sharing results. A
-//! [`crate::Lease`] is renewed automatically.
+//! Distributed locks: acquiring, renewing and releasing them. A [`crate::Lease`] is renewed
+//! automatically. A lock's holder can also publish a result to the callers that wait for it, on
+//! which [`Tenant::single_flight`] is built.
 
 use std::time::Duration;
 
@@ -98,7 +99,7 @@ pub enum Acquisition {
 pub enum Awaited {
     /// A holder of the lock has published the awaited result.
     Landed {
-        /// The fence of the lease under which the result was published.
+        /// The fencing token of the lease under which the result was published.
         fence: Fence,
         /// The result, still encrypted by the caller that published it.
         sealed: Bytes,
@@ -125,10 +126,10 @@ impl Drop for WithdrawGuard {
     /// Withdraws the lock request in a background task. If the withdrawal fails, a request that is
     /// still queued eventually times out, and a lease that was already granted expires.
     fn drop(&mut self) {
-        let Some((tenant, lock, acquire)) = self.pending_acquisition.take() else { return };
+        let Some((tenant, lock, request_id)) = self.pending_acquisition.take() else { return };
         let Ok(runtime) = Handle::try_current() else { return };
         runtime.spawn(async move {
-            if let Err(error) = tenant.withdraw(lock, acquire).await {
+            if let Err(error) = tenant.withdraw(lock, request_id).await {
                 tracing::debug!(%error, "a cancelled request for a lock was not withdrawn");
             }
         });
@@ -155,6 +156,7 @@ impl Tenant {
         let lock = new.lock;
         let holder = match new.holder {
             Some(holder) => holder,
+            // A new request id serves as a random holder name.
             None => validate_id("holder", self.client.new_request_id()?.to_string())?,
         };
 
@@ -204,6 +206,8 @@ impl Tenant {
         }
     }
 
+    /// Sends one `Acquire` command, which may wait in the lock's queue for up to `wait`. Withdraws
+    /// it if this future is dropped, or if the outcome is unknown.
     async fn send_acquire(
         &self,
         acquire: &Acquire,
@@ -260,9 +264,10 @@ impl Tenant {
         was_still_held(response)
     }
 
-    /// Cancels the earlier request for `lock` that has the request id `acquire`.
-    async fn withdraw(&self, lock: LockName, acquire: RequestId) -> Result<(), Error> {
-        let withdraw = Withdraw { lock, acquire, asked: None };
+    /// Cancels the earlier `Acquire` command for `lock` that was sent with `request_id`.
+    async fn withdraw(&self, lock: LockName, request_id: RequestId) -> Result<(), Error> {
+        // Only a node sets `asked`, to make the withdrawal conditional. This one is unconditional.
+        let withdraw = Withdraw { lock, acquire: request_id, asked: None };
         let response = self.mutate(self.new_header()?, &withdraw, WITHDRAW_TIMEOUT).await?;
         into_value(response)
     }

@@ -1,5 +1,8 @@
 //! Opaque refresh tokens. The authorization server mints them, and the cluster stores only the
-//! digest of their text.
+//! digest of their text. In contrast, a *native* token ([`RefreshToken`]) has Jeton's own format.
+//!
+//! A rotation also sends a *seal*: the successor, encrypted with the presented token. The cluster
+//! returns the seal to concurrent callers, which decrypt it and so get the same successor.
 
 use std::sync::Arc;
 
@@ -142,8 +145,8 @@ pub struct OpaqueDigest(SecretDigest);
 impl OpaqueDigest {
     /// Creates a digest from the first 16 bytes of a token's SHA-256 hash.
     #[must_use]
-    pub fn new(first: [u8; 16]) -> Self {
-        Self(SecretDigest(first))
+    pub fn new(hash_prefix: [u8; 16]) -> Self {
+        Self(SecretDigest(hash_prefix))
     }
 
     /// Returns the 16 bytes of the digest.
@@ -214,7 +217,7 @@ pub enum OpaqueRotation {
     Superseded {
         /// The generation of the family's newest token.
         head: Generation,
-        /// The position at which the cluster evaluated the request.
+        /// The log position at which the cluster evaluated the request.
         position: Position,
     },
     /// The token was refused. A refusal is final, so don't retry.
@@ -222,7 +225,7 @@ pub enum OpaqueRotation {
 }
 
 impl Tenant {
-    /// Creates a family of opaque tokens, with `first` as its first token. All its tokens are
+    /// Creates a family of opaque tokens, with `first_token` as its first token. All its tokens are
     /// opaque.
     ///
     /// # Errors
@@ -233,13 +236,13 @@ impl Tenant {
     pub async fn create_opaque_family(
         &self,
         new: NewFamily,
-        first: &OpaqueToken,
+        first_token: &OpaqueToken,
         deadline: impl Into<Deadline>,
     ) -> Result<Issued<OpaqueToken>, Error> {
-        let create_command = self.prepare_opaque_family(new, first.into())?;
+        let create_command = self.prepare_opaque_family(new, first_token.into())?;
         let response = self.mutate(self.default_header()?, &create_command, deadline).await?;
         Issued::from_creation(create_command.family, response, |metadata, position| {
-            first.to_issued(metadata, position)
+            first_token.to_issued(metadata, position)
         })
     }
 
@@ -258,10 +261,10 @@ impl Tenant {
     pub async fn import_opaque_family(
         &self,
         new: NewFamily,
-        first: OpaqueDigest,
+        first_token: OpaqueDigest,
         deadline: impl Into<Deadline>,
     ) -> Result<Issued<()>, Error> {
-        let create_command = self.prepare_opaque_family(new, first)?;
+        let create_command = self.prepare_opaque_family(new, first_token)?;
         let response = self.mutate(self.default_header()?, &create_command, deadline).await?;
         Issued::from_creation(create_command.family, response, |metadata, position| {
             Ok(Issued::from_parts((), metadata, position))
@@ -272,20 +275,20 @@ impl Tenant {
     pub(crate) fn prepare_opaque_family(
         &self,
         new: NewFamily,
-        first: OpaqueDigest,
+        first_token: OpaqueDigest,
     ) -> Result<CreateFamily, Error> {
         // A repeatable write must use the same family id each time. The id is the last 16 bytes of
         // the write's stored random values.
-        let preset_id = self
+        let preset_family_id = self
             .repeatable_write
             .as_ref()
             .and_then(|write| write.family_secret_and_id.last_chunk().copied());
-        let id: [u8; 16] = match preset_id {
+        let id: [u8; 16] = match preset_family_id {
             Some(id) => id,
             None => self.client.random_bytes()?,
         };
         let is_opaque = true;
-        new.into_command(FamilyId(id), first.0, is_opaque)
+        new.into_command(FamilyId(id), first_token.0, is_opaque)
     }
 
     /// Exchanges an opaque token for `successor`, which the caller has generated. If several

@@ -1,4 +1,6 @@
-//! The operations on records of one tenant.
+//! The operations on a tenant's records: key-value entries such as authorization codes, consents
+//! and web sessions. A record is identified by its *kind*, which is like a table's name, and the
+//! digest of its key. It can also have secondary *index keys*, which many records may share.
 
 pub(crate) mod types;
 
@@ -25,7 +27,7 @@ use crate::operations::theft::ReuseOrigin;
 use crate::transport::retry::RetryPolicy;
 
 impl Tenant {
-    /// Creates or replaces a record. Returns its new version and the write's position.
+    /// Creates or replaces a record. Returns its new version and the write's log position.
     ///
     /// # Errors
     /// [`Error::Refused`] with `Already` (it was consumed), `AlreadyExists`, `NotFound`,
@@ -55,9 +57,9 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Read<RecordView>, Error> {
         let kind = validate_id("kind", kind)?;
-        let by = RecordName::Key(key);
+        let selector = RecordName::Key(key);
         let include_suspended = false;
-        self.read_record(&kind, &by, include_suspended, consistency, deadline.into()).await
+        self.read_record(&kind, &selector, include_suspended, consistency, deadline.into()).await
     }
 
     /// Returns a record even if it is suspended, and doesn't renew its idle lifetime. Use this only
@@ -75,9 +77,9 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Read<RecordView>, Error> {
         let kind = validate_id("kind", kind)?;
-        let by = RecordName::Key(key);
+        let selector = RecordName::Key(key);
         let include_suspended = true;
-        self.read_record(&kind, &by, include_suspended, consistency, deadline.into()).await
+        self.read_record(&kind, &selector, include_suspended, consistency, deadline.into()).await
     }
 
     /// Returns the newest of the records that have `index_key`.
@@ -95,15 +97,15 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Read<RecordView>, Error> {
         let kind = validate_id("kind", kind)?;
-        let by = RecordName::Index(index_key);
+        let selector = RecordName::Index(index_key);
         let include_suspended = false;
-        self.read_record(&kind, &by, include_suspended, consistency, deadline.into()).await
+        self.read_record(&kind, &selector, include_suspended, consistency, deadline.into()).await
     }
 
     async fn read_record(
         &self,
         kind: &RecordKind,
-        by: &RecordName,
+        selector: &RecordName,
         include_suspended: bool,
         consistency: Consistency,
         deadline: Deadline,
@@ -112,7 +114,7 @@ impl Tenant {
             Request::GetRecord(get_record::encode_request(
                 self.id(),
                 kind,
-                by,
+                selector,
                 include_suspended,
                 consistency,
             ))
@@ -222,12 +224,12 @@ impl Tenant {
     pub async fn look_up_record(
         &self,
         kind: impl IntoId<RecordKind>,
-        by: RecordName,
+        selector: RecordName,
         guesser: impl AsRef<[u8]>,
         deadline: impl Into<Deadline>,
     ) -> Result<RecordView, Error> {
         let look_up =
-            LookUpRecord { kind: validate_id("kind", kind)?, by, guesser: digest(guesser) };
+            LookUpRecord { kind: validate_id("kind", kind)?, by: selector, guesser: digest(guesser) };
         let response = self.mutate(self.default_header()?, &look_up, deadline).await?;
         into_value(response)
     }
@@ -236,9 +238,8 @@ impl Tenant {
     /// record's current version. Deleting a consumed record doesn't erase the fact that it was
     /// consumed.
     ///
-    /// # Errors
-    /// [`Error::Refused`] with `VersionMismatch`, or `NotFound` if a version was named, and the
-    /// [common errors](Error#common-errors).
+    /// # Errors [`Error::Refused`] with `VersionMismatch`, or `NotFound` if `version` is given and
+    /// there is no such record, and the [common errors](Error#common-errors).
     pub async fn delete_record(
         &self,
         kind: impl IntoId<RecordKind>,
@@ -257,7 +258,7 @@ impl Tenant {
         into_value(response)
     }
 
-    /// Deletes a record only if it was created at the position `created` (see
+    /// Deletes a record only if it was created at the log position `created` (see
     /// [`RecordView::created`]). A newer record with the same key is not deleted. If you use a
     /// record as a lock, this ensures that only its holder can release it.
     ///
@@ -296,8 +297,8 @@ impl Tenant {
         into_value(response)
     }
 
-    /// Deletes all records that have `index_key`, however many there are. Returns the position at
-    /// which the deletion takes effect.
+    /// Deletes all records that have `index_key`, however many there are. Returns the log position
+    /// at which the deletion takes effect.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -384,7 +385,7 @@ impl Tenant {
         let kind = validate_id("kind", kind)?;
         let seen_once_command =
             SeenOnce { kind, issuer, key: digest(id), expires_at, issued_at: None };
-        self.present_proof(&seen_once_command, deadline.into()).await
+        self.check_replay(&seen_once_command, deadline.into()).await
     }
 
     /// Detects replays of a client assertion or a DPoP proof, like [`Self::seen_once`]. `issued_at`
@@ -411,10 +412,10 @@ impl Tenant {
         let kind = validate_id("kind", kind)?;
         let issued_at = Some(issued_at);
         let seen_once_command = SeenOnce { kind, issuer, key: digest(id), expires_at, issued_at };
-        self.present_proof(&seen_once_command, deadline.into()).await
+        self.check_replay(&seen_once_command, deadline.into()).await
     }
 
-    async fn present_proof(&self, proof: &SeenOnce, deadline: Deadline) -> Result<Seen, Error> {
+    async fn check_replay(&self, proof: &SeenOnce, deadline: Deadline) -> Result<Seen, Error> {
         match self.mutate(self.default_header()?, proof, deadline).await?.outcome {
             Ok(()) => Ok(Seen::Fresh),
             Err(Refusal::Replay) => Ok(Seen::Replay),

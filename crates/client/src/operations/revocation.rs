@@ -1,5 +1,6 @@
-//! Revocations by criteria, with their match counts and sweep progress. A `Cut` holds the criteria
-//! that select what to revoke.
+//! Bulk revocation by criteria, such as "all of Alice's tokens on this device". A [`Cut`] holds the
+//! criteria. The revocation is one write and takes effect at once. The cluster then visits the
+//! matching rows in a background *sweep*, whose progress [`Tenant::revocation`] reports.
 
 use std::sync::Once;
 
@@ -33,11 +34,13 @@ pub(crate) const TIMESTAMP_MIN: UnixMs = UnixMs(978_307_200_000);
 /// Records whether the caller has set a revocation criterion twice, for example two different
 /// subjects. That is probably a mistake, because only the last value is revoked.
 #[derive(Debug, Clone)]
-struct CriterionOverwriteDetector(bool);
+struct CriterionOverwriteDetector {
+    was_overwritten: bool,
+}
 
 impl CriterionOverwriteDetector {
     fn set<T: PartialEq>(&mut self, criterion: &mut Option<T>, value: Option<T>) {
-        self.0 |= criterion.is_some() && *criterion != value;
+        self.was_overwritten |= criterion.is_some() && *criterion != value;
         *criterion = value;
     }
 }
@@ -62,7 +65,7 @@ impl Cut {
             validator,
             revoke,
             grant: None,
-            overwrite_detector: CriterionOverwriteDetector(false),
+            overwrite_detector: CriterionOverwriteDetector { was_overwritten: false },
             request: None,
         }
     }
@@ -116,7 +119,8 @@ impl Cut {
     fn check(&self, tenant: &Tenant) -> Result<(), Error> {
         static WARN_ONCE: Once = Once::new();
         self.validator.finish()?;
-        if self.revoke.all_users && self.revoke.matching.names_any() {
+        let has_criteria = self.revoke.matching.names_any();
+        if self.revoke.all_users && has_criteria {
             let problem = "can't be combined with criteria";
             return Err(Error::violation("all_users", problem.to_owned()));
         }
@@ -124,7 +128,7 @@ impl Cut {
         // Detect two probable mistakes: a criterion that was set to two different values, and a
         // time that was given in seconds.
         let problem = match self.revoke.matching.created_before {
-            _ if self.overwrite_detector.0 => {
+            _ if self.overwrite_detector.was_overwritten => {
                 "has two values for one criterion: revoke once for each"
             }
             Some(before) if before < TIMESTAMP_MIN => "has a time before 2001: give milliseconds",
@@ -150,7 +154,8 @@ impl Cut {
     fn grant_revocation(&self) -> Result<Option<RevokeGrant>, Error> {
         let Some(grant) = &self.grant else { return Ok(None) };
         let RevokeWhere { matching, except, reason, .. } = &self.revoke;
-        if matching.names_any() || *except != Except::default() {
+        let has_criteria = matching.names_any();
+        if has_criteria || *except != Except::default() {
             let problem = "can't be combined with other criteria or exceptions";
             return Err(Error::violation("grant", problem.to_owned()));
         }
@@ -249,7 +254,7 @@ impl Cut {
         let attributes = &mut self.revoke.matching.attributes;
         match attributes.binary_search_by(|(known, _)| (**known).cmp(name)) {
             Ok(index) => {
-                self.overwrite_detector.0 |= *attributes[index].1 != *value;
+                self.overwrite_detector.was_overwritten |= *attributes[index].1 != *value;
                 attributes[index].1 = value.into();
             }
             Err(index) => attributes.insert(index, (name.into(), value.into())),
@@ -257,7 +262,7 @@ impl Cut {
         self
     }
 
-    /// Sets the request id of this cut.
+    /// Sets the request id of this revocation.
     ///
     /// By default the client generates an id, and reuses it for retries.
     #[must_use]
@@ -289,10 +294,11 @@ impl From<FullMatchCount> for MatchCount {
 /// The result of a revocation by criteria. It is in force from its position on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RevokedMatching {
-    /// The revocation's position, which identifies it.
+    /// The revocation's log position, which identifies it.
     pub revocation: Position,
-    /// Whether the revocation is stored as a predicate rather than a cutoff. If so, a background
-    /// sweep will mark each matching login as revoked.
+    /// Whether the revocation is stored as a predicate, which is evaluated against each login until
+    /// a background sweep has marked all matches as revoked. Otherwise it is stored as a cutoff: a
+    /// not-before log position for the given ids.
     pub predicate: bool,
     /// The exempted families and sessions that remain active.
     pub kept: Except,
@@ -303,8 +309,8 @@ pub struct RevokedMatching {
 
 impl Tenant {
     /// Logs a user out everywhere, by revoking everything that belongs to the subject. `reason` may
-    /// have up to 256 bytes, and appears in events and refusals. Returns the position from which
-    /// the logout is in force.
+    /// have up to 256 bytes, and appears in events and refusals. Returns the log position from
+    /// which the logout is in force.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors). This call always behaves as if the
@@ -321,7 +327,7 @@ impl Tenant {
     }
 
     /// Logs out all users of the tenant. Records other than logins, such as registered clients,
-    /// consents and lockouts, are unaffected. Returns the position from which the logout is in
+    /// consents and lockouts, are unaffected. Returns the log position from which the logout is in
     /// force.
     ///
     /// # Errors
@@ -338,8 +344,8 @@ impl Tenant {
         self.strict().revoke_where(revocation, deadline).await
     }
 
-    /// Atomically revokes everything that exists and matches `cut`. Returns the position from which
-    /// the revocation is in force.
+    /// Atomically revokes everything that exists and matches `cut`. Returns the log position from
+    /// which the revocation is in force.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -351,8 +357,8 @@ impl Tenant {
         Ok(self.revoke_matching(cut, deadline).await?.revocation)
     }
 
-    /// Revokes everything that matches `cut`. Returns the revocation's position, and the number of
-    /// matching families and sessions.
+    /// Revokes everything that matches `cut`. Returns the revocation's log position, and the number
+    /// of matching families and sessions.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -387,11 +393,11 @@ impl Tenant {
         let response = self.call(RetryPolicy::Idempotent, deadline.into(), build_request).await;
         let response = response.map_err(|error| cut.map_old_node_error(error))?;
 
-        let (RevokeWhereResult { revoked, matched }, revocation) =
+        let (RevokeWhereResult { revoked, matched }, position) =
             into_result(decode_response::<RevokeWhere>(response)?)?;
         let RevokedWhere { predicate, kept } = revoked;
         let login_count = matched.map(MatchCount::from);
-        Ok((RevokedMatching { revocation, predicate, kept, matched: login_count }, matched))
+        Ok((RevokedMatching { revocation: position, predicate, kept, matched: login_count }, matched))
     }
 
     /// Counts the families and sessions that `cut` matches, without revoking them.
@@ -431,7 +437,7 @@ impl Tenant {
         dry_run.matched.ok_or_else(|| Error::protocol("the response to a dry run has no count"))
     }
 
-    /// Returns the state of a revocation and the progress of its sweep. `revocation` is the
+    /// Returns the state of a revocation and the progress of its sweep. `revocation` is the log
     /// position that the revocation returned.
     ///
     /// # Errors

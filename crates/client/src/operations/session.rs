@@ -1,4 +1,5 @@
-//! Sessions: single sign-on at the authorization server. Families can be bound to a session.
+//! Sessions: single sign-on at the authorization server. Refresh token families can be bound to a
+//! session, and then end with it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,17 +70,17 @@ impl NewSession {
         self
     }
 
-    /// Sets the idle lifetime: the session expires after this long without a touch. Defaults to the
-    /// tenant's setting.
+    /// Sets the idle lifetime: the session expires after this long without a call to
+    /// [`Tenant::touch_session`]. Defaults to the tenant's setting.
     #[must_use]
     pub fn idle(mut self, idle: Duration) -> Self {
         self.create.idle = Some(millis(idle));
         self
     }
 
-    /// Sets the cluster position that you read when you checked the user's credentials. Revocations
-    /// after that position apply to the session. Defaults to the position of the session's
-    /// creation.
+    /// Sets the log position that [`Tenant::position`] returned before you checked the user's
+    /// credentials. Revocations after that position apply to the session. Defaults to the position
+    /// of the session's creation.
     #[must_use]
     pub fn authenticated_at(mut self, position: Position) -> Self {
         self.create.authenticated_at = Some(position);
@@ -220,7 +221,7 @@ impl SessionEnded {
 /// The result of [`Tenant::create_session`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionMade {
-    /// The position of the write that created the session.
+    /// The log position of the write that created the session.
     pub position: Position,
     /// The session's absolute expiry time, in Unix milliseconds.
     pub expires_at: UnixMs,
@@ -231,7 +232,7 @@ pub struct SessionMade {
 /// The result of [`Tenant::touch_session`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionUsed {
-    /// The position of the write that restarted the session's idle lifetime.
+    /// The log position of the write that restarted the session's idle lifetime.
     pub position: Position,
     /// The session's current version. Pass it to the next conditional change.
     pub version: u64,
@@ -242,7 +243,7 @@ pub struct SessionUsed {
 /// The result of ending a session, with the clients to notify.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionEnded {
-    /// From this position on, the session and everything bound to it are revoked.
+    /// From this log position on, the session and everything bound to it are revoked.
     pub position: Position,
     /// The call's effect: it ended the session, the session had already ended, or there is no such
     /// session.
@@ -264,7 +265,7 @@ pub type SessionOver = SessionEnded;
 pub struct Sessions {
     validator: Validator,
     subject: SubjectId,
-    ended: bool,
+    include_ended: bool,
     page_size: u32,
     consistency: Consistency,
 }
@@ -274,16 +275,16 @@ impl Sessions {
     pub fn of_subject(subject: impl IntoId<SubjectId>) -> Self {
         let mut validator = Validator::default();
         let subject = validator.validate_required_id("subject", subject);
-        let ended = false;
+        let include_ended = false;
         let page_size = PAGE_SIZE_DEFAULT;
-        Self { validator, subject, ended, page_size, consistency: Consistency::Linearizable }
+        Self { validator, subject, include_ended, page_size, consistency: Consistency::Linearizable }
     }
 
     /// Also matches revoked and expired sessions. The cluster reports an ended session, and the
     /// reason why it ended, for 24 hours.
     #[must_use]
     pub fn include_ended(mut self) -> Self {
-        self.ended = true;
+        self.include_ended = true;
         self
     }
 
@@ -303,7 +304,7 @@ impl Sessions {
 }
 
 impl Tenant {
-    /// Creates a session. Returns its expiry times and the write's position.
+    /// Creates a session. Returns its expiry times and the write's log position.
     ///
     /// # Errors
     /// [`Error::Refused`] with `TenantUnknown`, `Suspended` or `AlreadyExists`, or with `Revoked`
@@ -394,15 +395,15 @@ impl Tenant {
             return Err(Error::violation("page_size", "is 0: ask for 1 to 1,000 sessions"));
         }
 
-        let Sessions { ref subject, ended, page_size, consistency, .. } = *sessions;
-        let page = cursor.unwrap_or_default();
+        let Sessions { ref subject, include_ended, page_size, consistency, .. } = *sessions;
+        let page_token = cursor.unwrap_or_default();
         let build_request = || {
             Request::ListSessions(list_sessions::encode_request(
                 self.id(),
                 subject,
-                ended,
+                include_ended,
                 page_size,
-                page,
+                page_token,
                 consistency,
             ))
         };
@@ -426,16 +427,16 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Read<Page<ClientId>>, Error> {
         let session = validate_id("session", session)?;
-        let max = limits::PAGE_ROWS_MAX;
-        let page = cursor.unwrap_or_default();
+        let page_size = limits::PAGE_ROWS_MAX;
+        let page_token = cursor.unwrap_or_default();
         let consistency = Consistency::Linearizable;
 
         let build_request = || {
             Request::ListSessionClients(list_session_clients::encode_request(
                 self.id(),
                 &session,
-                max,
-                page,
+                page_size,
+                page_token,
                 consistency,
             ))
         };

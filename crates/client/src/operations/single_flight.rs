@@ -8,8 +8,10 @@
 //! seal = 0x01 ‖ nonce (24) ‖ XChaCha20-Poly1305(key, nonce, aad, result)
 //! ```
 //!
-//! The cluster distributes the result but can't read it. The key comes from a secret that only the
-//! permitted callers know, for example the expired token that all of them hold.
+//! The result is encrypted as shown above, where `‖` is concatenation, sizes are in bytes, and
+//! `fence` is the lease's fencing token. So the cluster distributes the result but can't read it.
+//! The key comes from a secret that only the permitted callers know, for example the expired token
+//! that all of them hold.
 
 use std::sync::Once;
 use std::time::Duration;
@@ -35,6 +37,9 @@ const INFO: &[u8] = b"jeton/flight/1";
 /// could guess a shorter secret by brute force.
 const SECRET_BYTES_MIN: usize = 16;
 
+/// How long a published result stays available by default.
+const RESULT_TTL_DEFAULT: Duration = Duration::from_secs(30);
+
 /// The settings of [`Tenant::single_flight`], which lets concurrent callers share the result of one
 /// piece of work.
 #[derive(Clone)]
@@ -42,6 +47,7 @@ pub struct SingleFlight {
     lease: NewLease,
     secret: Zeroizing<Vec<u8>>,
     result_ttl: Duration,
+    /// Only a result published under a larger fencing token is accepted. 0 accepts any result.
     after: Fence,
 }
 
@@ -64,7 +70,7 @@ impl SingleFlight {
         Self {
             lease: NewLease::new(lock),
             secret: Zeroizing::new(secret.to_vec()),
-            result_ttl: Duration::from_secs(30),
+            result_ttl: RESULT_TTL_DEFAULT,
             after: Fence(0),
         }
     }
@@ -153,8 +159,8 @@ impl Tenant {
     /// returns its result to each of them. If the lease is lost, the client drops the work's
     /// future.
     ///
-    /// # Errors
-    /// [`FlightError`]. A result of more than 65,495 bytes is [`Error::InvalidArgument`].
+    /// # Errors [`FlightError`]. A result of more than 65,495 bytes (64 KiB once encrypted) is
+    /// [`Error::InvalidArgument`].
     pub async fn single_flight<E>(
         &self,
         flight: &SingleFlight,
@@ -170,6 +176,7 @@ impl Tenant {
         let lock = &flight.lease.lock;
         let deadline = deadline.into();
         loop {
+            // This doesn't wait for the lock. If it is taken, wait for the holder's result below.
             let acquisition = self.acquire(flight.lease.clone(), deadline).await?;
             if let Acquisition::Granted(lease) = acquisition {
                 // The lock may be free because its previous holder has already published a result.
@@ -216,7 +223,7 @@ impl Tenant {
         let output = match lease.while_held(work(&lease)).await {
             Ok(Ok(result)) => Zeroizing::new(result),
             Ok(Err(error)) => return Err(FlightError::Work(error)),
-            Err(_) => return Err(FlightError::Lost),
+            Err(_lease_lost) => return Err(FlightError::Lost),
         };
 
         let fence = lease.fence();

@@ -1,4 +1,4 @@
-//! Suspensions, and required reauthentication.
+//! Suspends logins, which unlike a revocation can be undone, and forces users to log in again.
 
 use jeton_types::command::{RequireReauthentication, Resume, Suspend, Suspendable};
 use jeton_types::ids::{Position, SubjectId};
@@ -11,7 +11,7 @@ use crate::id::{IntoId, validate_id};
 /// The result of [`Tenant::suspend`] or [`Tenant::resume`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Held {
-    /// The position from which the change is in force on every node.
+    /// The log position from which the change is in force on every node.
     pub position: Position,
     /// Whether the target was already in the requested state, so that the call changed nothing.
     pub already: bool,
@@ -27,11 +27,11 @@ impl Tenant {
     /// errors](Error#common-errors).
     pub async fn suspend(
         &self,
-        what: Suspendable,
+        target: Suspendable,
         reason: Option<&str>,
         deadline: impl Into<Deadline>,
     ) -> Result<Held, Error> {
-        let suspend = Suspend { what, reason: reason.map(Into::into) };
+        let suspend = Suspend { what: target, reason: reason.map(Into::into) };
         let response = self.mutate(self.default_header()?, &suspend, deadline).await?;
         let (already, position) = into_result(response)?;
         Ok(Held { position, already })
@@ -45,18 +45,19 @@ impl Tenant {
     /// errors](Error#common-errors).
     pub async fn resume(
         &self,
-        what: Suspendable,
+        target: Suspendable,
         deadline: impl Into<Deadline>,
     ) -> Result<Held, Error> {
-        let resume = Resume { what };
+        let resume = Resume { what: target };
         let response = self.mutate(self.default_header()?, &resume, deadline).await?;
         let (already, position) = into_result(response)?;
         Ok(Held { position, already })
     }
 
     /// Forces a subject to authenticate again. Revokes the subject's existing sessions, the
-    /// families bound to them, and the families that have an `authenticated_at`. Returns the
-    /// position from which new authentications are valid.
+    /// families bound to them, and the families that were created with
+    /// [`crate::NewFamily::authenticated_at`]. Returns the log position from which new
+    /// authentications are valid.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).

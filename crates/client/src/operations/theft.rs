@@ -8,8 +8,8 @@ use crate::builder::Validator;
 use crate::error::Error;
 use crate::id::{IntoId, validate_id};
 
-/// The device and address from which a spent refresh token was presented again. Pass it to
-/// [`crate::Tenant::revoke_family_reused_from`] or [`crate::Tenant::delete_record_reused_from`].
+/// The device and address from which an already rotated refresh token was presented again. Pass it
+/// to [`crate::Tenant::revoke_family_reused_from`] or [`crate::Tenant::delete_record_reused_from`].
 #[derive(Debug, Clone, Default)]
 pub struct ReuseOrigin {
     validator: Validator,
@@ -37,6 +37,7 @@ impl ReuseOrigin {
         self
     }
 
+    /// Builds the command that deletes a record and reports the reuse from this origin.
     pub(crate) fn into_deletion(
         self,
         kind: impl IntoId<RecordKind>,
@@ -48,6 +49,7 @@ impl ReuseOrigin {
         Ok(DeleteRecord { kind, key, version: None, created: None, reused_from })
     }
 
+    /// Builds the command that revokes a token family and reports the reuse from this origin.
     pub(crate) fn into_revocation(
         self,
         family: FamilyId,

@@ -45,7 +45,8 @@ use crate::operations::lease::Lease;
 use step::PreparedStep;
 
 /// A condition of a transaction. If all conditions hold, the `then` steps run. If any condition
-/// fails, the `otherwise` steps run. See `docs/reference/transactions.md`.
+/// fails, the `otherwise` steps run. See `docs/reference/transactions.md`. An invalid argument is
+/// reported by [`Transaction::send`].
 #[derive(Debug, Clone)]
 pub struct When(Result<Comparison, Error>);
 
@@ -90,7 +91,8 @@ impl When {
         Self(Ok(Comparison::FamilyAlive { family }))
     }
 
-    /// Requires that the lock is still held with `fence` when the cluster applies the transaction.
+    /// Requires that the lock is still held with the fencing token `fence` when the cluster applies
+    /// the transaction.
     pub fn lock_held(lock: impl IntoId<LockName>, fence: Fence) -> Self {
         Self(validate_id("lock", lock).map(|lock| Comparison::LockHeld { lock, fence }))
     }
@@ -111,13 +113,13 @@ pub struct Transaction {
     compare: Vec<When>,
     then: Vec<Step>,
     otherwise: Vec<Step>,
-    request: Option<RequestId>,
+    request_id: Option<RequestId>,
 }
 
 /// The result of a transaction.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Transacted {
-    /// Position of the transaction and of everything that it did.
+    /// The log position at which the transaction and all of its steps took effect.
     pub position: Position,
     /// The index of the first condition that failed, in which case the `otherwise` steps ran.
     /// `None` if all conditions held and the `then` steps ran.
@@ -151,14 +153,14 @@ pub enum StoppedBy {
 }
 
 impl Tenant {
-    /// Starts a transaction: several operations that take effect at one position, or not at all.
-    /// Add conditions and steps, then call [`Transaction::send`].
+    /// Starts a transaction: several operations that take effect atomically, or not at all. Add
+    /// conditions and steps, then call [`Transaction::send`].
     #[must_use = "nothing happens before it is sent"]
     pub fn transact(&self) -> Transaction {
         let compare = Vec::new();
         let then = Vec::new();
         let otherwise = Vec::new();
-        Transaction { tenant: self.non_repeatable(), compare, then, otherwise, request: None }
+        Transaction { tenant: self.non_repeatable(), compare, then, otherwise, request_id: None }
     }
 }
 
@@ -192,21 +194,21 @@ impl Transaction {
     /// second call is a different transaction rather than a retry, even with the same id.
     #[must_use]
     pub fn request_id(mut self, id: RequestId) -> Self {
-        self.request = Some(id);
+        self.request_id = Some(id);
         self
     }
 
     /// Sends the transaction and returns its result.
     ///
-    /// # Errors
-    /// [`Error::InvalidArgument`] contains the path of the field (`then[1].kind`).
+    /// # Errors [`Error::InvalidArgument`] contains the path of the field (`then[1].kind`).
     /// [`Error::Refused`] if the transaction as a whole was refused: `NotFound` (it contains a
-    /// forged token), `Revoked`, `NameReused`, `LimitReached` or `TenantUnknown`.
-    /// [`Error::RateLimited`] if a family rotates too fast. Also fails with the [common
-    /// errors](Error#common-errors). A refused step is not an error: see [`Transacted`].
+    /// forged token), `Revoked`, `NameReused` (its request id was used for a different request),
+    /// `LimitReached` or `TenantUnknown`. [`Error::RateLimited`] if a family rotates too fast. Also
+    /// fails with the [common errors](Error#common-errors). A refused step is not an error: see
+    /// [`Transacted`].
     pub async fn send(self, deadline: impl Into<Deadline>) -> Result<Transacted, Error> {
-        let Self { tenant, compare, then, otherwise, request } = self;
-        let request_name = tenant.request_name(request)?;
+        let Self { tenant, compare, then, otherwise, request_id } = self;
+        let request_name = tenant.request_name(request_id)?;
 
         let compare = validate_conditions(compare)?;
         let then = prepare_branch(&tenant, "then", then)?;
@@ -223,6 +225,7 @@ impl Transaction {
             return Err(Error::InvalidArgument { violations: vec![violation] });
         }
 
+        // The MACs of the presented tokens travel in the header: one optional MAC for each step.
         let macs: Vec<_> = then.iter().chain(&otherwise).map(|step| step.mac).collect();
         let header = Header::new(tenant.id(), request_name).part_macs(&macs);
         let (result, position) = into_result(tenant.mutate(header, &command, deadline).await?)?;

@@ -36,8 +36,8 @@ use crate::error::Error;
 use crate::transport::headers::KeyedChannel;
 use crate::transport::node;
 
-/// The initial upper limit of the delay before reconnecting. The limit doubles each time that the
-/// watcher has tried all nodes.
+/// The initial upper bound of the random delay before reconnecting. The bound doubles each time
+/// that the watcher has tried all nodes.
 const RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
 /// The maximum number of times that the backoff doubles while all nodes are down or refuse the
 /// watch.
@@ -100,7 +100,7 @@ pub struct Watcher {
     /// The endpoint to try next.
     next_endpoint: usize,
     /// The number of consecutive failed attempts to watch a node. It determines the backoff.
-    failures: u32,
+    consecutive_failures: u32,
     /// The time of the next warning that no node can be watched. `None` while the watch works.
     warn_at: Option<Instant>,
     stream: Option<OpenStream>,
@@ -112,8 +112,8 @@ pub struct Watcher {
     /// The time at which the cluster was formed, from the latest heartbeat response. If a token's
     /// `iat` is earlier, its position claim refers to another cluster.
     pub(crate) formed_at: UnixMs,
-    /// Whether the latest heartbeat response reported missing events, which a sweep has not written
-    /// yet.
+    /// Whether the latest heartbeat response reported missing events, because the cluster writes
+    /// the events of a bulk revocation gradually, in a background sweep.
     pub(crate) is_incomplete: bool,
 }
 
@@ -122,8 +122,8 @@ struct Heartbeat {
     nonce: u64,
     /// The send time on tokio's clock.
     sent_at: Instant,
-    /// The send time on [`crate::Config::clock`].
-    clock_time: Duration,
+    /// The send time on [`crate::Config::clock`], which also counts time in system suspend.
+    sent_at_config_clock: Duration,
 }
 
 struct OpenStream {
@@ -156,7 +156,7 @@ impl Tenant {
             read_timeout,
             uri: Arc::default(),
             next_endpoint: 0,
-            failures: 0,
+            consecutive_failures: 0,
             warn_at: None,
             stream: None,
             last_error: None,
@@ -222,7 +222,7 @@ impl Watcher {
                     // A snapshot doesn't prove that the event stream works, so it doesn't reset the
                     // backoff.
                     if !matches!(notice, Notice::Snapshot { .. }) {
-                        self.failures = 0;
+                        self.consecutive_failures = 0;
                         self.warn_at = None;
                     }
                     return Ok(notice);
@@ -273,8 +273,8 @@ impl Watcher {
     /// Counts a failed attempt, and returns the delay before the next attempt.
     fn next_backoff(&mut self) -> Duration {
         let router = &self.tenant.client.router;
-        let failed_rounds = self.failures / router.hints.endpoints().len() as u32;
-        self.failures = self.failures.saturating_add(1);
+        let failed_rounds = self.consecutive_failures / router.hints.endpoints().len() as u32;
+        self.consecutive_failures = self.consecutive_failures.saturating_add(1);
         let backoff_max = RECONNECT_BACKOFF * (1 << failed_rounds.min(BACKOFF_DOUBLINGS_MAX));
         // Add jitter, so that the watchers of a failed node don't reconnect all at once.
         let jitter =
@@ -297,7 +297,7 @@ impl Watcher {
         let mut client = WatchServiceClient::new(channel.map_err(Status::unavailable)?);
 
         if self.needs_snapshot {
-            let (entries, place) = timeout(SNAPSHOT_TIMEOUT, self.take_snapshot(&mut client))
+            let (entries, place) = timeout(SNAPSHOT_TIMEOUT, self.download_snapshot(&mut client))
                 .await
                 .map_err(|_| Status::unavailable("the snapshot timed out"))??;
             self.place = Some(place);
@@ -307,13 +307,13 @@ impl Watcher {
             return Ok(Some(Notice::Snapshot { entries, place }));
         }
 
-        let stream = timeout(self.read_timeout, self.start(&mut client)).await;
+        let stream = timeout(self.read_timeout, self.open_stream(&mut client)).await;
         self.stream = Some(stream.map_err(|_| Status::unavailable("stream setup timed out"))??);
         router.start_discovery();
         Ok(None)
     }
 
-    async fn take_snapshot(
+    async fn download_snapshot(
         &self,
         client: &mut WatchServiceClient<KeyedChannel>,
     ) -> Result<(Vec<FeedEntry>, FeedPlace), Status> {
@@ -327,6 +327,7 @@ impl Watcher {
                 let (_cluster, entry) = wire::decode_event(event).map_err(protocol_error)?;
                 entries.push(entry);
             }
+            // Only the snapshot's last message carries a cursor.
             if let Some(place) = part.complete_at {
                 return Ok((
                     entries,
@@ -338,19 +339,20 @@ impl Watcher {
         Err(Status::unavailable("the snapshot was cut off"))
     }
 
-    async fn start(
+    /// Opens the event stream at the watcher's cursor, and waits for the node to confirm it.
+    async fn open_stream(
         &mut self,
         client: &mut WatchServiceClient<KeyedChannel>,
     ) -> Result<OpenStream, Status> {
         // The channel has capacity for the start request and all pending heartbeats.
-        let (requests, queued) = mpsc::channel(PENDING_HEARTBEATS_MAX + 1);
+        let (requests, request_receiver) = mpsc::channel(PENDING_HEARTBEATS_MAX + 1);
         let tenant = self.tenant.tenant.as_str().to_owned();
         let from = self.place.as_ref().map(wire::encode_cursor);
         let start_request = v1::watch_request::Request::Start(v1::WatchStart { tenant, from });
         // This can't fail: the channel is empty, and its receiver still exists.
         let _ = requests.try_send(v1::WatchRequest { request: Some(start_request) });
 
-        let mut responses = client.watch(ReceiverStream::new(queued)).await?.into_inner();
+        let mut responses = client.watch(ReceiverStream::new(request_receiver)).await?.into_inner();
         let first_response = responses.message().await?.and_then(|message| message.response);
         let Some(Response::Started(place)) = first_response else {
             return Err(Status::internal("the stream's first message is not a start cursor"));
@@ -409,7 +411,7 @@ impl Watcher {
                     return Ok(None);
                 };
 
-                self.confirmed_at = heartbeat.clock_time;
+                self.confirmed_at = heartbeat.sent_at_config_clock;
                 self.is_incomplete = echo.incomplete;
                 self.formed_at = UnixMs(echo.formed_unix_ms);
                 self.history_start = Horizon {
@@ -429,7 +431,7 @@ fn protocol_error(violation: Violation) -> Status {
 
 impl OpenStream {
     /// Sends a heartbeat, unless too many are unacknowledged, and schedules the next one.
-    fn send_heartbeat(&mut self, interval: Duration, clock_time: Duration) {
+    fn send_heartbeat(&mut self, interval: Duration, sent_at_config_clock: Duration) {
         let now = Instant::now();
         self.next_heartbeat_at = now + interval;
         if self.pending_heartbeats.len() >= PENDING_HEARTBEATS_MAX {
@@ -443,7 +445,7 @@ impl OpenStream {
             self.pending_heartbeats.push_back(Heartbeat {
                 nonce: self.nonce,
                 sent_at: now,
-                clock_time,
+                sent_at_config_clock,
             });
         }
     }

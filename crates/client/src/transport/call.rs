@@ -39,8 +39,9 @@ impl Attempt {
             return None;
         }
 
-        if let Some(Some(name)) = operation::name(request) {
-            name.age_ms = self.age_ms(now);
+        // `operation::name` returns a write's optional request id field, and `None` for a read.
+        if let Some(Some(request_id)) = operation::name(request) {
+            request_id.age_ms = self.age_ms(now);
         }
 
         let remaining = self.deadline.saturating_duration_since(now).as_millis();

@@ -12,12 +12,14 @@ use crate::config::SharedClusterId;
 /// A gRPC channel that adds the API key and the cluster id to each request.
 pub(crate) type KeyedChannel = InterceptedService<Channel, Headers>;
 
+/// The interceptor that adds the headers.
 #[derive(Clone)]
 pub(crate) struct Headers {
     /// The `authorization` header with the API key, if there is a key.
     pub key: Option<AsciiMetadataValue>,
     /// The expected cluster id, which lets a node of another cluster reject the request. It is set
-    /// only for discovered addresses, because another cluster may have taken over such an address.
+    /// only for addresses learned from the member list (not for configured ones), because another
+    /// cluster may have taken over such an address.
     pub cluster: Option<SharedClusterId>,
 }
 
@@ -26,7 +28,7 @@ impl Interceptor for Headers {
         if let Some(key) = &self.key {
             request.metadata_mut().insert("authorization", key.clone());
         }
-        if let Some(cluster) = self.cluster.as_ref().and_then(|known| known.read().clone()) {
+        if let Some(cluster) = self.cluster.as_ref().and_then(|cluster_id| cluster_id.read().clone()) {
             request.metadata_mut().insert(CLUSTER_HEADER, cluster);
         }
         Ok(request)

@@ -40,6 +40,7 @@ pub(crate) enum HintDecision {
 pub(crate) struct LeaderHints {
     /// The number of configured addresses at the start of [`State::endpoints`].
     configured_count: usize,
+    /// Whether the client may connect to any member, or only to the configured addresses.
     reach: Reach,
     hint_lifetime: Duration,
     state: Mutex<State>,
@@ -51,7 +52,7 @@ struct State {
     /// status.
     endpoints: Vec<Arc<str>>,
     /// The last time that the client requested the cluster status to verify a leader hint.
-    verified_at: Option<Instant>,
+    last_status_request_at: Option<Instant>,
     leader: Option<KnownLeader>,
     /// The addresses that were recently unreachable.
     unreachable_endpoints: HashMap<Arc<str>, ConnectFailure>,
@@ -92,12 +93,12 @@ impl LeaderHints {
         }
 
         let verified_recently =
-            state.verified_at.is_some_and(|at| now.saturating_duration_since(at) < VERIFY_INTERVAL);
+            state.last_status_request_at.is_some_and(|at| now.saturating_duration_since(at) < VERIFY_INTERVAL);
         if self.reach == Reach::Configured || verified_recently {
             return HintDecision::Ignore;
         }
 
-        state.verified_at = Some(now);
+        state.last_status_request_at = Some(now);
         HintDecision::Verify
     }
 
@@ -155,7 +156,7 @@ impl LeaderHints {
     pub fn unreachable_reason(&self, now: Instant) -> Option<String> {
         let state = self.state.lock();
         let failures =
-            state.unreachable_endpoints.iter().filter(|(_, failures)| now < failures.expires_at);
+            state.unreachable_endpoints.iter().filter(|(_, failure)| now < failure.expires_at);
         let (uri, latest) = failures.max_by_key(|(_, failure)| failure.expires_at)?;
         Some(format!("{uri}, the reported leader, can't be reached: {}", latest.reason))
     }

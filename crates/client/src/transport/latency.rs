@@ -31,7 +31,7 @@ struct Measurement {
     next_measurement_at: Instant,
 }
 
-/// The latest latency measurement of each endpoint.
+/// The latest latency measurement of each endpoint, by URI.
 #[derive(Default)]
 pub(super) struct Latencies(Mutex<BTreeMap<Arc<str>, Measurement>>);
 
@@ -64,11 +64,11 @@ impl Latencies {
     /// [`LATENCY_TOLERANCE`] of that latency.
     pub fn nearer_than(&self, current: &str) -> Option<Arc<str>> {
         let measurements = self.0.lock();
-        let (lowest, nearest) =
+        let (nearest_latency, nearest) =
             measurements.iter().filter_map(|(uri, entry)| Some((entry.latency?, uri))).min()?;
 
         let current_latency = measurements.get(current).and_then(|entry| entry.latency);
-        if current_latency.is_some_and(|latency| latency <= lowest + LATENCY_TOLERANCE) {
+        if current_latency.is_some_and(|latency| latency <= nearest_latency + LATENCY_TOLERANCE) {
             return None;
         }
         Some(Arc::clone(nearest))

@@ -31,6 +31,9 @@ const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// A TLS-only port includes this text in its response to a plaintext request.
 const TLS_ONLY_MARKER: &str = "speaks TLS only";
+/// How much of that response the client searches for [`TLS_ONLY_MARKER`].
+const TLS_PROBE_RESPONSE_BYTES_MAX: u64 = 1_024;
+
 /// The error message for a plaintext connection to a TLS-only port.
 const TLS_REQUIRED_MESSAGE: &str = "it speaks TLS only: turn TLS on here, too";
 
@@ -51,7 +54,7 @@ enum Route {
     Piped(PipeConnection),
     /// The node rejected the operation stream, because it is waiting for its cluster, is at its
     /// connection limit, or denies access to this client. Administration calls can still be sent.
-    Closed(Failure),
+    Rejected(Failure),
 }
 
 struct PipeConnection {
@@ -93,18 +96,18 @@ impl Node {
         match &self.route {
             Route::Unary => None,
             Route::Piped(piped) => piped.pipe.close_reason(),
-            Route::Closed(failure) => Some(failure.message.as_ref().into()),
+            Route::Rejected(failure) => Some(failure.message.as_ref().into()),
         }
     }
 
     /// Returns whether the node rejected the operation stream when the client connected.
     pub fn rejects_operations(&self) -> bool {
-        matches!(self.route, Route::Closed(_))
+        matches!(self.route, Route::Rejected(_))
     }
 
     /// Returns whether the node had its maximum number of clients when the client connected.
     pub fn is_full(&self) -> bool {
-        matches!(&self.route, Route::Closed(failure) if failure.reason == reason::OVERLOADED)
+        matches!(&self.route, Route::Rejected(failure) if failure.reason == reason::OVERLOADED)
     }
 
     /// Makes one attempt at an operation.
@@ -115,7 +118,7 @@ impl Node {
         match &self.route {
             Route::Piped(piped) => piped.pipe.call(request, attempt).await,
             Route::Unary => unary::call(&self.channel, request, attempt).await,
-            Route::Closed(failure) => Err(CallError::Failed(failure.clone())),
+            Route::Rejected(failure) => Err(CallError::Failed(failure.clone())),
         }
     }
 }
@@ -153,7 +156,7 @@ async fn open_piped_route(
     }
 
     match handle_rejection(&status) {
-        Ok(closed) => Ok(closed),
+        Ok(rejected_route) => Ok(rejected_route),
         Err(message) => {
             let certificate_error = diagnose_certificate_rejection(uri, config).await;
             Err(certificate_error.unwrap_or(message))
@@ -170,7 +173,7 @@ fn handle_rejection(status: &Status) -> Result<Route, String> {
         reason::NOT_STARTED
         | reason::UNAUTHENTICATED
         | reason::PERMISSION_DENIED
-        | reason::OVERLOADED => Ok(Route::Closed(failure)),
+        | reason::OVERLOADED => Ok(Route::Rejected(failure)),
         // The client sent plaintext to a port that requires TLS.
         _ if error_chain(status).contains(TLS_ONLY_MARKER) => Err(TLS_REQUIRED_MESSAGE.to_owned()),
         _ => Err(format!("{:?}: {}", status.code(), status.message())),
@@ -191,7 +194,7 @@ async fn requires_tls(uri: &str, config: &Config) -> bool {
         let mut stream = addresses::connect(host.trim_matches(['[', ']']), port).await?;
         stream.write_all(b"GET / HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").await?;
         let mut response = Vec::new();
-        stream.take(1_024).read_to_end(&mut response).await?;
+        stream.take(TLS_PROBE_RESPONSE_BYTES_MAX).read_to_end(&mut response).await?;
         std::io::Result::Ok(response)
     };
 
@@ -222,6 +225,7 @@ async fn read_responses(inbox: Inbox, mut responses: Streaming<PipelineResponse>
         match responses.message().await {
             Ok(Some(message)) => inbox.deliver(message),
             Ok(None) => break CloseCause::Broken("the node ended the stream".into()),
+            // tonic reports a message above the size limit as `OUT_OF_RANGE`.
             Err(status) if status.code() == Code::OutOfRange => {
                 let message = format!("it is larger than a node accepts: {}", status.message());
                 let failure = Failure::new(Code::OutOfRange, reason::TOO_LARGE, message);
@@ -259,8 +263,8 @@ pub(crate) async fn channel(uri: &str, config: &Config) -> Result<KeyedChannel, 
 }
 
 /// Returns the connector for a node. Fails if the API key would cross the network unencrypted.
-pub(crate) fn select_dialer(uri: &Uri, config: &Config, with_key: bool) -> Result<Dialer, String> {
-    if with_key && config.client_tls.is_none() && !is_loopback(uri) {
+pub(crate) fn select_dialer(uri: &Uri, config: &Config, sends_api_key: bool) -> Result<Dialer, String> {
+    if sends_api_key && config.client_tls.is_none() && !is_loopback(uri) {
         return Err(
             "the API key was not sent, since others could read it without TLS: turn on TLS"
                 .to_owned(),

@@ -53,7 +53,7 @@ pub(crate) struct Pipe {
     shared: Arc<SharedPipeState>,
 }
 
-/// The state of one stream, shared by callers, outbox and reader.
+/// The state of one stream, shared by the callers, the outbox and the inbox.
 struct SharedPipeState(Mutex<State>);
 
 struct State {
@@ -121,7 +121,7 @@ impl Pipe {
             Ok(Ok(result)) => result,
             // Every removed slot gets a result, so the sender is dropped only at runtime shutdown.
             Ok(Err(_)) => Err(CallError::ConnectionLost("the runtime is shutting down".into())),
-            Err(_) => match guard.cancel() {
+            Err(_elapsed) => match guard.cancel() {
                 Some(sent) => Err(CallError::TimedOut { sent }),
                 // The operation can no longer be cancelled, which means that its response arrived
                 // just as the timeout fired.
@@ -186,7 +186,7 @@ impl SharedPipeState {
         drop(state);
 
         // The node doesn't report which operation was too large, so assume that it was the largest.
-        let largest = slots
+        let largest_sent_bytes = slots
             .values()
             .filter_map(|slot| slot.sent_bytes)
             .filter(|bytes| *bytes > SAFE_MESSAGE_BYTES)
@@ -194,7 +194,7 @@ impl SharedPipeState {
         for slot in slots.into_values() {
             let error = match (slot.sent_bytes, cause) {
                 (None, _) => CallError::NotSent(Arc::clone(&reason)),
-                (Some(bytes), CloseCause::TooLarge(failure)) if Some(bytes) == largest => {
+                (Some(bytes), CloseCause::TooLarge(failure)) if Some(bytes) == largest_sent_bytes => {
                     CallError::Failed(failure.clone())
                 }
                 (Some(_), _) => CallError::ConnectionLost(Arc::clone(&reason)),
@@ -232,6 +232,7 @@ impl Drop for SlotGuard {
 /// The stream of request batches that gRPC sends to the node. It ends when the pipe is closed.
 pub(crate) struct Outbox {
     shared: Arc<SharedPipeState>,
+    /// Whether the outbox has been idle, and so yields to the scheduler before the next batch.
     should_yield: bool,
 }
 
@@ -269,8 +270,9 @@ impl Stream for Outbox {
 }
 
 impl State {
-    /// Dequeues as many operations as fit into one message, skipping cancelled calls. The message
-    /// exceeds the batch size by at most one operation, which is far below the nodes' limit.
+    /// Dequeues as many operations as fit into one message, skipping cancelled calls. The last
+    /// operation may push the message over `BATCH_BYTES_MAX`, but the message still stays far below
+    /// the largest size that a node accepts.
     fn take_batch(&mut self, now: Instant) -> Vec<Operation> {
         let mut operations = Vec::with_capacity(self.queue.len().min(limits::BATCH_COMMANDS_MAX));
         let mut bytes = 0;
@@ -278,14 +280,14 @@ impl State {
             let Some(mut outgoing) = self.queue.pop_front() else { break };
             // A request without a slot belongs to a cancelled call.
             let Some(slot) = self.slots.get_mut(&outgoing.tag) else { continue };
-            let Some(deadline_ms) = outgoing.attempt.prepare_request(&mut outgoing.request, now)
+            let Some(remaining_ms) = outgoing.attempt.prepare_request(&mut outgoing.request, now)
             else {
                 // The attempt expired in the queue. The caller's timeout is about to fire.
                 continue;
             };
 
             let OutgoingRequest { tag, request, traceparent, .. } = outgoing;
-            let operation = Operation { tag, deadline_ms, traceparent, request: Some(request) };
+            let operation = Operation { tag, deadline_ms: remaining_ms, traceparent, request: Some(request) };
             let size = encoded_len(&operation);
 
             // Reject an invalid large operation here, before it can make the node close the stream.

@@ -5,7 +5,7 @@
 //! | never sent, or the cluster reports `not_executed` | yes | no |
 //! | connection broke, or the attempt timed out | if it has a request id or is a read | yes |
 //! | `UNAVAILABLE`, `DEADLINE_EXCEEDED`, `CANCELLED` | if it has a request id or is a read | yes |
-//! | the family's rotation limit | after an attempt with an unknown outcome | – |
+//! | `RATE_LIMITED` | only if an earlier attempt's outcome is unknown | only that earlier attempt |
 //! | one of the above, with a leader hint | at once, at the leader (see below) | as above |
 //! | the node's release lacks the method | a read, once for each other endpoint | no |
 //! | anything else | no | only if an earlier attempt may have, or for `INTERNAL` |
@@ -136,11 +136,11 @@ impl<'a> RetryState<'a> {
         // The timeout doubles only for attempts that timed out. If quick failures also doubled it,
         // a single unresponsive node could use up the whole deadline before a healthy node is
         // tried.
-        let limit = self.attempt_timeout.saturating_mul(1 << self.timeouts.min(DOUBLINGS_MAX));
+        let timeout = self.attempt_timeout.saturating_mul(1 << self.timeouts.min(DOUBLINGS_MAX));
 
         self.attempts += 1;
         self.attempt_deadline =
-            now.checked_add(limit).map_or(self.deadline, |end| end.min(self.deadline));
+            now.checked_add(timeout).map_or(self.deadline, |end| end.min(self.deadline));
         self.attempt_deadline
     }
 
@@ -229,21 +229,20 @@ impl<'a> RetryState<'a> {
         now: Instant,
     ) -> RetryDecision {
         let leader = if is_transient { failure.metadata.remove(LEADER) } else { None };
-        // This flag applies only if the redirect is followed. A node that merely isn't the leader
-        // can still serve other operations.
-        let fail_over = failure.reason != reason::NOT_LEADER;
+        // A node that merely isn't the leader can still serve other operations.
+        let fail_over_on_redirect = failure.reason != reason::NOT_LEADER;
 
         let message = failure.message.into_owned();
         // If this attempt only timed out before it was executed, keep the error message of the
         // previous attempt, which is more informative.
-        let timed_out = failure.not_executed && failure.code == Code::DeadlineExceeded;
-        if !timed_out || self.last_server_error.is_none() {
+        let expired_unexecuted = failure.not_executed && failure.code == Code::DeadlineExceeded;
+        if !expired_unexecuted || self.last_server_error.is_none() {
             self.last_server_error = Some(message.clone());
         }
 
         let next_action = self.schedule_retry(failure.retry_after, message, now);
         let redirect =
-            leader.and_then(|address| self.redirect(address, fail_over, &next_action, now));
+            leader.and_then(|address| self.redirect(address, fail_over_on_redirect, &next_action, now));
         // Switch to another node only after a transient error. If the call has hit a limit,
         // switching wouldn't help, because all nodes have the same limits.
         RetryDecision { redirect, next: next_action, fail_over: is_transient }
@@ -315,11 +314,12 @@ impl<'a> RetryState<'a> {
         let doublings = self.attempts.saturating_sub(1).min(DOUBLINGS_MAX);
         let bound =
             self.config.backoff_first.saturating_mul(1 << doublings).min(self.config.backoff_max);
-        let bound = u64::try_from(bound.as_micros()).unwrap_or(u64::MAX);
-        let jitter = Duration::from_micros(entropy::random_below(&*self.config.entropy, bound));
+        let bound_micros = u64::try_from(bound.as_micros()).unwrap_or(u64::MAX);
+        let jitter = Duration::from_micros(entropy::random_below(&*self.config.entropy, bound_micros));
         min_delay.unwrap_or_default().saturating_add(jitter)
     }
 
+    /// Records that an attempt reached a node, and may have been executed there.
     fn mark_outcome_unknown(&mut self) {
         self.reached_node = true;
         // A read changes nothing, so it has no outcome that could be unknown.
@@ -328,7 +328,7 @@ impl<'a> RetryState<'a> {
         }
     }
 
-    /// Returns the error of an operation that got no response in time.
+    /// Returns the caller's error when no retry is left. `last` describes the last failed attempt.
     fn final_error(&self, last: Option<String>) -> Error {
         if !self.reached_node {
             return Error::Unavailable { why: last.unwrap_or_default() };
@@ -340,6 +340,7 @@ impl<'a> RetryState<'a> {
         }
     }
 
+    /// Converts an error response that is not retried into the caller's error.
     fn convert_failure(&self, failure: Failure) -> Error {
         let message = failure.message.into_owned();
         let code = failure.code;

@@ -6,8 +6,9 @@
 //! the leader once a second and makes it current. A failure that names the leader has the same
 //! effect.
 //!
-//! Without `prefer_leader`, discovery makes the nearest endpoint current, and only the failed
-//! operation is redirected to the leader. So clients in one data centre stay spread over all nodes.
+//! Without `prefer_leader`, a redirect to the leader applies only to the operation that failed. The
+//! client starts at a random endpoint, and discovery moves it only to one with clearly lower
+//! latency. So clients in one data centre stay spread over all nodes.
 //!
 //! Discovery also adds the members' addresses as endpoints, as long as the latest status lists
 //! them. Administration calls don't start discovery, because some of them are meant for one
@@ -55,7 +56,7 @@ pub(crate) struct Router {
     /// The connection pool. It stays locked while connecting, so that waiting tasks share one
     /// attempt.
     pool: Mutex<Pool>,
-    discovery: Once,
+    discovery_started: Once,
     /// The time of the last failover warning for each node.
     warned_at: parking_lot::Mutex<BTreeMap<Arc<str>, Instant>>,
 }
@@ -83,7 +84,7 @@ impl Router {
             config,
             current_node: RwLock::default(),
             pool: Mutex::new(Pool { nodes: BTreeMap::new(), next_endpoint_index }),
-            discovery: Once::new(),
+            discovery_started: Once::new(),
             warned_at: parking_lot::Mutex::default(),
         });
 
@@ -98,7 +99,7 @@ impl Router {
     pub fn start_discovery(self: &Arc<Self>) {
         let config = &self.config;
         if config.prefer_leader || config.reach == Reach::Members || config.endpoints.len() > 1 {
-            self.discovery.call_once(|| drop(tokio::spawn(run_discovery(Arc::downgrade(self)))));
+            self.discovery_started.call_once(|| drop(tokio::spawn(run_discovery(Arc::downgrade(self)))));
         }
     }
 
@@ -161,6 +162,7 @@ impl Router {
 
         let mut decision = self.hints.check_hint(&leader, Instant::now());
         if decision == HintDecision::Verify {
+            // Fetching the status refreshes the member list that `check_hint` consults.
             self.fetch_status(from, deadline).await?;
             decision = self.hints.check_hint(&leader, Instant::now());
         }
@@ -189,6 +191,7 @@ impl Router {
     /// current node if another task has already switched.
     pub fn fail_over(&self, node: &Arc<Node>, reason: &str) {
         self.hints.clear_leader(&node.uri);
+        // Mark the node as unavailable, so that discovery doesn't switch straight back to it.
         self.latencies.record(&node.uri, None);
         if self.current_node.write().take_if(|current| Arc::ptr_eq(current, node)).is_some() {
             self.log_failover(&node.uri, reason);
@@ -270,6 +273,8 @@ impl Router {
         self.open_leader_locked(&mut pool, leader).await
     }
 
+    /// The connecting step of [`Self::open_leader`], for callers that hold the pool's lock. Marks
+    /// the leader as unreachable if it fails.
     async fn open_leader_locked(&self, pool: &mut Pool, leader: &Arc<str>) -> Option<Arc<Node>> {
         let connect_result = match pool.open(leader, &self.config).await {
             // Don't switch from a working node to a leader that is at its connection limit.
@@ -324,8 +329,8 @@ impl Router {
         }
 
         self.latencies.update(&self.config).await;
-        let Some(from) = self.usable_current() else { return };
-        let Some(uri) = self.latencies.nearer_than(&from.uri) else { return };
+        let Some(current) = self.usable_current() else { return };
+        let Some(uri) = self.latencies.nearer_than(&current.uri) else { return };
 
         // Operations in flight on the previous node still get their responses.
         let mut pool = self.pool.lock().await;

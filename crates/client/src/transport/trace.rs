@@ -13,6 +13,7 @@ pub(crate) fn current_traceparent() -> String {
             return String::new();
         }
         let flags = span.trace_flags() & TraceFlags::SAMPLED;
+        // W3C Trace Context: version (00), trace id, parent span id, flags.
         format!("00-{}-{}-{flags:02x}", span.trace_id(), span.span_id())
     })
 }

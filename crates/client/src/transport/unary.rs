@@ -38,7 +38,8 @@ pub(crate) async fn call(
     operation::response_from_bytes(kind, response).map_err(CallError::Failed)
 }
 
-/// Calls a method with an encoded request, and returns the encoded response.
+/// Calls a method with an encoded request, and returns the encoded response. `timeout` is sent to
+/// the node, while the attempt's deadline limits the local wait.
 ///
 /// # Errors
 /// [`CallError`] if the attempt fails. Once a request has been passed to the channel, it counts as
@@ -76,7 +77,8 @@ pub(crate) fn convert_status(status: &Status) -> CallError {
         failure.code,
         Code::Unavailable | Code::Cancelled | Code::Unknown | Code::Internal
     );
-    // Statuses from the cluster carry a reason. A status without one comes from the transport.
+    // Statuses from the cluster carry a reason. `Failure::from` gives any other status the reason
+    // `TRANSPORT`.
     if may_be_connection_error && failure.reason == reason::TRANSPORT {
         return CallError::ConnectionLost(status.message().into());
     }

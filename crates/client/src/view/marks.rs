@@ -1,7 +1,7 @@
 //! An in-memory index of the revocations in force. Each revocation has one entry, called a *mark*,
 //! which is looked up by a keyed hash of the revoked ids.
 //!
-//! A mark stores 72 bits of the hash instead of the ids, and each process has its own hash key.
+//! A mark stores 72 bits of the hash instead of the ids, and each process has its own random seed.
 //! With a million marks, one in 10¹⁵ checks is a false positive.
 
 use std::collections::HashMap;
@@ -27,8 +27,8 @@ const PRUNE_THRESHOLD_DIVISOR: usize = 8;
 /// It is odd, so the multiplication loses no bits.
 const HASH_MULTIPLIER: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
 
-/// The type of a revocation. It is part of the hash key, so that different types with equal ids
-/// don't collide.
+/// The type of a revocation. It is hashed into the table key, so that different types with equal
+/// ids don't collide.
 #[derive(Clone, Copy)]
 #[repr(u8)]
 enum RevocationKind {
@@ -40,8 +40,9 @@ enum RevocationKind {
     ClientSuspended = 6,
     TenantSuspended = 7,
     Reauthentication = 8,
-    /// A cutoff. Each combination of ids has its own kind number: 16 plus a bit mask that shows
-    /// which of subject, client, device and session the cutoff specifies.
+    /// A cutoff, which revokes all earlier tokens that match its ids. Its kind number is 16 plus a
+    /// mask of the ids that it specifies: subject 1, client 2, device 4, session 8. For example, a
+    /// cutoff for a subject on one device has mask 5 and kind 21.
     Cutoff = 16,
 }
 
@@ -49,24 +50,25 @@ enum RevocationKind {
 pub(super) struct RevocationIndex {
     seed: u64,
     table: Table,
-    /// The combinations of subject, client, device and session that have occurred in cutoffs, with
-    /// one bit per combination. A token check looks up only these combinations.
+    /// The combinations of subject, client, device and session that have occurred in cutoffs, where
+    /// bit `n` stands for mask `n` (see [`RevocationKind::Cutoff`]). A token check looks up only
+    /// these combinations.
     used_cutoff_masks: AtomicU16,
     /// The kinds of suspensions and forced reauthentications that have occurred so far, with one
     /// bit per kind. A token check skips the lookup for a kind that has never occurred.
     used_rare_kinds: AtomicU16,
-    /// The exempted families and sessions of each cutoff, by the cutoff's hash key. Most cutoffs
+    /// The exempted families and sessions of each cutoff, by the cutoff's table key. Most cutoffs
     /// have no exceptions.
     exceptions: ArcSwap<HashMap<u128, CutoffExceptions>>,
     /// The cluster's time in Unix milliseconds. Lookups ignore entries that have expired by this
     /// time, even before they are pruned.
-    clock: AtomicU64,
-    /// The start of the retained revocation history ([`Horizon`]), as a time and as a position.
+    cluster_time: AtomicU64,
+    /// The start of the retained revocation history ([`Horizon`]), as a time and as a log position.
     /// Both are [`NO_HORIZON`] until the first heartbeat response.
     horizon_unix_ms: AtomicU64,
     horizon_position: AtomicU64,
-    /// The time at which the cluster was formed. If a token was issued before this time, its
-    /// position claim comes from another cluster, and has no meaning in this cluster.
+    /// The time at which the cluster was formed. If a token was issued before this time, the log
+    /// position in its claims comes from another cluster, and has no meaning in this cluster.
     formed_unix_ms: AtomicU64,
 }
 
@@ -92,7 +94,7 @@ impl RevocationIndex {
             used_cutoff_masks: AtomicU16::new(0),
             used_rare_kinds: AtomicU16::new(0),
             exceptions: ArcSwap::default(),
-            clock: AtomicU64::new(0),
+            cluster_time: AtomicU64::new(0),
             horizon_unix_ms: AtomicU64::new(NO_HORIZON),
             horizon_position: AtomicU64::new(NO_HORIZON),
             formed_unix_ms: AtomicU64::new(0),
@@ -122,6 +124,7 @@ impl RevocationIndex {
             }
             (Some(issued_at), None) => issued_at.0 >= horizon_unix_ms,
             (None, Some(position)) => position.0 >= self.horizon_position.load(Ordering::Acquire),
+            // The token's age is unknown, so there is nothing to compare with the horizon.
             (None, None) => true,
         }
     }
@@ -151,27 +154,27 @@ impl RevocationIndex {
         Some(enlarged_index)
     }
 
-    /// Advances the index's time to `clock`. Returns a copy without the expired entries, or `None`
-    /// if too few have expired to justify a rebuild.
+    /// Advances the index's time to `cluster_time`. Returns a copy without the expired entries, or
+    /// `None` if too few have expired to justify a rebuild.
     #[must_use]
-    pub(super) fn prune(&self, clock: UnixMs) -> Option<Self> {
-        self.clock.store(clock.0, Ordering::Release);
+    pub(super) fn prune(&self, cluster_time: UnixMs) -> Option<Self> {
+        self.cluster_time.store(cluster_time.0, Ordering::Release);
 
         // The table rounds a cutoff's expiry up to a full second. Keep its exceptions for one more
         // second, so that the cutoff never applies without them.
         let is_expired = |exceptions: &CutoffExceptions| {
-            exceptions.expires_at.plus(DurationMs::from_secs(1)) < clock
+            exceptions.expires_at.plus(DurationMs::from_secs(1)) < cluster_time
         };
         if self.exceptions.load().values().any(is_expired) {
             self.update_exceptions(|map| map.retain(|_, exceptions| !is_expired(exceptions)));
         }
 
-        let expired_count = self.table.rows().filter(|row| row.expires_at <= clock).count();
+        let expired_count = self.table.rows().filter(|row| row.expires_at <= cluster_time).count();
         let total = usize::try_from(self.len()).unwrap_or(usize::MAX);
         if expired_count == 0 || expired_count < total / PRUNE_THRESHOLD_DIVISOR {
             return None;
         }
-        Some(self.clone_with_table(self.table.rebuild(0, |row| clock < row.expires_at)))
+        Some(self.clone_with_table(self.table.rebuild(0, |row| cluster_time < row.expires_at)))
     }
 
     fn clone_with_table(&self, table: Table) -> Self {
@@ -187,7 +190,7 @@ impl RevocationIndex {
             used_cutoff_masks,
             used_rare_kinds,
             exceptions,
-            clock: copy_atomic(&self.clock),
+            cluster_time: copy_atomic(&self.cluster_time),
             horizon_unix_ms: copy_atomic(&self.horizon_unix_ms),
             horizon_position: copy_atomic(&self.horizon_position),
             formed_unix_ms: copy_atomic(&self.formed_unix_ms),
@@ -203,6 +206,7 @@ impl RevocationIndex {
     }
 
     /// Converts each change in `entry` to a table row, and passes the rows to `visit` in order.
+    /// Also records the kinds, masks and exceptions that lookups need for those rows.
     fn for_each_row(&self, entry: &FeedEntry, mut visit: impl FnMut(Row)) {
         for change in &entry.changes {
             let (key, cause) = match change {
@@ -214,14 +218,14 @@ impl RevocationIndex {
                     (key, Some(RevocationCause::Session))
                 }
                 Change::Cutoff { subject, client, device, session, except } => {
-                    let names = [
+                    let ids = [
                         subject.as_ref().map(|id| id.as_str()),
                         client.as_ref().map(|id| id.as_str()),
                         device.as_ref().map(|id| id.as_str()),
                         session.as_ref().map(|id| id.as_str()),
                     ];
 
-                    let key = self.register_cutoff_key(names);
+                    let key = self.register_cutoff_key(ids);
                     if *except != Except::default() {
                         self.record_exceptions(key, entry, except);
                     }
@@ -235,15 +239,16 @@ impl RevocationIndex {
                     (key, Some(RevocationCause::Reauthentication))
                 }
                 Change::AccessTokenRevoked { jti, client } => {
-                    let names = [Some(jti.as_str()), Some(client.as_str())];
+                    let ids = [Some(jti.as_str()), Some(client.as_str())];
                     (
-                        self.key(RevocationKind::Jti as u8, &names),
+                        self.key(RevocationKind::Jti as u8, &ids),
                         Some(RevocationCause::AccessToken),
                     )
                 }
                 Change::Suspended { what } => {
                     (self.register_suspension_key(what), Some(RevocationCause::Suspension))
                 }
+                // A row without a cause replaces the suspension's row, and so lifts it.
                 Change::Resumed { what } => (self.register_suspension_key(what), None),
                 // Unknown kinds of changes never get here, because decoding has rejected them.
                 _ => continue,
@@ -293,21 +298,22 @@ impl RevocationIndex {
 
         let Except { families, sessions } = &*exceptions.except;
         claims.family.is_some_and(|family| families.contains(&family))
-            || claims.session.is_some_and(|name| sessions.iter().any(|id| id.as_str() == name))
+            || claims.session.is_some_and(|id_text| sessions.iter().any(|id| id.as_str() == id_text))
     }
 
     /// Hashes ids into a table key. Each kind must always pass the same number of ids in the same
     /// order.
-    fn key(&self, kind: u8, names: &[Option<&str>]) -> u128 {
+    fn key(&self, kind: u8, ids: &[Option<&str>]) -> u128 {
         let mut seed = self.seed ^ (u64::from(kind) << 32);
         // Seed the hash with the revocation's kind, so that different kinds get different hashes
         // even if they have no ids.
         let mut key = u128::from(kind).wrapping_mul(HASH_MULTIPLIER);
-        for name in names {
+        for id_text in ids {
+            // Each id has its own seed, so subject "a" and client "a" hash differently.
             seed = seed.wrapping_add(1);
-            if let Some(name) = name {
+            if let Some(id_text) = id_text {
                 key =
-                    (key ^ xxh3_128_with_seed(name.as_bytes(), seed)).wrapping_mul(HASH_MULTIPLIER);
+                    (key ^ xxh3_128_with_seed(id_text.as_bytes(), seed)).wrapping_mul(HASH_MULTIPLIER);
             }
         }
         key
@@ -318,27 +324,27 @@ impl RevocationIndex {
     }
 
     /// Returns the table key of a cutoff, and records that its combination of ids is in use.
-    /// `names` holds the subject, client, device and session, if the cutoff specifies them.
-    fn register_cutoff_key(&self, names: [Option<&str>; 4]) -> u128 {
+    /// `ids` holds the subject, client, device and session, if the cutoff specifies them.
+    fn register_cutoff_key(&self, ids: [Option<&str>; 4]) -> u128 {
         let mut mask = 0_u8;
-        for (bit, name) in names.iter().enumerate() {
-            if name.is_some() {
+        for (bit, id_text) in ids.iter().enumerate() {
+            if id_text.is_some() {
                 mask |= 1 << bit;
             }
         }
         self.used_cutoff_masks.fetch_or(1 << mask, Ordering::Release);
-        self.key(RevocationKind::Cutoff as u8 + mask, &names)
+        self.key(RevocationKind::Cutoff as u8 + mask, &ids)
     }
 
     /// Returns the table key of a suspension or reauthentication, and records that its kind is in
     /// use. These kinds are rare, so checks skip the lookup for a kind that has never occurred.
-    fn register_rare_key(&self, kind: RevocationKind, name: Option<&str>) -> u128 {
+    fn register_rare_key(&self, kind: RevocationKind, id_text: Option<&str>) -> u128 {
         self.used_rare_kinds.fetch_or(1 << kind as u16, Ordering::Release);
-        self.key(kind as u8, &[name])
+        self.key(kind as u8, &[id_text])
     }
 
-    fn register_suspension_key(&self, root: &Suspendable) -> u128 {
-        match root {
+    fn register_suspension_key(&self, target: &Suspendable) -> u128 {
+        match target {
             Suspendable::Subject(id) => {
                 self.register_rare_key(RevocationKind::SubjectSuspended, Some(id.as_str()))
             }
@@ -355,18 +361,18 @@ impl RevocationIndex {
     }
 
     fn find(&self, key: u128) -> Option<Mark> {
-        self.table.find(key, UnixMs(self.clock.load(Ordering::Acquire)))
+        self.table.find(key, UnixMs(self.cluster_time.load(Ordering::Acquire)))
     }
 
     fn has_kind(&self, kind: RevocationKind) -> bool {
         self.used_rare_kinds.load(Ordering::Acquire) & (1 << kind as u16) != 0
     }
 
-    fn find_rare(&self, kind: RevocationKind, name: Option<&str>) -> Option<Mark> {
+    fn find_rare(&self, kind: RevocationKind, id_text: Option<&str>) -> Option<Mark> {
         if !self.has_kind(kind) {
             return None;
         }
-        self.find(self.key(kind as u8, &[name]))
+        self.find(self.key(kind as u8, &[id_text]))
     }
 }
 
@@ -418,10 +424,10 @@ impl RevocationFacts for RevocationIndex {
     fn cutoff(
         &self,
         mask: u8,
-        names: [Option<&str>; 4],
+        ids: [Option<&str>; 4],
         claims: &Claims<'_>,
     ) -> Result<Option<Mark>, Infallible> {
-        let key = self.key(RevocationKind::Cutoff as u8 + mask, &names);
+        let key = self.key(RevocationKind::Cutoff as u8 + mask, &ids);
         Ok(self.find(key).filter(|mark| !self.is_exempt(key, mark, claims)))
     }
 
@@ -453,7 +459,7 @@ mod tests {
         // table.
         assert!(revocation_index.prune(UnixMs(15_000)).is_none());
         assert_eq!(
-            ["1", "2"].map(|name| revocation_index.session(name).unwrap().is_some()),
+            ["1", "2"].map(|id_text| revocation_index.session(id_text).unwrap().is_some()),
             [false, true]
         );
     }

@@ -5,6 +5,9 @@
 //! - `tags` holds one byte of each key's hash. It is small enough for the CPU cache.
 //! - `rows` holds the keys and values. A row takes half a cache line, and is written only once.
 //!
+//! As in a Swiss table, a lookup compares a group of eight tags at once, and reads only the rows
+//! whose tag matches. A key's top 64 bits choose the first group, and its next byte gives the tag.
+//!
 //! Looking up an absent key causes no CPU cache miss, and looking up a present key causes one. An
 //! update writes a new row later in the probe sequence, and then marks the old row as replaced. So
 //! a concurrent reader always finds either the old or the new row. The slots of replaced rows are
@@ -33,6 +36,7 @@ const REPLACED: u8 = 1;
 pub(super) struct Row {
     /// The key's hash, of which only the top 72 bits are stored.
     pub key: u128,
+    /// The log position of the revocation. Of two rows for one key, the higher position wins.
     pub position: Position,
     /// The time of the revocation.
     pub at: UnixMs,
@@ -52,7 +56,7 @@ impl Row {
 struct PackedRow {
     key: [u8; 9],
     cause: Option<RevocationCause>,
-    /// The position needs all 64 bits, because a restored cluster continues from a far higher
+    /// The log position needs all 64 bits, because a restored cluster continues from a far higher
     /// position.
     position: [u8; 8],
     at: [u8; 6],
@@ -188,6 +192,7 @@ impl Table {
             let offset = tags.to_le_bytes().into_iter().position(|tag| tag == FREE)?;
             Some(group * GROUP_SIZE + offset)
         });
+        // The maximum load factor guarantees a free slot.
         let Some(free_slot) = free_slot else { return };
 
         // This can't fail: there is one writer, and each slot is written once.
@@ -216,19 +221,19 @@ impl Table {
         group.store(u64::from_le_bytes(tags), Ordering::Release);
     }
 
-    /// Returns the revocation for `key`, unless it was lifted or has expired by the time `clock`.
-    pub(super) fn find(&self, key: u128, clock: UnixMs) -> Option<Mark> {
+    /// Returns the revocation for `key`, unless it was lifted or has expired by the time `now`.
+    pub(super) fn find(&self, key: u128, now: UnixMs) -> Option<Mark> {
         self.find_slot(key)
-            .filter(|(_, row)| clock < row.expires_at)
+            .filter(|(_, row)| now < row.expires_at)
             .and_then(|(_, row)| row.mark())
     }
 
     /// Returns the index and the tags of each group, in the linear probing order for `key`.
     fn groups_in_probe_order(&self, key: u128) -> impl Iterator<Item = (usize, u64)> {
         // Scale the key's upper 64 bits to a group index, which avoids a division.
-        let count = self.tags.len();
-        let first_group = (((key >> 64) * count as u128) >> 64) as usize;
-        let groups = (first_group..count).chain(0..first_group);
+        let group_count = self.tags.len();
+        let first_group = (((key >> 64) * group_count as u128) >> 64) as usize;
+        let groups = (first_group..group_count).chain(0..first_group);
         groups.map(|group| (group, self.tags[group].load(Ordering::Acquire)))
     }
 
@@ -236,11 +241,12 @@ impl Table {
     fn find_slot(&self, key: u128) -> Option<(usize, Row)> {
         let stored_key = truncate_key(key);
         // Repeat the key's tag in all eight bytes. XOR then turns every matching tag into zero.
-        let repeated_tag = LOW_BITS * u64::from(hash_tag(key));
+        let repeated_tag = ONE_IN_EACH_BYTE * u64::from(hash_tag(key));
 
         for (group, tags) in self.groups_in_probe_order(key) {
             let mut candidates = zero_byte_mask(tags ^ repeated_tag);
             while candidates != 0 {
+                // Each candidate sets the top bit of its byte: bit 23 means slot 2 of the group.
                 let slot = group * GROUP_SIZE + candidates.trailing_zeros() as usize / 8;
                 if let Some(row) = self.rows[slot].0.get()
                     && row.key == stored_key
@@ -271,17 +277,17 @@ impl Table {
 }
 
 /// A `u64` in which every byte has the value 1.
-const LOW_BITS: u64 = u64::from_le_bytes([1; GROUP_SIZE]);
+const ONE_IN_EACH_BYTE: u64 = u64::from_le_bytes([1; GROUP_SIZE]);
 
 /// Returns a mask that has the top bit set for each zero byte of `word`. Bytes above a zero byte
 /// can be false positives. So callers either verify each match, or test only whether the mask is
 /// nonzero.
 fn zero_byte_mask(word: u64) -> u64 {
-    word.wrapping_sub(LOW_BITS) & !word & (LOW_BITS << 7)
+    word.wrapping_sub(ONE_IN_EACH_BYTE) & !word & (ONE_IN_EACH_BYTE << 7)
 }
 
-/// Returns a key's tag, from bits that don't determine its slot. The tag is never `FREE` or
-/// `REPLACED`.
+/// Returns a key's tag, from bits that don't determine its slot. Its top bit is always set, so it
+/// is never `FREE` or `REPLACED`.
 fn hash_tag(key: u128) -> u8 {
     (key >> 56) as u8 | 0x80
 }

@@ -3,8 +3,9 @@
 //! node.
 //!
 //! Each audit line ends with a MAC: the first 16 bytes of an HMAC-SHA256 over the line's SHA-256
-//! hash. The cluster has one row per log, under the key `[AUDIT] 0 0 chain`. The row holds the
-//! node's id, the HMAC key, and the number and MAC of the last line that the node has reported.
+//! hash. The cluster has one row per log, keyed by a chain id that is derived from the log's HMAC
+//! key. The row holds the node's id, the HMAC key, and the number and MAC of the last line that the
+//! node has reported.
 //!
 //! Each line contains the MAC of the previous line. Without the key, it is impossible to change or
 //! insert a line.
@@ -30,8 +31,8 @@ const MAC_DOMAIN: &[u8] = b"jeton/audit/1";
 
 /// Returns the MAC of an audit line, given the line's SHA-256.
 #[must_use]
-pub fn line_mac(key: &KeyMaterial, line: &[u8; 32]) -> Mac {
-    Mac(first_bytes(&hmac(key, &[MAC_DOMAIN, line])))
+pub fn line_mac(key: &KeyMaterial, line_sha256: &[u8; 32]) -> Mac {
+    Mac(first_bytes(&hmac(key, &[MAC_DOMAIN, line_sha256])))
 }
 
 /// The stored state of an audit log's MAC chain.
@@ -69,12 +70,13 @@ pub fn chain(tables: &dyn ReadTables, id: ChainId) -> Result<Option<Chain>, Tabl
 /// Stores the last line that a node has reported for its audit log. The node's first report creates
 /// the log's row.
 pub(crate) fn record_progress(ctx: &mut Context<'_>, command: &NoteAudit) -> Outcome {
+    // The cluster's feature level rises only once every member's release supports it.
     if ctx.level < Level::OF_AUDIT {
         let problem = "not every member keeps audit logs yet: upgrade all of them first";
         return Err(Refusal::invalid("audit", problem).into());
     }
 
-    let NoteAudit { node, key, sequence, code } = command;
+    let NoteAudit { node, key, sequence, code: last_mac } = command;
     let id = ChainId::from_key(key);
     match chain(ctx.tables, id)? {
         // Ignore a duplicate or late report: the sequence number never decreases.
@@ -88,7 +90,7 @@ pub(crate) fn record_progress(ctx: &mut Context<'_>, command: &NoteAudit) -> Out
     let node = *node;
     let key = key.clone();
     let sequence = *sequence;
-    let chain = Chain { node, key, sequence, code: *code, at: ctx.now };
+    let chain = Chain { node, key, sequence, code: *last_mac, at: ctx.now };
     ctx.write(keys::audit_chain(id), &chain)?;
     Ok(Done::AuditNoted)
 }

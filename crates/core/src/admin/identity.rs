@@ -5,6 +5,8 @@
 //! keys are stored. This module does not decide whether callers must authenticate. The nodes do, if
 //! access control is enabled.
 //!
+//! The rows have these keys, where `0 0` stands in place of a tenant for cluster-wide rows:
+//!
 //! ```text
 //!  [IDENTITY] 0 0            a counter that lets nodes detect that an identity has changed
 //!  [IDENTITY] 0 0 name       the identity
@@ -59,6 +61,7 @@ pub fn change_count(tables: &dyn ReadTables) -> Result<u64, TablesError> {
 /// Creates, replaces or deletes an identity, if its stored version matches the command's.
 pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> Outcome {
     command.check()?;
+    // The cluster's feature level rises only once every member's release supports it.
     if ctx.level < Level::OF_IDENTITIES {
         let problem = "not every member knows identities yet: upgrade all of them first";
         return Err(Refusal::invalid("identity", problem).into());
@@ -87,11 +90,11 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> Outcome {
     Ok(Done::IdentitySet { version: updated_identity.version })
 }
 
-/// Removes from every identity the roles that it has in the tenant `id`.
-pub(crate) fn withdraw_grants_in(ctx: &mut Context<'_>, id: &TenantId) -> Result<(), TablesError> {
+/// Removes from every identity the roles that it has in `tenant`.
+pub(crate) fn withdraw_grants_in(ctx: &mut Context<'_>, tenant: &TenantId) -> Result<(), TablesError> {
     for (name, StoredIdentity { mut identity, version }) in identities(ctx.tables)? {
         let old_grant_count = identity.grants.len();
-        identity.grants.retain(|grant| grant.tenant.as_ref() != Some(id));
+        identity.grants.retain(|grant| grant.tenant.as_ref() != Some(tenant));
         if identity.grants.len() < old_grant_count {
             ctx.write(keys::identity(&name), &StoredIdentity { identity, version: version + 1 })?;
             increment_change_count(ctx)?;
@@ -132,14 +135,14 @@ fn check_conflicts(
         }
 
         let shares_certificate =
-            other_identity.certificates.iter().any(|name| identity.certificates.contains(name));
+            other_identity.certificates.iter().any(|certificate| identity.certificates.contains(certificate));
         if shares_certificate {
             let problem =
                 format!("names a certificate that belongs to {other}: remove it there first");
             return Err(Refusal::invalid("certificates", &problem).into());
         }
 
-        let is_shared = |other: &ApiKey| identity.keys.iter().any(|key| key.hash == other.hash);
+        let is_shared = |other_key: &ApiKey| identity.keys.iter().any(|key| key.hash == other_key.hash);
         if other_identity.keys.iter().any(is_shared) {
             let problem = format!("contains a key that belongs to {other}: create a new one");
             return Err(Refusal::invalid("keys", &problem).into());

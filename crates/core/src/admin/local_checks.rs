@@ -1,6 +1,7 @@
 //! The cluster's setting for local checks. While it is on, a node may report that a token or
-//! session is active from its own rows alone. To keep such checks correct, [a reply that reports an
-//! invalidation](invalidation_position) is delayed until all nodes have seen that invalidation.
+//! session is active from its own copy of the state, without contacting the leader. To keep such
+//! checks correct, [a reply that reports an invalidation](invalidation_position) is delayed until
+//! all nodes have seen that invalidation.
 //!
 //! The state machine's rules don't depend on the setting. It is stored as a row so that all nodes
 //! see its changes in log order.
@@ -29,7 +30,7 @@ pub struct LocalCheckSetting {
     pub is_on: bool,
     /// The kinds of records that hold access tokens or sessions, in all tenants. Sorted.
     pub kinds: Vec<RecordKind>,
-    /// The position of the last change; 0 if there was none.
+    /// The log position of the last change; 0 if there was none.
     pub changed: Position,
 }
 
@@ -68,6 +69,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetLocalChecks) -> Outcome {
         SetLocalChecks::AddKind(kind) if old.would_add(kind) => {
             (true, old.kinds.iter().chain([kind]).cloned().collect())
         }
+        // Local checks are off, the kind is already listed, or the list is full.
         SetLocalChecks::AddKind(_) => (old.is_on, old.kinds.clone()),
     };
     kinds.sort_unstable();

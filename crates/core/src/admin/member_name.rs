@@ -1,5 +1,5 @@
-//! The certificate names of the cluster's members. They prevent a node with one member's
-//! certificate from impersonating another member.
+//! Records the name in each cluster member's TLS certificate. Binding that name to the node id
+//! prevents a node with one member's certificate from impersonating another member.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

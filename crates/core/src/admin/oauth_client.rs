@@ -1,6 +1,8 @@
 //! Clients of the store's own OAuth endpoints (RFC 7009, RFC 7662). They are replicated, so a
 //! change takes effect at the same log position on every node.
 //!
+//! The rows have these keys, where `0 0` stands in place of a tenant for cluster-wide rows:
+//!
 //! ```text
 //!  [OAUTH_CLIENT] 0 0                 the number of clients
 //!  [OAUTH_CLIENT] 0 0 id tenant       the client, by id first because requests may omit the tenant
@@ -52,6 +54,7 @@ pub fn page(
 ) -> Result<Vec<Client>, TablesError> {
     let (mut from, to) = id.map_or_else(keys::all_oauth_clients, |id| range(keys::oauth_id(id)));
     if let Some((tenant, id, _)) = after {
+        // Start at the smallest key after that of the previous page's last client.
         from = keys::successor(&keys::oauth_client(tenant, id));
     }
 
@@ -62,17 +65,18 @@ pub fn page(
 /// Creates, replaces or deletes a client, if its stored version matches the command's.
 pub(crate) fn set(ctx: &mut Context<'_>, command: &SetOauthClient) -> Outcome {
     command.check()?;
+    // The cluster's feature level rises only once every member's release supports it.
     if ctx.level < Level::OF_OAUTH_CLIENTS {
         let problem = "not every member knows OAuth clients yet: upgrade all of them first";
         return Err(Refusal::invalid("client", problem).into());
     }
 
-    let SetOauthClient { tenant, id, client, version } = command;
+    let SetOauthClient { tenant, id, client, version: expected_version } = command;
     let key = keys::oauth_client(tenant, id);
     let stored_client: Option<StoredOauthClient> = read_row(ctx.tables, &key)?;
     // Version 0 means that the client doesn't exist, in the command and in the reply.
     let stored_version = stored_client.as_ref().map_or(0, |stored| stored.version);
-    Refusal::check_version(Some(*version), stored_version)?;
+    Refusal::check_version(Some(*expected_version), stored_version)?;
 
     // A command without a client deletes the stored client.
     let Some(client) = client else {
@@ -90,7 +94,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetOauthClient) -> Outcome {
         increment_count(ctx)?;
     }
 
-    let updated_client = StoredOauthClient { client: client.clone(), version: version + 1 };
+    let updated_client = StoredOauthClient { client: client.clone(), version: expected_version + 1 };
     ctx.write(key, &updated_client)?;
     Ok(Done::OauthClientSet { version: updated_client.version })
 }

@@ -68,6 +68,7 @@ impl ServiceManager {
             self.notify(&format!("STATUS={reason}"));
             tokio::select! {
                 changed = not_ready_reason.changed() => if changed.is_err() {
+                    // The sender is gone, so there will be nothing more to report.
                     return pending().await;
                 },
                 () = &mut startup_timer, if !self.ready_sent.load(Ordering::Relaxed) => {
@@ -87,6 +88,7 @@ impl ServiceManager {
     pub fn notify_reload(&self, reload: impl FnOnce()) {
         let now = clock_gettime(ClockId::Monotonic);
         let now_us = now.tv_sec * 1_000_000 + now.tv_nsec / 1_000;
+        // The protocol requires a monotonic timestamp with `RELOADING=1`.
         if self.ready_sent.load(Ordering::Relaxed) {
             self.notify(&format!("RELOADING=1\nMONOTONIC_USEC={now_us}"));
         }
@@ -97,7 +99,7 @@ impl ServiceManager {
         }
     }
 
-    /// Reports that the node is stopping.
+    /// Reports that the node is stopping. A later reload then no longer reports it as ready.
     pub fn notify_stopping(&self) {
         self.ready_sent.store(false, Ordering::Relaxed);
         self.notify("STOPPING=1");

@@ -1,4 +1,4 @@
-//! Types that describe families: new ones, rotations, checks and changes.
+//! The arguments for creating, rotating, validating and updating refresh token families.
 //!
 //! Build them by chaining methods. The client checks all fields when the call is made, and reports
 //! all errors at once before it sends anything.
@@ -24,7 +24,9 @@ use crate::operations::records::types::Consumption;
 pub struct NewFamily {
     validator: Validator,
     create: CreateFamily,
+    /// The family id, if the caller has chosen one.
     family: Option<FamilyId>,
+    /// The authorization code to consume together with the creation.
     code: Option<Consumption>,
 }
 
@@ -42,7 +44,8 @@ impl NewFamily {
         Self { validator, create, family: None, code: None }
     }
 
-    /// Builds the command. The family gets `generated_id` unless the caller has set an id.
+    /// Builds the command. The family gets `generated_id` unless the caller has set an id. `digest`
+    /// is that of the first token, and `opaque` is whether the caller minted that token itself.
     pub(crate) fn into_command(
         self,
         generated_id: FamilyId,
@@ -119,9 +122,9 @@ impl NewFamily {
         self
     }
 
-    /// Sets the grace period, at most one hour. During this period, presenting a spent token again
-    /// returns the same successor, so a theft can't be distinguished from a concurrent refresh.
-    /// Defaults to the tenant's setting.
+    /// Sets the grace period, at most one hour. During this period, presenting a spent (already
+    /// rotated) token again returns the same successor, so a theft can't be distinguished from a
+    /// concurrent refresh. Defaults to the tenant's setting.
     #[must_use]
     pub fn grace(mut self, grace: Duration) -> Self {
         self.create.grace = Grace::from_fields(
@@ -131,20 +134,22 @@ impl NewFamily {
         self
     }
 
-    /// Extends the grace of the last spent token until its successor is first used, without a time
-    /// limit. Use this for apps that may be killed before they receive a response.
+    /// Extends the grace period of the last spent token until its successor is first used, without
+    /// a time limit. Use this for apps that may be killed before they receive a response.
     ///
     /// A thief who replays each token before the owner uses its successor goes undetected, so bind
     /// such families to a key. The timed [`Self::grace`] still applies, and defaults to 30 seconds
     /// with this option.
     #[must_use]
     pub fn grace_until_used(mut self) -> Self {
-        self.create.grace = Grace::from_fields(self.create.grace.map(Grace::time), true);
+        let until_used = true;
+        self.create.grace = Grace::from_fields(self.create.grace.map(Grace::time), until_used);
         self
     }
 
-    /// Sets the cluster position that you read when you checked the user's credentials. Revocations
-    /// after that position apply to the family, even if they precede its creation.
+    /// Sets the log position that [`crate::Tenant::position`] returned before you checked the
+    /// user's credentials. Revocations after that position apply to the family, even if they
+    /// precede its creation.
     #[must_use]
     pub fn authenticated_at(mut self, position: Position) -> Self {
         self.create.authenticated_at = Some(position);
@@ -238,6 +243,7 @@ impl RotateContext {
         }
     }
 
+    /// Fails if a setter was given an invalid id. Otherwise returns the OAuth client's id.
     pub(crate) fn validate(&self) -> Result<&ClientId, Error> {
         self.validator.finish().map(|()| &self.client)
     }
@@ -379,7 +385,8 @@ impl FamilyUpdate {
         self
     }
 
-    /// Extends the grace until the successor is first used. See [`NewFamily::grace_until_used`].
+    /// Extends the grace period until the successor is first used. See
+    /// [`NewFamily::grace_until_used`].
     #[must_use]
     pub fn grace_until_used(mut self) -> Self {
         self.grace_until_used = true;

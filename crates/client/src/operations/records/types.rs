@@ -1,8 +1,9 @@
 //! Types that describe records: new ones, updates, consumptions and their results.
 //!
-//! The client sends keys, index keys, preconditions and guessers to the cluster as digests only.
-//! Use [`digest`] for values that nobody can guess (128 random bits or more). Use
-//! [`Pepper::digest`] for values that could be guessed, like the `user_code` of a device.
+//! The client sends keys, index keys, preconditions and requester ids ([`Consumption::guesser`]) to
+//! the cluster as digests only. Use [`digest`] for values that nobody can guess (128 random bits or
+//! more). Use [`Pepper::digest`] for values that could be guessed, like the `user_code` of a
+//! device.
 
 use std::time::Duration;
 
@@ -22,6 +23,9 @@ use zeroize::Zeroizing;
 use crate::builder::{Validator, millis};
 use crate::error::Error;
 use crate::id::IntoId;
+
+/// The minimum length of a [`Pepper`]: 128 bits.
+const PEPPER_BYTES_MIN: usize = 16;
 
 /// Returns the digest of a key that nobody can guess: the first 16 bytes of its SHA-256.
 #[must_use]
@@ -48,7 +52,7 @@ impl Pepper {
     /// [`Error::InvalidArgument`] if the secret has fewer than 16 bytes.
     pub fn new(secret: impl AsRef<[u8]>) -> Result<Self, Error> {
         let secret = secret.as_ref();
-        if secret.len() < 16 {
+        if secret.len() < PEPPER_BYTES_MIN {
             let problem = format!("has {} bytes: give at least 16 random ones", secret.len());
             return Err(Error::violation("pepper", problem));
         }
@@ -77,6 +81,9 @@ impl std::fmt::Debug for Pepper {
 
 /// A record to put. It replaces an existing record under the same key, unless
 /// [`NewRecord::create_only`] or [`NewRecord::at_version`] is set.
+///
+/// The record's grant, subject, client, session, device and [family](Self::family_root) are its
+/// *roots*: revoking any of them revokes the record.
 #[derive(Debug, Clone)]
 pub struct NewRecord {
     validator: Validator,
@@ -145,7 +152,7 @@ impl NewRecord {
         self
     }
 
-    /// Replaces the record only if it was created at this position (see
+    /// Replaces the record only if it was created at this log position (see
     /// [`crate::RecordView::created`]). A later record under the same key does not match,
     /// regardless of its version.
     #[must_use]
@@ -162,7 +169,7 @@ impl NewRecord {
     }
 
     /// Sets the record's lifetime, at most 400 days. By default, the record never expires. A record
-    /// that has a root, such as a subject or a session, must have an expiry.
+    /// that belongs to something revocable, such as a subject or a session, must have an expiry.
     #[must_use]
     pub fn lifetime(mut self, lifetime: Duration) -> Self {
         self.put.lifetime = Some(millis(lifetime));
@@ -252,8 +259,9 @@ impl NewRecord {
         self
     }
 
-    /// Sets the cluster position that you read when you checked the user's credentials. Revocations
-    /// after that position apply to the record, even if they precede its creation.
+    /// Sets the log position that [`crate::Tenant::position`] returned before you checked the
+    /// user's credentials. Revocations after that position apply to the record, even if they
+    /// precede its creation.
     #[must_use]
     pub fn authenticated_at(mut self, position: Position) -> Self {
         self.put.authenticated_at = Some(position);
@@ -281,7 +289,7 @@ impl NewRecord {
 }
 
 /// A change to a record. Fields that are not set stay unchanged, including the expiry, the index
-/// keys and the roots.
+/// keys, and the subject, session or other owner that the record belongs to.
 #[derive(Debug, Clone)]
 pub struct RecordUpdate {
     validator: Validator,
@@ -313,7 +321,7 @@ impl RecordUpdate {
         self
     }
 
-    /// Changes the record only if it was created at this position (see
+    /// Changes the record only if it was created at this log position (see
     /// [`crate::RecordView::created`]). A later record under the same key does not match,
     /// regardless of its version.
     #[must_use]
@@ -457,7 +465,7 @@ pub enum Consumed {
     First {
         /// The record as it was stored before this call consumed it.
         record: Box<ConsumedRecord>,
-        /// The position of the write that consumed the record.
+        /// The log position of the write that consumed the record.
         position: Position,
     },
     /// The consumption was refused. A refusal is final, so don't retry.

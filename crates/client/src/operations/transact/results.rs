@@ -60,7 +60,7 @@ pub enum Performed {
     SessionEnded(Box<SessionEnded>),
 }
 
-/// Builds the results of all steps.
+/// Builds the results of a committed transaction. `responses` has one entry per step, in order.
 pub(super) fn decode_steps(
     tenant: &Tenant,
     steps: Vec<PreparedStep>,
@@ -74,6 +74,7 @@ pub(super) fn decode_steps(
     pairs.map(|(step, response)| decode_step(tenant, step.response_context, response)).collect()
 }
 
+/// Combines a step's response with the token secrets in `context`, which the cluster never sees.
 fn decode_step(
     tenant: &Tenant,
     context: ResponseContext,
@@ -81,14 +82,14 @@ fn decode_step(
 ) -> Result<Performed, Error> {
     Ok(match (context, response) {
         (ResponseContext::Family(family, secret), PartAnswer::CreateFamily(outcome)) => {
-            let first_token = Issued::from_creation(family, outcome, |token, position| {
-                Issued::new(tenant.id(), secret, token, position)
+            let first_token = Issued::from_creation(family, outcome, |metadata, position| {
+                Issued::new(tenant.id(), secret, metadata, position)
             });
             Performed::FamilyCreated(Box::new(first_token?))
         }
-        (ResponseContext::OpaqueFamily(family, first), PartAnswer::CreateFamily(outcome)) => {
-            let issued = Issued::from_creation(family, outcome, |token, position| {
-                first.to_issued(token, position)
+        (ResponseContext::OpaqueFamily(family, opaque_token), PartAnswer::CreateFamily(outcome)) => {
+            let issued = Issued::from_creation(family, outcome, |metadata, position| {
+                opaque_token.to_issued(metadata, position)
             })?;
             Performed::OpaqueFamilyCreated(Box::new(issued))
         }
@@ -119,6 +120,7 @@ fn unexpected_refusal() -> Error {
     Error::protocol("a transaction was committed although one of its steps was refused")
 }
 
+/// Decodes the response to a step that issues no token. A refusal becomes [`Error::Refused`].
 fn decode_plain_step(response: PartAnswer) -> Result<Performed, Error> {
     Ok(match response {
         PartAnswer::PutRecord(write) | PartAnswer::UpdateRecord(write) => {

@@ -20,7 +20,7 @@ use crate::operations::theft::ReuseOrigin;
 use crate::token::RefreshToken;
 
 /// One operation of a transaction. It takes the same arguments as a single call, except for the
-/// request id.
+/// request id. An invalid argument is reported when the transaction is sent.
 #[derive(Clone)]
 pub struct Step(Result<StepKind, Error>);
 
@@ -62,6 +62,7 @@ pub(super) struct PreparedStep {
 pub(super) enum ResponseContext {
     /// The step minted no secret, so the response alone is enough.
     Plain,
+    /// The id of a new family, and the secret of its first token.
     Family(FamilyId, Secret),
     OpaqueFamily(FamilyId, OpaqueToken),
     Rotation(NativeRotationParts),
@@ -98,8 +99,8 @@ impl Step {
         Self::plain(validate_id("kind", kind).map(build_delete_command).map(Part::DeleteRecord))
     }
 
-    /// Deletes a record only if it was created at the position `created`. A newer record with the
-    /// same key is not deleted.
+    /// Deletes a record only if it was created at the log position `created`. A newer record with
+    /// the same key is not deleted.
     pub fn delete_record_created_at(
         kind: impl IntoId<RecordKind>,
         key: KeyDigest,
@@ -140,14 +141,14 @@ impl Step {
     }
 
     /// Records a client assertion or DPoP proof, and aborts the transaction if it was presented
-    /// before. `proof` is its `jti` claim, and `expires_at` is its `exp` claim.
+    /// before. `jti` and `expires_at` are its `jti` and `exp` claims.
     pub fn seen_once(
         kind: impl IntoId<RecordKind>,
         issuer: impl IntoId<IssuerId>,
-        proof: impl AsRef<[u8]>,
+        jti: impl AsRef<[u8]>,
         expires_at: UnixMs,
     ) -> Self {
-        Self::present_proof(kind, issuer, proof, None, expires_at)
+        Self::replay_check(kind, issuer, jti, None, expires_at)
     }
 
     /// Records a client assertion or DPoP proof, and aborts the transaction if it was presented
@@ -156,21 +157,21 @@ impl Step {
     pub fn seen_once_issued(
         kind: impl IntoId<RecordKind>,
         issuer: impl IntoId<IssuerId>,
-        proof: impl AsRef<[u8]>,
+        jti: impl AsRef<[u8]>,
         issued_at: UnixMs,
         expires_at: UnixMs,
     ) -> Self {
-        Self::present_proof(kind, issuer, proof, Some(issued_at), expires_at)
+        Self::replay_check(kind, issuer, jti, Some(issued_at), expires_at)
     }
 
-    fn present_proof(
+    fn replay_check(
         kind: impl IntoId<RecordKind>,
         issuer: impl IntoId<IssuerId>,
-        proof: impl AsRef<[u8]>,
+        jti: impl AsRef<[u8]>,
         issued_at: Option<UnixMs>,
         expires_at: UnixMs,
     ) -> Self {
-        let key = digest(proof);
+        let key = digest(jti);
         let ids =
             validate_id("kind", kind).and_then(|kind| Ok((kind, validate_id("issuer", issuer)?)));
         Self::plain(ids.map(|(kind, issuer)| {
@@ -184,10 +185,10 @@ impl Step {
         Self(Ok(StepKind::CreateFamily(Box::new(new))))
     }
 
-    /// Creates a family of opaque tokens, with `first` as its first token.
+    /// Creates a family of opaque tokens, with `first_token` as its first token.
     #[must_use]
-    pub fn create_opaque_family(new: NewFamily, first: &OpaqueToken) -> Self {
-        Self(Ok(StepKind::CreateOpaqueFamily(Box::new(new), first.clone())))
+    pub fn create_opaque_family(new: NewFamily, first_token: &OpaqueToken) -> Self {
+        Self(Ok(StepKind::CreateOpaqueFamily(Box::new(new), first_token.clone())))
     }
 
     /// Exchanges a token for its successor. A transaction can rotate each family at most once.
@@ -273,9 +274,9 @@ impl Step {
                 let response_context = ResponseContext::Family(create.family, secret);
                 PreparedStep { part: create.into(), mac: None, response_context }
             }
-            StepKind::CreateOpaqueFamily(new, first) => {
-                let create = tenant.prepare_opaque_family(*new, (&first).into())?;
-                let response_context = ResponseContext::OpaqueFamily(create.family, first);
+            StepKind::CreateOpaqueFamily(new, first_token) => {
+                let create = tenant.prepare_opaque_family(*new, (&first_token).into())?;
+                let response_context = ResponseContext::OpaqueFamily(create.family, first_token);
                 PreparedStep { part: create.into(), mac: None, response_context }
             }
             StepKind::Rotate(token, context) => {

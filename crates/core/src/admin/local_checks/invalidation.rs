@@ -3,9 +3,10 @@
 //! A *local check* validates a token from one node's rows alone, and that node may lag behind. A
 //! reply that reports an invalidation is therefore delayed until all nodes have seen it.
 //!
-//! [`Operation::classify`] reports whether an operation invalidates never, always, only records of
-//! one kind, or depending on its reply. A repeated invalidation counts, too, although it changes
-//! nothing. Its caller also expects that no node accepts the token once the reply has arrived.
+//! [`Operation::classify`] sorts operations into four groups: those that never invalidate anything,
+//! those that always do, those that affect only records of one kind, and those where the reply
+//! decides. Revoking something that is already revoked counts, too, although it changes nothing.
+//! Its caller also expects that no node accepts the token once the reply has arrived.
 
 use crate::command::ending::LocalImpact;
 use crate::command::{Consume, Operation, Part, Transact};
@@ -16,7 +17,7 @@ use crate::reply::{CodeRefusal, Done, Refusal, Reply, TransactionRun};
 /// A callback that returns whether nodes check the records of a kind locally.
 type IsKindCheckedLocally<'a> = &'a dyn Fn(&RecordKind) -> bool;
 
-/// If `reply` reports that a token or session was invalidated, returns the position of that
+/// If `reply` reports that a token or session was invalidated, returns the log position of that
 /// invalidation. After the reply, a node must have applied that position before it checks tokens
 /// against its local state. Returns `None` for all other replies.
 #[must_use]
@@ -26,7 +27,7 @@ pub fn invalidation_position(
     is_checked_locally: IsKindCheckedLocally<'_>,
 ) -> Option<Position> {
     let (_, local_impact) = operation.classify();
-    let invalidates_local_checks = match local_impact {
+    let reports_invalidation = match local_impact {
         LocalImpact::Never => false,
         LocalImpact::Always => true,
         LocalImpact::Records(kind) => {
@@ -37,7 +38,7 @@ pub fn invalidation_position(
         }
         LocalImpact::ByReply => return position_from_reply(operation, reply, is_checked_locally),
     };
-    invalidates_local_checks.then_some(reply.position)
+    reports_invalidation.then_some(reply.position)
 }
 
 /// Implements [`invalidation_position`] for operations whose effect depends on their outcome.
@@ -50,6 +51,7 @@ fn position_from_reply(
     // Consuming a record invalidates that record. With `revoke_on_replay`, a second attempt also
     // revokes the family that was created from the record.
     let consume_invalidates = |consume: &Consume| {
+        // `Already` means that the record had been consumed before.
         let is_replay = matches!(
             outcome,
             Err(Refusal::Already { .. } | Refusal::Code(CodeRefusal::Already { .. }))
@@ -57,7 +59,7 @@ fn position_from_reply(
         is_checked_locally(&consume.kind) || (is_replay && consume.revoke_on_replay)
     };
 
-    let invalidates_local_checks = match operation {
+    let reports_invalidation = match operation {
         Operation::Rotate(_) => match outcome {
             // An earlier attempt of this request may have revoked the family because of token
             // reuse. So delay this reply, too, until all nodes have applied the revocation.
@@ -68,8 +70,8 @@ fn position_from_reply(
         Operation::CreateFamily(create) => {
             let evicts =
                 matches!(outcome, Ok(Done::FamilyCreated(created)) if !created.evicted.is_empty());
-            // Evicting families to stay within a cap revokes them. The fault is a deliberate bug,
-            // which only tests enable: it ignores evictions.
+            // Evicting families to stay within a cap revokes them. `Fault::UnlistedEnd` is a
+            // deliberate bug, which only tests enable: it ignores evictions.
             let revokes_families = evicts && !Fault::UnlistedEnd.is_planted();
             // `code` is the authorization code, a record, that the creation consumes.
             revokes_families || create.code.as_deref().is_some_and(consume_invalidates)
@@ -81,7 +83,7 @@ fn position_from_reply(
         // For any other operation, conservatively treat every reply as an invalidation.
         _ => true,
     };
-    invalidates_local_checks.then_some(reply.position)
+    reports_invalidation.then_some(reply.position)
 }
 
 /// Returns the highest invalidation position among the operations of a transaction.
