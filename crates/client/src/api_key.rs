@@ -114,8 +114,8 @@ impl KeySource {
             Self::None => None,
             Self::Text(key) => Some(key.clone()),
             Self::File(path) => {
-                // If the read below hangs, `_hang_guard` makes the process log which file it is waiting
-                // for.
+                // If the read below hangs, `_hang_guard` makes the process log which file it is
+                // waiting for.
                 let _hang_guard = jeton_tls::waiting::Wait::for_file(path);
                 let text = std::fs::read_to_string(path).map(Zeroizing::new);
                 let text = text.map_err(|error| format!("{}: {error}", path.display()))?;
