@@ -32,22 +32,23 @@ const PRINTED_VIOLATIONS_MAX: usize = 20;
 
 const HELP: &str = "\
 While callers rotate tokens, redeem codes, hold locks, save sessions, log users out, erase them, and
-use the Redis protocol, one fault follows another. Each proves its effect, or the run fails:
+use the Redis protocol, faults are injected one by one. The run fails if a fault has no effect:
 
   kill       SIGKILL to the leader, another node, or all at once
   pause      nodes are frozen, and resume as if no time had passed
-  outage     no majority runs for longer than the grace: apps stay logged in, thieves are caught
+  outage     quorum is lost past the refresh grace period; retries and reuse detection must work
   clock      a node's clock is up to a day wrong
   member     a node loses its disk, and is replaced by a new member
   bit        bits flip in a node's files: each must be reported
-  upgrade    each node becomes one of this build; needs --from
+  upgrade    each node is upgraded to this build; needs --from
   partition  links between nodes are cut, in one direction or both; needs root
-  full-disk  one disk, or all, have no free block; needs root
+  full-disk  one disk, or all, run out of space; needs root
   slow-disk  a disk stalls repeatedly; needs root
-  power      one node loses power, or all at once, and what was not synced; needs root
+  power      one node or all nodes lose power, which discards unsynced writes; needs root
 
-The following faults need root, and last from 20 seconds to minutes. Meanwhile writes must go on,
-no hand-over may leave fewer nodes serving, and if the check says OK, a node is killed to test that:
+The following faults need root, and last from 20 seconds to minutes. Writes must keep working,
+and a leadership transfer must not reduce the number of serving nodes. If the cluster's health check
+reports OK, a node is killed to verify that the cluster can really lose one:
 
   hung-disk      the leader's disk completes no write
   disk-error     the leader's disk returns EIO
@@ -60,9 +61,9 @@ no hand-over may leave fewer nodes serving, and if the check says OK, a node is 
 With --faults none, or with packet-loss alone, any election or critical problem is a false alarm,
 and fails the run.
 
-Then every node is asked for each login, and the nodes' states are compared. All traffic stays on
-this machine. Everything that this command makes is removed when it ends. Only if a promise was
-broken, or the run failed, the history and the nodes' logs stay, and it prints where they are.
+Finally, every login is read from every node, and their states are compared. All traffic stays on
+this machine. Everything that this command creates is removed when it ends. If a guarantee was
+violated or the run failed, it keeps the operation history and the logs, and prints their location.
 
 Exit codes: 0 every promise was kept, 1 one was broken, 3 the run itself failed.";
 
@@ -70,7 +71,7 @@ Exit codes: 0 every promise was kept, 1 one was broken, 3 the run itself failed.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct ChaosArgs {
-    /// How long faults go on, in seconds. Each happens at least once.
+    /// How long to inject faults, in seconds. Each fault is injected at least once.
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub seconds: u64,
@@ -84,8 +85,8 @@ pub struct ChaosArgs {
     /// Put the nodes into regions with these round trips, as `jeton bench regions` does.
     #[arg(long, value_name = "MS,…")]
     pub round_trips: Option<RoundTrips>,
-    /// Turn local checks on, and check at every node that a login has ended as soon as the call
-    /// that ends it has returned.
+    /// Let nodes check tokens without a quorum (local checks), and verify that every node enforces
+    /// a revocation as soon as it is acknowledged.
     #[arg(long, conflicts_with = "from")]
     pub local_checks: bool,
     /// Number of concurrent callers.
@@ -98,7 +99,7 @@ pub struct ChaosArgs {
     /// The `jeton` program to attack. Default: this one.
     #[arg(long, value_name = "FILE")]
     pub binary: Option<PathBuf>,
-    /// Begin with nodes of this older `jeton` program, and upgrade them under attack.
+    /// Start the nodes with this older `jeton` program, and upgrade them while faults are injected.
     #[arg(long, value_name = "FILE")]
     pub from: Option<PathBuf>,
     /// Keep the history and the nodes' data and logs, and print where they are. As root, the data
@@ -126,7 +127,7 @@ async fn run_chaos(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
     let is_isolated =
         args.isolated.is_some_and(|former| namespace.is_some_and(|current| current != former));
     if !is_isolated && rustix::process::geteuid().is_root() {
-        isolate_network()?;
+        reexec_in_new_namespaces()?;
     }
 
     let resolve_program = |path: PathBuf| {
@@ -174,7 +175,7 @@ async fn run_chaos(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
 
 /// Replaces this process with a copy of itself in new network and mount namespaces, and then never
 /// returns. Returns `Ok` if namespaces are unavailable, so that the run continues without them.
-fn isolate_network() -> anyhow::Result<()> {
+fn reexec_in_new_namespaces() -> anyhow::Result<()> {
     const NAMESPACES: [&str; 3] = ["--net", "--mount", "--"];
     let unshare_command = || {
         let mut command = Command::new("unshare");
@@ -223,14 +224,14 @@ fn printout(report: &Report, plan: &Plan) -> Printout {
     }
     printout = printout.part("faults", injected_faults).part("left_out", skipped_part);
 
-    if let Some((gap, preceding_fault)) = report.longest_gap {
-        let gap = millis(gap);
+    if let Some((write_gap, preceding_fault)) = report.longest_gap {
+        let write_gap_ms = millis(write_gap);
         printout = printout
             .row(
                 "longest time without a write",
-                format!("{gap} ms after {preceding_fault} had ended"),
+                format!("{write_gap_ms} ms after {preceding_fault} had ended"),
             )
-            .json("longest_gap_ms", gap)
+            .json("longest_gap_ms", write_gap_ms)
             .json("longest_gap_after", preceding_fault.name());
     }
 

@@ -44,10 +44,10 @@ leader is killed with SIGKILL, and restarted. Then this is checked on every node
   every acknowledged rotation and revocation holds on every node
   every token has one successor
   every theft was detected, and no family was revoked by mistake
-  every code made one family, and a reused code revoked its family
-  no lock had two holders at once, fences only grew, and no write had an outdated one
+  every authorization code created one token family, and a reused code revoked its family
+  no lock had two holders at once, fencing tokens only grew, and stale ones were refused
   the local view accepted no token that it knew to be revoked
-  all three nodes have the same digest at one position
+  all three nodes have the same state digest at the same log position
 
 Exit codes: 0 if all of this holds, 1 if not, 3 if the demo itself failed.";
 
@@ -80,7 +80,7 @@ pub struct DemoArgs {
     #[arg(long, value_name = "COUNT", default_value_t = 3_000)]
     #[arg(value_parser = clap::value_parser!(u32).range(2..=1_000_000))]
     pub families: u32,
-    /// Number of concurrent callers, without the extra ones of stampedes.
+    /// Number of concurrent callers, excluding the bursts in which many callers present one token.
     #[arg(long, value_name = "COUNT", default_value_t = 64)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub callers: u32,
@@ -116,6 +116,8 @@ async fn demonstrate(args: DemoArgs, format: Format) -> anyhow::Result<Exit> {
     Ok(if ok { Exit::Ok } else { Exit::Refused })
 }
 
+/// Starts three nodes and runs the drill: applies load, kills and restarts the leader, and verifies
+/// the recorded history. The returned `Drill` holds the results.
 async fn run_drill(
     args: &DemoArgs,
     seed: u64,
@@ -140,7 +142,7 @@ async fn run_drill(
 
     let recorder = Recorder::default();
     let node_names = (0..cluster.len()).map(|node| cluster.name(node).to_owned()).collect();
-    let view_task = tokio::spawn(update_view(
+    let display_task = tokio::spawn(update_progress_display(
         Arc::clone(progress_display),
         recorder.clone(),
         node_names,
@@ -159,7 +161,7 @@ async fn run_drill(
     let drill =
         Drill::run(plan, &mut cluster, recorder, |event| print_event(&describe(&event))).await;
 
-    view_task.abort();
+    display_task.abort();
     progress_display.lock().finish();
 
     let drill = drill?;
@@ -171,7 +173,7 @@ async fn run_drill(
 }
 
 /// Polls the nodes' status and updates the progress display, until the task is aborted.
-async fn update_view(
+async fn update_progress_display(
     progress_display: Arc<Mutex<ProgressDisplay>>,
     recorder: Recorder,
     node_names: Vec<String>,

@@ -24,6 +24,9 @@ use jeton_cli_base::output::Format;
 use jeton_cli_import::redis;
 use jeton_cli_lab::{bench, chaos, demo};
 
+/// Sorts the global flags after a command's own flags in `--help`.
+const GLOBAL_FLAG_DISPLAY_ORDER: usize = 900;
+
 /// A replicated store for OAuth refresh tokens. It rotates each token once, detects stolen tokens,
 /// and revokes tokens on all nodes.
 #[derive(Debug, Parser)]
@@ -33,10 +36,10 @@ use jeton_cli_lab::{bench, chaos, demo};
 pub struct Cli {
     /// The output format: a table for people, or one JSON object on one line.
     #[arg(short, long, global = true, value_enum, default_value_t, value_name = "FORMAT")]
-    #[arg(env = "JETON_OUTPUT", display_order = 900)]
+    #[arg(env = "JETON_OUTPUT", display_order = GLOBAL_FLAG_DISPLAY_ORDER)]
     pub output: Format,
     /// Don't ask before a mass logout or a deletion. Without a terminal, no command asks.
-    #[arg(long, global = true, display_order = 900)]
+    #[arg(long, global = true, display_order = GLOBAL_FLAG_DISPLAY_ORDER)]
     pub yes: bool,
     /// The command.
     #[command(subcommand)]

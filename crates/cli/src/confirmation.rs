@@ -20,6 +20,8 @@ use jeton_cli_base::output::{escape, print_stderr};
 /// Revoking a single user, session or grant needs confirmation if it affects at least this many
 /// logins.
 const CONFIRMATION_THRESHOLD: u64 = 25;
+/// Stands in for a count that is unavailable. It exceeds the threshold, so the user is prompted.
+const UNKNOWN_LOGIN_COUNT: u64 = u64::MAX;
 
 /// Pairs of a command and the warning that its confirmation prompt shows. These warnings need no
 /// data from the cluster. A name in braces stands for the value of the command's argument with that
@@ -76,11 +78,11 @@ pub async fn confirm(cli: &Cli, matches: &ArgMatches) -> Result<bool> {
         }
         Command::Subject(ClusterScoped {
             connection,
-            command: SubjectCommand::Erase { named },
+            command: SubjectCommand::Erase { named: user },
         }) => {
             let (_, affected) =
-                count_logins(connection, &named.tenant, &Cut::of_subject(&named.subject)).await?;
-            let subject = &named.subject;
+                count_logins(connection, &user.tenant, &Cut::of_subject(&user.subject)).await?;
+            let subject = &user.subject;
             Some(format!(
                 "This erases the data of {subject}, and ends {affected}. It can't be undone."
             ))
@@ -100,8 +102,9 @@ fn prompt(question: &str) -> Result<String> {
     Ok(line.trim().to_owned())
 }
 
-/// Counts the logins that match `criteria`. Returns the count, or `u64::MAX` if the cluster is too
-/// busy to count, and a description that also names the tenant and the cluster.
+/// Counts the token families and sessions that match `criteria`. Returns the count, or
+/// `UNKNOWN_LOGIN_COUNT` if the cluster is too busy, and a description that also names the tenant
+/// and the cluster.
 async fn count_logins(
     connection: &Connection,
     tenant: &str,
@@ -117,7 +120,7 @@ async fn count_logins(
                 print_stderr(
                     "warning: the cluster has not counted the logins in time: see jeton status",
                 );
-                (u64::MAX, "an unknown number of logins".to_owned())
+                (UNKNOWN_LOGIN_COUNT, "an unknown number of logins".to_owned())
             }
             Err(error) => return Err(error.into()),
         };
@@ -132,6 +135,8 @@ fn describe_tenant(connection: &Connection, tenant: &str) -> String {
     )
 }
 
+/// Returns the warning for `jeton revoke`, or `None` if no confirmation is needed: for a dry run, a
+/// single family or token, or a narrow revocation of few logins that raises no other warning.
 async fn revocation_warning(args: &RevokeArgs) -> Result<Option<String>> {
     let criteria = &args.what;
     if args.dry_run || criteria.family.is_some() || criteria.jti.is_some() {

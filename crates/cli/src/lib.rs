@@ -55,8 +55,10 @@ pub fn main() -> ExitCode {
         return exit;
     }
 
+    // Print the "still waiting" warnings of blocking calls even if no logger is installed.
     jeton_server::waiting::print_with(print_stderr);
     let definition = Cli::command();
+    // Pre-scan the arguments against a built copy of the definition, before clap parses them.
     let mut root = definition.clone();
     root.build();
     let mut arguments = Arguments::read(&root, std::env::args_os());
@@ -68,6 +70,7 @@ pub fn main() -> ExitCode {
         _ => Format::Table,
     };
 
+    // Decide whether a flag, an environment variable or the profile supplies each value.
     let precedence_result = precedence::apply(&root, &mut arguments);
     if let Err(error) = precedence_result.and_then(|()| environment::check(&root, &arguments)) {
         return usage_exit_code(print_error(&error, format));
@@ -105,11 +108,11 @@ pub fn main() -> ExitCode {
     };
 
     let result = runtime.block_on(confirm_and_run(cli, &matches, warnings));
-    let can_print = jeton_server::logging::flush();
+    let is_stderr_writable = jeton_server::logging::flush();
     match result {
         Ok(exit) => exit.into(),
         // A failed node must exit even if nothing reads its standard error.
-        Err(error) if !can_print => errors::exit_code(&error),
+        Err(error) if !is_stderr_writable => errors::exit_code(&error),
         Err(error) => print_error(&add_tenant_context(error, &matches), format),
     }
 }

@@ -1,7 +1,8 @@
 //! `jeton bench status-list`: access tokens whose status is published in a status list.
 //!
-//! One node with fsync enabled assigns every token an index in the list. The benchmark then revokes
-//! tokens in each possible way, and polls the list until it contains the revocation. At the end it
+//! A status list is a signed bitmap with one bit per token, which is set if the token is revoked or
+//! suspended. A single node, with fsync enabled, assigns each token its bit. The benchmark then
+//! revokes tokens in several ways, and measures how soon the list shows each revocation. Finally it
 //! compares every bit with the result of `CheckAccess`.
 
 use std::io::Read as _;
@@ -25,9 +26,11 @@ use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::{Format, Printout, print_stderr};
 
 /// The number of concurrent calls while tokens are added to the status list.
-const CONCURRENCY: usize = 1_024;
+const TRACK_CONCURRENCY: usize = 1_024;
 /// The number of tokens in one `CheckAccess` request.
 const CHECK_BATCH_SIZE: usize = 256;
+/// The number of concurrent `CheckAccess` requests.
+const CHECK_CONCURRENCY: usize = 64;
 /// Number of clients that the tokens are issued to.
 const CLIENTS: usize = 10;
 /// Number of tokens for each user.
@@ -48,13 +51,13 @@ pub struct StatusListArgs {
 }
 
 /// The `jti`, subject and client of a token, all derived from the token's number.
-struct TokenNames {
+struct TokenIdentifiers {
     jti: String,
     user: String,
     client: String,
 }
 
-impl TokenNames {
+impl TokenIdentifiers {
     fn new(number: usize) -> Self {
         Self {
             jti: format!("{number:08x}"),
@@ -105,7 +108,7 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
 
     let tracked_per_s = (tokens as f64 / tracked_s).round();
     let delay_rows = delays.iter().map(|(scope, delay_s)| {
-        let delay_s = round_seconds(*delay_s);
+        let delay_s = round_to_millisecond(*delay_s);
         Printout::default()
             .row(scope, format!("published after {delay_s:.2} s"))
             .json("what", *scope)
@@ -118,8 +121,8 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
         .labelled("wrong", "bits that are wrong", mismatches)
         .json("tracked_per_s", tracked_per_s)
         .row("indexes assigned", format!("{tracked_per_s}/s"))
-        .json("first_s", round_seconds(first_fetch_s))
-        .row("first list", format!("{:.2} s", round_seconds(first_fetch_s)))
+        .json("first_s", round_to_millisecond(first_fetch_s))
+        .row("first list", format!("{:.2} s", round_to_millisecond(first_fetch_s)))
         .row("list, nothing revoked", format!("{initial_bytes} B"))
         .row("list at the end", format!("{last_bytes} B"))
         // For each kind of revocation: the seconds from sending it until a fetched status list
@@ -146,15 +149,15 @@ async fn measure_delays(
     let mut delays = Vec::new();
 
     let token = tokens[tokens.len() / 2];
-    let names = TokenNames::new(token.number);
+    let identifiers = TokenIdentifiers::new(token.number);
     let started_at = Instant::now();
-    tenant.revoke_access_token(&*names.jti, &*names.client, None, STEP_TIMEOUT).await?;
+    tenant.revoke_access_token(&*identifiers.jti, &*identifiers.client, None, STEP_TIMEOUT).await?;
     delays.push(("one token", list.wait_for(token, started_at).await?));
 
     let token = tokens[tokens.len() / 3];
-    let names = TokenNames::new(token.number);
+    let identifiers = TokenIdentifiers::new(token.number);
     let started_at = Instant::now();
-    tenant.revoke_where(Cut::of_subject(&*names.user), STEP_TIMEOUT).await?;
+    tenant.revoke_where(Cut::of_subject(&*identifiers.user), STEP_TIMEOUT).await?;
     delays.push(("one user", list.wait_for(token, started_at).await?));
 
     // Each OAuth client has a tenth of the tokens. Revoke one client, and suspend another.
@@ -177,22 +180,26 @@ async fn measure_delays(
 /// A token with its index in the status list.
 #[derive(Clone, Copy)]
 struct TrackedToken {
+    /// The index of the token's bit in the status list.
     index: u32,
+    /// The benchmark's own counter, from which the token's claims are derived.
     number: usize,
+    /// The log position at which the token was added to the list.
     position: Position,
 }
 
 /// Adds `tokens` tokens to the status list.
 async fn track_tokens(tenant: &Tenant, tokens: usize) -> Result<Vec<TrackedToken>> {
     let requests = (0..tokens).map(|number| async move {
-        let names = TokenNames::new(number);
-        let claims = Claims { position: None, ..names.claims(Position::default()) };
+        let identifiers = TokenIdentifiers::new(number);
+        // The token has no log position yet: the response supplies it.
+        let claims = Claims { position: None, ..identifiers.claims(Position::default()) };
         let response = tenant.track_access_token(&claims, None, STEP_TIMEOUT).await?;
         let index = response.value.index;
         let position = response.position;
         Ok::<_, anyhow::Error>(TrackedToken { index, number, position })
     });
-    futures::stream::iter(requests).buffer_unordered(CONCURRENCY).try_collect().await
+    futures::stream::iter(requests).buffer_unordered(TRACK_CONCURRENCY).try_collect().await
 }
 
 /// Counts the bits that differ from the results of `CheckAccess`.
@@ -202,10 +209,10 @@ async fn count_mismatches(
     bits: &[u8],
 ) -> Result<usize> {
     let chunks = tracked_tokens.chunks(CHECK_BATCH_SIZE).map(|tokens| async move {
-        let names: Vec<_> =
-            tokens.iter().map(|token| (TokenNames::new(token.number), token.position)).collect();
+        let identifiers: Vec<_> =
+            tokens.iter().map(|token| (TokenIdentifiers::new(token.number), token.position)).collect();
         let claims: Vec<_> =
-            names.iter().map(|(names, position)| names.claims(*position)).collect();
+            identifiers.iter().map(|(identifiers, position)| identifiers.claims(*position)).collect();
         let results = tenant.check_access(&claims, Consistency::Linearizable, STEP_TIMEOUT).await?;
 
         let results = results.value.into_iter().zip(tokens);
@@ -216,7 +223,7 @@ async fn count_mismatches(
         });
         Ok::<_, anyhow::Error>(mismatches.count())
     });
-    futures::stream::iter(chunks).buffer_unordered(64).try_fold(0, async |a, b| Ok(a + b)).await
+    futures::stream::iter(chunks).buffer_unordered(CHECK_CONCURRENCY).try_fold(0, async |a, b| Ok(a + b)).await
 }
 
 fn is_status_bit_set(bits: &[u8], token: &TrackedToken) -> bool {
@@ -269,6 +276,6 @@ impl ListEndpoint {
     }
 }
 
-fn round_seconds(seconds: f64) -> f64 {
+fn round_to_millisecond(seconds: f64) -> f64 {
     (seconds * 1_000.0).round() / 1_000.0
 }

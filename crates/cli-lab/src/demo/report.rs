@@ -14,7 +14,8 @@ pub fn is_ok(drill: &Drill) -> bool {
     drill.verdict.ok() && drill.digests_equal && everything_happened
 }
 
-/// Formats the results of a run.
+/// Formats the results of a run. `field` and `labelled` add a value to both the table and the JSON
+/// output, `row` only to the table, and `json` only to the JSON output.
 pub fn printout(drill: &Drill) -> Printout {
     let verdict = &drill.verdict;
     let totals = drill.totals;
@@ -45,11 +46,12 @@ pub fn printout(drill: &Drill) -> Printout {
             verdict.count(Rule::DoubleRedemption),
         )
         .labelled("lock_grants", "locks granted", totals.grants)
-        // Besides locks with two holders at once, this counts locks whose fence did not increase
-        // for a new holder.
+        // Besides locks with two holders at once, this counts grants whose fencing token did not
+        // increase.
         .labelled("lock_overlaps", "locks held by two", verdict.count(Rule::LockOverlap))
         .labelled("stale_writes_refused", "writes with old fences refused", totals.stale_refused)
         .labelled("stale_writes", "such writes taken", verdict.count(Rule::StaleWrite))
+        // The local view is a resource server's in-memory copy of the revocations.
         .labelled("view_denied", "denied by the local view", totals.denied)
         // The longest time between the acknowledgement of a revocation and the moment when the view
         // denied the revoked token.

@@ -31,6 +31,7 @@ pub struct NodeLine {
 pub struct ProgressDisplay {
     is_terminal: bool,
     started_at: Instant,
+    /// The number of terminal lines that the next update must erase.
     drawn_lines: usize,
     last_update: (Instant, Totals),
 }
@@ -55,7 +56,7 @@ impl ProgressDisplay {
     /// Prints an event on a line that later updates don't erase.
     pub fn print_event(&mut self, message: &str) {
         let line = format!("{} {message}", format_elapsed(self.started_at.elapsed()));
-        emit(&self.take_erase_sequence());
+        write_stderr(&self.take_erase_sequence());
         jeton_cli_base::output::print_stderr(&line);
     }
 
@@ -63,24 +64,24 @@ impl ProgressDisplay {
     pub fn update(&mut self, totals: Totals, nodes: &[NodeLine]) {
         let now = Instant::now();
         let (previous_time, previous_totals) = self.last_update;
-        let rate = rate_per_second(totals.rotated - previous_totals.rotated, now - previous_time);
+        let rotations_per_s = rate_per_second(totals.rotated - previous_totals.rotated, now - previous_time);
         self.last_update = (now, totals);
 
         let text = if self.is_terminal {
-            let lines = format_live(self.started_at.elapsed(), totals, rate, nodes);
+            let lines = format_for_terminal(self.started_at.elapsed(), totals, rotations_per_s, nodes);
             let erase_sequence = self.take_erase_sequence();
             self.drawn_lines = lines.lines().count();
             erase_sequence + &lines
         } else {
-            format_plain(self.started_at.elapsed(), totals, rate)
+            format_plain(self.started_at.elapsed(), totals, rotations_per_s)
         };
-        emit(&text);
+        write_stderr(&text);
     }
 
     /// Erases the lines of the last update from the terminal.
     pub fn finish(&mut self) {
         let erase_sequence = self.take_erase_sequence();
-        emit(&erase_sequence);
+        write_stderr(&erase_sequence);
     }
 
     /// Returns the escape sequence that erases the last update, and resets the count of drawn
@@ -94,7 +95,7 @@ impl ProgressDisplay {
     }
 }
 
-fn format_live(elapsed: Duration, totals: Totals, rate: u64, nodes: &[NodeLine]) -> String {
+fn format_for_terminal(elapsed: Duration, totals: Totals, rotations_per_s: u64, nodes: &[NodeLine]) -> String {
     let mut text = String::new();
     for node in nodes {
         let applied_label = node.applied.map(|a| format!("applied {a}")).unwrap_or_default();
@@ -104,18 +105,18 @@ fn format_live(elapsed: Duration, totals: Totals, rate: u64, nodes: &[NodeLine])
 
     // Split the counts over two lines, so that the terminal doesn't wrap them. After a wrapped
     // line, the next update would erase too few lines.
-    let [refreshes, others] = format_counts(totals, rate);
+    let [refreshes, others] = format_counts(totals, rotations_per_s);
     format!("{text}{} {refreshes},\n{:9} {others}\n", format_elapsed(elapsed), "")
 }
 
-fn format_plain(elapsed: Duration, totals: Totals, rate: u64) -> String {
-    format!("{} {}\n", format_elapsed(elapsed), format_counts(totals, rate).join(", "))
+fn format_plain(elapsed: Duration, totals: Totals, rotations_per_s: u64) -> String {
+    format!("{} {}\n", format_elapsed(elapsed), format_counts(totals, rotations_per_s).join(", "))
 }
 
-fn format_counts(totals: Totals, rate: u64) -> [String; 2] {
+fn format_counts(totals: Totals, rotations_per_s: u64) -> [String; 2] {
     let Totals { rotated, replayed, reused, revoked, refused_revoked, codes, grants, .. } = totals;
     [
-        format!("{rotated} rotated ({rate}/s), {replayed} replayed, {reused} thefts caught"),
+        format!("{rotated} rotated ({rotations_per_s}/s), {replayed} replayed, {reused} thefts caught"),
         format!(
             "{revoked} revocations, {refused_revoked} refused as revoked, {codes} codes, \
              {grants} locks"
@@ -133,7 +134,7 @@ fn format_elapsed(elapsed: Duration) -> String {
 }
 
 /// Writes to standard error, ignoring write errors.
-fn emit(text: &str) {
+fn write_stderr(text: &str) {
     let mut out = io::stderr().lock();
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }
@@ -166,7 +167,7 @@ mod tests {
         let totals = Totals { rotated, replayed, reused, revoked, ..Totals::default() };
         let totals = Totals { refused_revoked, codes, grants, ..totals };
 
-        let lines = format_live(Duration::from_secs(600), totals, 99_999, &[]);
+        let lines = format_for_terminal(Duration::from_secs(600), totals, 99_999, &[]);
         assert!(lines.lines().all(|line| line.len() <= 80), "{lines}");
     }
 

@@ -13,6 +13,9 @@ use jeton_cli_base::input::flags::ClusterScoped;
 use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, Printout, print_stderr};
 
+/// The version of an identity that the cluster has not stored yet.
+const UNSAVED_VERSION: u64 = 0;
+
 const AFTER_HELP: &str = "\
 Roles:
   auth-server       tokens, sessions, records and locks of a tenant
@@ -105,7 +108,8 @@ fn parse_role(text: &str) -> Result<Role, String> {
     matching_role.ok_or_else(|| format!("roles are {}", names.join(", ")))
 }
 
-/// Runs the command.
+/// Runs a `jeton access` subcommand. Changing or removing an identity can leave Shared Signals
+/// event streams without an owner. The `*_with_streams` calls return those streams.
 pub async fn run(args: ClusterScoped<AccessCommand>, format: Format) -> anyhow::Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
@@ -137,10 +141,10 @@ pub async fn run(args: ClusterScoped<AccessCommand>, format: Format) -> anyhow::
                 }
             }
 
-            let (updated, streams) =
+            let (updated, orphaned_streams) =
                 admin.set_identity_with_streams(&identity, None, timeout).await?;
             let can_authenticate = !updated.certificates.is_empty() || !updated.keys.is_empty();
-            format.print(&printout(updated).and(released_streams::printout(streams)))?;
+            format.print(&printout(updated).and(released_streams::printout(orphaned_streams)))?;
 
             if !can_authenticate {
                 print_stderr(&format!(
@@ -160,15 +164,15 @@ pub async fn run(args: ClusterScoped<AccessCommand>, format: Format) -> anyhow::
             }
 
             identity.grants.retain(|known| *known != grant);
-            let (updated, streams) =
+            let (updated, orphaned_streams) =
                 admin.set_identity_with_streams(&identity, None, timeout).await?;
-            format.print(&printout(updated).and(released_streams::printout(streams)))?;
+            format.print(&printout(updated).and(released_streams::printout(orphaned_streams)))?;
         }
         AccessCommand::Delete { name } => {
             let identity = get_identity(&admin, &name, timeout).await?;
-            let streams = admin.remove_identity_with_streams(&identity, timeout).await?;
+            let orphaned_streams = admin.remove_identity_with_streams(&identity, timeout).await?;
             let removal_printout = Printout::result("REMOVED").field("name", name);
-            format.print(&removal_printout.and(released_streams::printout(streams)))?;
+            format.print(&removal_printout.and(released_streams::printout(orphaned_streams)))?;
         }
         AccessCommand::Key { command } => {
             return run_key_command(&admin, command, timeout, format).await;
@@ -186,13 +190,13 @@ async fn run_key_command(
     match command {
         KeyCommand::Add { name, options } => {
             let mut identity = get_or_new(admin, &name, timeout).await?;
-            let is_new = identity.version == 0;
+            let is_new = identity.version == UNSAVED_VERSION;
             let expires_at = options.apply_expiry(&mut identity.keys);
 
             let key = ApiKey::random(&OsEntropy)?;
             let request =
                 admin.set_identity_with_streams(&identity, Some((&key, expires_at)), timeout);
-            let (updated, streams) =
+            let (updated, orphaned_streams) =
                 store_then_register(options.to.as_deref(), key.reveal(), request).await?;
 
             let owner_printout = Printout::default().field("name", &*name);
@@ -201,7 +205,7 @@ async fn run_key_command(
             let revealed_key = file.is_none().then(|| key.reveal());
             let new_key_printout =
                 key_options::add_new_key(owner_printout, &updated.keys, "key", revealed_key, file);
-            format.print(&new_key_printout.and(released_streams::printout(streams)))?;
+            format.print(&new_key_printout.and(released_streams::printout(orphaned_streams)))?;
 
             if is_new {
                 print_stderr(&format!(
@@ -241,7 +245,7 @@ async fn get_or_new(admin: &Admin, name: &str, timeout: Duration) -> anyhow::Res
 
 async fn get_identity(admin: &Admin, name: &str, timeout: Duration) -> anyhow::Result<Identity> {
     let identity = get_or_new(admin, name, timeout).await?;
-    if identity.version == 0 {
+    if identity.version == UNSAVED_VERSION {
         let message =
             format!("there is no identity {name}: `jeton access grant {name} ROLE` creates it");
         return Err(UsageError::error(message));
@@ -256,7 +260,8 @@ fn format_grant(grant: &Grant) -> String {
     }
 }
 
-/// Lists roles for people, and points out those that could be limited to a tenant but aren't.
+/// Formats roles for the table output. Adds "in all tenants" to a per-tenant role that was granted
+/// without a tenant.
 fn describe_roles(grants: &[Grant]) -> String {
     let describe_grant = |grant: &Grant| {
         let is_cluster_role = matches!(grant.role, Role::Operator | Role::Backup);

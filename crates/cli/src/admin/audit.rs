@@ -1,4 +1,8 @@
 //! `jeton audit`: searches the nodes' audit logs, and checks whether they were changed.
+//!
+//! Each audit line ends with a MAC and includes the MAC of the previous line, so a node's log forms
+//! a chain. The cluster records the latest sequence number and MAC of each chain (`AuditChain`),
+//! which makes truncation detectable too.
 
 mod source;
 mod tampering;
@@ -46,7 +50,7 @@ pub enum AuditCommand {
         #[arg(long)]
         older_are_gone: bool,
     },
-    /// Print lines. Those of one log keep their order.
+    /// Print the audit lines that match all given filters, one log after another.
     Search {
         /// The files of a log. Default: the logs of all members.
         #[arg(value_name = "FILE")]
@@ -134,15 +138,15 @@ async fn search(
     format: Format,
 ) -> anyhow::Result<Exit> {
     // Becomes false once the program that reads standard output, such as `head`, has closed it.
-    let mut has_reader = true;
+    let mut is_stdout_open = true;
     let mut exit = Exit::Ok;
     for source in sources {
         let read_future = source.for_each_line(connection, |_, line| {
             if let Ok(value) = serde_json::from_slice::<Value>(line)
-                && has_reader
+                && is_stdout_open
                 && filter.matches(&value)
             {
-                has_reader = print_line(&value, line, format)?;
+                is_stdout_open = print_line(&value, line, format)?;
             }
             Ok(())
         });
@@ -223,7 +227,7 @@ async fn verify(
         ("INTACT", Exit::Ok)
     };
 
-    let log = |log: &AuditChain| {
+    let chain_printout = |log: &AuditChain| {
         let line_count_note = format!("the cluster has recorded {} lines", log.sequence);
         Printout::default()
             .rows([(format!("node {}", log.node), line_count_note)])
@@ -234,7 +238,7 @@ async fn verify(
 
     let printout = Printout::result(result)
         .field("lines", lines.len())
-        .parts("logs", checked_chains.iter().map(log))
+        .parts("logs", checked_chains.iter().map(chain_printout))
         .parts("faults", faults.iter().map(|fault| fault_printout(fault, &source_names)))
         .notes(unchecked_logs.iter().map(|log| format!("not checked: {log}")))
         .json("unseen", unchecked_logs);
@@ -262,7 +266,7 @@ async fn read_logs(
     let mut logs = LogContents::default();
     for source in sources {
         let file = logs.source_names.len();
-        let first_index = logs.lines.len();
+        let first_line_index = logs.lines.len();
         logs.source_names.push(source.to_string());
         let read_future = source.for_each_line(connection, |line_number, line| {
             let parsed_line = ParsedLine::parse(line);
@@ -274,6 +278,7 @@ async fn read_logs(
                 mac: parsed_line.as_ref().map(|parsed| parsed.line.code),
                 previous_mac: parsed_line.as_ref().and_then(|parsed| parsed.previous_mac),
                 removed_up_to: parsed_line.as_ref().and_then(|parsed| parsed.removed_through),
+                // Set by `verify`, once the cluster has checked the MAC.
                 genuine: false,
             });
             if let Some(parsed) = parsed_line {
@@ -287,8 +292,8 @@ async fn read_logs(
             (Err(error), LogSource::Member(..)) => {
                 // Discard the lines of the partly read log. Otherwise its unread lines would be
                 // reported as removed.
-                logs.lines.truncate(first_index);
-                logs.parsed_lines.retain(|(index, _)| *index < first_index);
+                logs.lines.truncate(first_line_index);
+                logs.parsed_lines.retain(|(index, _)| *index < first_line_index);
                 logs.unchecked_logs.push(format!("{}: {error:#}", logs.source_names[file]));
             }
             (read, LogSource::File(_)) => read?,

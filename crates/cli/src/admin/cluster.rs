@@ -47,9 +47,8 @@ pub enum ClusterCommand {
         #[arg(long, value_name = "NODE")]
         can_stop: Option<u64>,
     },
-    /// Collect what helps to find the cause of a problem: status, settings, metrics, and newest
-    /// warnings of all nodes. Without secrets and names of users, but with names of hosts. Needs
-    /// the role operator.
+    /// Collect troubleshooting data from all nodes: status, settings, metrics and recent warnings.
+    /// The bundle contains host names, but no secrets or user names. Needs the role operator.
     Bundle {
         /// The directory to create.
         #[arg(long, value_name = "DIR")]
@@ -82,19 +81,20 @@ pub enum ClusterCommand {
         #[arg(value_name = "NODE")]
         node: Option<u64>,
     },
-    /// Let each node check tokens and sessions by itself, or stop that.
+    /// Enable or disable checking tokens and sessions on each node without asking a quorum.
     #[command(subcommand)]
     LocalChecks(local_checks::LocalChecksCommand),
     /// Write a checkpoint on the node at the endpoint now.
     Checkpoint {
-        /// Also write a base file, and remove older files with the data of erased subjects.
+        /// Also write a full snapshot (base) file, and remove older files that still contain data
+        /// of erased subjects.
         #[arg(long)]
         base: bool,
     },
-    /// Revert the last jump of the cluster's clock. For hosts that had wrong clocks when the
-    /// cluster started after a stop. Log-ins that seem to have expired are valid again, all of them
-    /// if you do this within ten minutes. If the hosts' clocks are corrected by then, this happens
-    /// automatically.
+    /// Revert the last jump of the cluster's clock. Use this if the hosts' clocks were wrong when
+    /// the cluster restarted. Logins that expired because of the jump become valid again: all of
+    /// them, if you do this within ten minutes. If the hosts' clocks are corrected within that
+    /// time, the jump is reverted automatically.
     SetClockBack,
 }
 

@@ -68,22 +68,21 @@ pub async fn run(args: HealthArgs, format: Format) -> anyhow::Result<Exit> {
 }
 
 /// Enables TLS on `connection` if the local node's settings require it, and expects a host name
-/// from the node's own certificate. Does nothing if the user has given TLS flags. `setting` reads
-/// an environment variable.
+/// from the node's own certificate. Does nothing if the user has given TLS flags.
 fn apply_node_tls(
     connection: &mut Connection,
-    setting: impl Fn(&str) -> Option<String>,
+    read_env_var: impl Fn(&str) -> Option<String>,
 ) -> anyhow::Result<()> {
     let Connection { tls, tls_ca, tls_cert, tls_name, .. } = &*connection;
     let has_tls_flags = *tls || tls_ca.is_some() || tls_cert.is_some() || tls_name.is_some();
-    if has_tls_flags || setting("JETON_CLIENT_TLS").as_deref() != Some("require") {
+    if has_tls_flags || read_env_var("JETON_CLIENT_TLS").as_deref() != Some("require") {
         return Ok(());
     }
 
-    let file = |name| setting(name).filter(|file| !file.is_empty());
+    let path_from_env = |name| read_env_var(name).filter(|file| !file.is_empty());
     connection.tls = true;
-    connection.tls_ca = file("JETON_CLIENT_TLS_AUTHORITIES").map(PathBuf::from);
-    if let Some(certificate) = file("JETON_CLIENT_TLS_CERTIFICATE") {
+    connection.tls_ca = path_from_env("JETON_CLIENT_TLS_AUTHORITIES").map(PathBuf::from);
+    if let Some(certificate) = path_from_env("JETON_CLIENT_TLS_CERTIFICATE") {
         // Choose the TLS server name from the names in the node's certificate. It must be a
         // concrete host name, so skip URIs, and replace a wildcard with an arbitrary label.
         let mut names = jeton_pki::read_names(Path::new(&certificate))?.into_iter();

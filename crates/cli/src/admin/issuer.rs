@@ -24,7 +24,7 @@ pub enum IssuerCommand {
         /// The tenant.
         #[arg(long, value_name = "NAME", env = "JETON_TENANT", default_value = "default")]
         tenant: String,
-        /// The URL under which others reach the HTTP port of the nodes, if it differs.
+        /// The public URL of the nodes' HTTP port, if it differs from the issuer's URL.
         #[arg(long = "endpoints", value_name = "URL")]
         reached_at: Option<String>,
         /// The key that signs.
@@ -59,10 +59,10 @@ pub struct KeyArgs {
     /// Sign with this key (PEM: RSA, P-256, P-384 or Ed25519), instead of a generated one.
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
-    /// The `kid` of that key, if others use it with one. Default: its thumbprint.
+    /// The `kid` of the key in `--key`, if it already has one. Default: its thumbprint.
     #[arg(long, value_name = "KID", requires = "key")]
     key_id: Option<String>,
-    /// RS256, PS256, ES256, ES384 or EdDSA. Default: what the key is for, else RS256.
+    /// RS256, PS256, ES256, ES384 or EdDSA. Default: the algorithm that fits the key, else RS256.
     #[arg(long, value_name = "NAME", default_value = "")]
     algorithm: String,
 }
@@ -114,9 +114,9 @@ fn with_key(change: IssuerChange, key_args: KeyArgs) -> anyhow::Result<IssuerCha
 fn printout(issuer: Issuer) -> Printout {
     let now = time::now().0;
     let key_descriptions = issuer.keys.iter().map(|key| {
-        let from = key.signs_from.0;
-        if from > now {
-            format!("{} (signs in {})", key.id, duration::format_rounded(from - now))
+        let signs_from_ms = key.signs_from.0;
+        if signs_from_ms > now {
+            format!("{} (signs in {})", key.id, duration::format_rounded(signs_from_ms - now))
         } else if let Some(ends_at) = key.ends_at
             && ends_at.0 > now
         {

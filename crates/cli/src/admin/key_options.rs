@@ -17,7 +17,8 @@ pub struct KeyOptions {
     /// The lifetime of the new key or secret. Default: unlimited.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     lifetime: Option<Duration>,
-    /// Let the existing ones expire after this time, which leaves time to replace them.
+    /// Expire the existing keys or secrets after this time, so that callers can switch to the new
+    /// one.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     others_end_in: Option<Duration>,
     /// Write the key or secret to this file, readable by its owner only, instead of standard
@@ -52,13 +53,13 @@ impl KeyOptions {
 /// the file only if the key has certainly not been registered.
 pub async fn store_then_register<T>(
     file: Option<&Path>,
-    text: &str,
+    plaintext: &str,
     registration: impl Future<Output = Result<T, jeton_client::Error>>,
 ) -> anyhow::Result<T> {
     if let Some(path) = file {
         let advice = "choose another file, or remove it";
         let may_overwrite = false;
-        jeton_pki::write(path, &format!("{text}\n"), may_overwrite, advice)?;
+        jeton_pki::write(path, &format!("{plaintext}\n"), may_overwrite, advice)?;
     }
 
     let result = registration.await;
@@ -75,44 +76,44 @@ pub async fn store_then_register<T>(
 }
 
 /// Adds a new API key or client secret to `owner_printout`, the printout of its identity or OAuth
-/// client. The new key is the last of `keys`. The printout shows either the key's `text`, which
+/// client. The new key is the last of `keys`. The printout shows either its `plaintext`, which
 /// can't be retrieved later, or the path of the `file` that contains the key.
 pub fn add_new_key(
     owner_printout: Printout,
     keys: &[HeldKey],
     label: &'static str,
-    text: Option<&str>,
+    plaintext: Option<&str>,
     file: Option<&Path>,
 ) -> Printout {
     owner_printout
         .field("number", keys.last().map_or(0, |key| key.number))
-        .field_if(label, text)
+        .field_if(label, plaintext)
         .field_if("file", file.map(|file| file.display().to_string()))
-        .notes(text.map(|_| "\nIt is not shown again."))
+        .notes(plaintext.map(|_| "\nIt is not shown again."))
 }
 
 /// Formats the keys' metadata as JSON.
 pub fn list(keys: &[HeldKey]) -> Json {
-    let key = |key: &HeldKey| {
+    let format_key = |key: &HeldKey| {
         Printout::default()
             .json("number", key.number)
             .json("made_at_unix_ms", key.made_at.0)
             .json("ends_at_unix_ms", key.ends_at.map(|ends_at| ends_at.0))
     };
-    keys.iter().map(key).collect()
+    keys.iter().map(format_key).collect()
 }
 
 /// Formats the keys' numbers and expiries for a table cell.
 pub fn describe_keys(keys: &[HeldKey]) -> String {
     let now = now().0;
-    let key = |key: &HeldKey| match key.ends_at {
+    let format_key = |key: &HeldKey| match key.ends_at {
         None => key.number.to_string(),
         Some(ends_at) if ends_at.0 <= now => format!("{} (ended)", key.number),
         Some(ends_at) => {
             format!("{} (ends in {})", key.number, duration::format_rounded(ends_at.0 - now))
         }
     };
-    keys.iter().map(key).collect::<Vec<_>>().join(", ")
+    keys.iter().map(format_key).collect::<Vec<_>>().join(", ")
 }
 
 fn add_duration(now: UnixMs, duration: Duration) -> UnixMs {

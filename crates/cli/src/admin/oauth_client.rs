@@ -29,15 +29,14 @@ pub enum OauthClientCommand {
         /// The client.
         #[command(flatten)]
         client_args: ClientArgs,
-        /// The client can't keep a secret, like an app. It may revoke its own tokens.
+        /// The client has no secret, like a mobile or browser app. It may revoke its own tokens.
         #[arg(long, conflicts_with_all = ["audience", "confidential"])]
         public: bool,
-        /// The client has a secret, and may ask about all types of tokens. The default for new
+        /// The client has a secret, and may introspect all types of tokens. The default for new
         /// clients.
         #[arg(long, conflicts_with = "audience")]
         confidential: bool,
-        /// The client is a resource server, and its access tokens name this in `aud`. It gets no
-        /// answers about others.
+        /// The client is a resource server. It may introspect only access tokens with this `aud`.
         #[arg(long, value_name = "AUDIENCE", value_parser = parse_trimmed)]
         audience: Option<String>,
         /// Which tokens the client may revoke: own, any or none. Default for a new client: own.
@@ -110,6 +109,7 @@ fn parse_trimmed(text: &str) -> Result<String, String> {
     Ok(text.trim().to_owned())
 }
 
+/// Parses whose tokens a client may revoke or introspect.
 fn parse_reach(text: &str) -> Result<OauthReach, String> {
     OauthReach::named(text).ok_or_else(|| "write own, any or none".to_owned())
 }
@@ -180,10 +180,10 @@ pub async fn run(args: ClusterScoped<OauthClientCommand>, format: Format) -> Res
         }
         OauthClientCommand::Delete { client_args } => {
             let client = get_client(&admin, &client_args, timeout).await?;
-            let streams = admin.remove_oauth_client_with_streams(&client, timeout).await?;
+            let orphaned_streams = admin.remove_oauth_client_with_streams(&client, timeout).await?;
             let removal_printout = Printout::result("REMOVED").field("client", client_args.id);
             let removal_printout = removal_printout.field("tenant", client_args.tenant);
-            format.print(&removal_printout.and(released_streams::printout(streams)))?;
+            format.print(&removal_printout.and(released_streams::printout(orphaned_streams)))?;
         }
         OauthClientCommand::Secret { command } => {
             run_secret_command(&admin, command, timeout, format).await?

@@ -91,12 +91,12 @@ pub fn run(args: &PkiArgs, format: Format) -> anyhow::Result<Exit> {
         }
         PkiCommand::Authority { dir, name, lifetime } => {
             let (_, issued) = Authority::new(name, *lifetime)?;
-            let advice = "an authority exists there; to create another, name another directory";
+            let advice_if_file_exists = "an authority exists there; to create another, name another directory";
             let certificate = dir.join(CA_CERTIFICATE_FILE);
             let key = dir.join(CA_KEY_FILE);
             let may_overwrite = false;
-            jeton_pki::write(&key, &issued.key, may_overwrite, advice)?;
-            jeton_pki::write(&certificate, &issued.certificate, may_overwrite, advice)?;
+            jeton_pki::write(&key, &issued.key, may_overwrite, advice_if_file_exists)?;
+            jeton_pki::write(&certificate, &issued.certificate, may_overwrite, advice_if_file_exists)?;
             printout(vec![name.clone()], &certificate, &key, None, issued.ends_at_unix_ms)
         }
         PkiCommand::Node(certificate_args) => {
@@ -128,13 +128,13 @@ impl CertificateArgs {
         }
 
         let issued_certificate = authority.issue(purpose, &names, self.lifetime)?;
-        let advice = "add --renew to replace it, or name another directory";
-        jeton_pki::write(&output_path(KEY_FILE), &issued_certificate.key, self.renew, advice)?;
+        let advice_if_file_exists = "add --renew to replace it, or name another directory";
+        jeton_pki::write(&output_path(KEY_FILE), &issued_certificate.key, self.renew, advice_if_file_exists)?;
         jeton_pki::write(
             &output_path(CERTIFICATE_FILE),
             &issued_certificate.certificate,
             self.renew,
-            advice,
+            advice_if_file_exists,
         )?;
 
         // Add the authority's certificate to ca.pem instead of replacing the file. If the authority
@@ -144,13 +144,13 @@ impl CertificateArgs {
         if !existing_bundle.contains(authority.certificate().trim()) {
             let bundle = format!("{}{existing_bundle}", authority.certificate());
             let may_overwrite = true;
-            jeton_pki::write(&ca_bundle_path, &bundle, may_overwrite, advice)?;
+            jeton_pki::write(&ca_bundle_path, &bundle, may_overwrite, advice_if_file_exists)?;
         }
 
         let certificate = output_path(CERTIFICATE_FILE);
         let key = output_path(KEY_FILE);
-        let ends_at = issued_certificate.ends_at_unix_ms;
-        Ok(printout(names, &certificate, &key, Some(&ca_bundle_path), ends_at))
+        let expires_at_unix_ms = issued_certificate.ends_at_unix_ms;
+        Ok(printout(names, &certificate, &key, Some(&ca_bundle_path), expires_at_unix_ms))
     }
 }
 
@@ -163,14 +163,14 @@ fn printout(
     names: Vec<String>,
     certificate: &Path,
     key: &Path,
-    authorities: Option<&Path>,
+    ca_bundle: Option<&Path>,
     ends_at_unix_ms: u64,
 ) -> Printout {
     Printout::default()
         .field("names", names)
         .field("certificate", display_path(certificate))
         .field("key", display_path(key))
-        .field_if("authorities", authorities.map(display_path))
+        .field_if("authorities", ca_bundle.map(display_path))
         .time("ends_at_unix_ms", "ends at", ends_at_unix_ms)
         .ordered(["names", "certificate", "key", "ends at"])
 }

@@ -10,8 +10,8 @@ use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, Printout, duration, or_dash};
 
 const NOTES: &str = "\
-A flag wins over a variable, and a variable wins over a profile. With --profile, no variable of the
-connection counts. The default profile is used only for its own endpoints.
+Flags override environment variables, which override the profile. With --profile, the connection's
+environment variables are ignored. The default profile is used only for its own endpoints.
 
 Profiles are in ~/.config/jeton/profiles.json, or below XDG_CONFIG_HOME. That file names the files
 of your keys, but contains no key.";

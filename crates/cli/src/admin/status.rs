@@ -54,8 +54,8 @@ pub async fn run(args: StatusArgs, format: Format) -> Result<Exit> {
         let text = format.render_for(&report, Screen::detect(io::stdout()))?;
         // The escape sequences move the cursor to the top and clear the screen.
         let text = if should_redraw { format!("\x1b[H\x1b[J{text}") } else { text };
-        let has_reader = output::write(&text)?;
-        if !has_reader {
+        let is_stdout_open = output::write(&text)?;
+        if !is_stdout_open {
             return Ok(Exit::Ok);
         }
 
@@ -63,6 +63,8 @@ pub async fn run(args: StatusArgs, format: Format) -> Result<Exit> {
     }
 }
 
+/// Combines two responses: the status, which is what one node already knows, and the overview, for
+/// which that node queries all members.
 async fn fetch_report(admin: &Admin, timeout: Duration) -> Result<Printout> {
     let status = admin.status(timeout).await?;
 
@@ -72,8 +74,8 @@ async fn fetch_report(admin: &Admin, timeout: Duration) -> Result<Printout> {
         Ok(overview) => {
             // If a member didn't respond, the overview request was delayed by waiting for that
             // member. An election may have finished in the meantime, so fetch the status again.
-            let has_waited = overview.members.iter().any(|member| !member.counted);
-            let status = if has_waited { admin.status(timeout).await? } else { status };
+            let has_unresponsive_member = overview.members.iter().any(|member| !member.counted);
+            let status = if has_unresponsive_member { admin.status(timeout).await? } else { status };
             overview_printout(&status, &overview).and(status::printout(status).json_only())
         }
         Err(_) => status::printout(status),
@@ -126,10 +128,10 @@ fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
 
     let problems =
         status.problems.iter().map(|problem| ProblemReport::from(problem.clone()).sentence());
-    let unreported_notes = unreported_silence_notes(status, overview);
-    // The tolerance doesn't reflect these members yet.
+    let unresponsive_notes = newly_unresponsive_notes(status, overview);
+    // Omit the failure tolerance if it doesn't account for an unresponsive member yet.
     let tolerance_note =
-        if unreported_notes.is_empty() { status::tolerance_note(status) } else { None };
+        if unresponsive_notes.is_empty() { status::tolerance_note(status) } else { None };
 
     let has_leader = status.members.iter().any(|member| member.leader);
     let is_electing = !has_leader && status.problems.is_empty();
@@ -144,7 +146,7 @@ fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
     member_table(status, overview)
         .note(format!("\n{}", overview.summary))
         .notes(tolerance_note)
-        .notes(unreported_notes)
+        .notes(unresponsive_notes)
         .notes(election_note)
         .notes(active_logins_note(overview))
         .notes(traffic)
@@ -160,7 +162,7 @@ fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
 
 /// Returns a note for each member that `overview` shows as unresponsive, but `status` doesn't yet.
 /// The status reports such a member only after a few seconds.
-fn unreported_silence_notes(status: &ClusterStatus, overview: &Overview) -> Vec<String> {
+fn newly_unresponsive_notes(status: &ClusterStatus, overview: &Overview) -> Vec<String> {
     let mut notes = Vec::new();
     for member in &overview.members {
         let id = member.node_id;

@@ -53,7 +53,8 @@ pub enum StreamCommand {
         #[arg(long, value_name = "VARIABLE", requires = "push")]
         authorization_from: Option<String>,
     },
-    /// Send all refused events again at once. Otherwise this happens within an hour.
+    /// Resend the events that the receiver has refused, without waiting up to an hour for the next
+    /// automatic retry.
     Retry {
         /// The stream's name.
         #[arg(value_name = "STREAM")]
@@ -111,11 +112,11 @@ impl DeliveryArgs {
 /// Whether a stream delivers events.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum DeliveryStatus {
-    /// As soon as something happens.
+    /// Deliver events as they happen.
     Enabled,
-    /// Later. The stream's place is kept for a day.
+    /// Hold events back. The stream can resume where it stopped for up to a day.
     Paused,
-    /// Not at all.
+    /// Deliver no events.
     Disabled,
 }
 
@@ -178,7 +179,7 @@ pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::R
             };
 
             let authorization = match authorization_from {
-                Some(name) => read_variable(&name)?,
+                Some(name) => read_env_var(&name)?,
                 None => String::new(),
             };
             format.print(&printout(admin.set_stream(&stream, &authorization, timeout).await?))?;
@@ -204,7 +205,7 @@ pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::R
     Ok(Exit::Ok)
 }
 
-fn read_variable(name: &str) -> anyhow::Result<String> {
+fn read_env_var(name: &str) -> anyhow::Result<String> {
     std::env::var(name).map_err(|_| {
         UsageError::error(format!("the environment variable {name} is not set, or not text"))
     })
@@ -264,6 +265,7 @@ fn printout(stream: Stream) -> Printout {
         .json("owner", stream.owner)
         .json_if("pairwise", stream.pairwise)
         .json_if("opaque_subjects", stream.opaque_subjects)
+        // The log position up to which the receiver has acknowledged events.
         .json("heard_position", stream.heard.to_string())
         .json("heard_at_unix_ms", stream.heard_at.0)
         .json_if("behind_since_unix_ms", behind_since)

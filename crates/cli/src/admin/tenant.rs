@@ -80,27 +80,26 @@ pub enum TenantCommand {
 /// The limits and defaults of a tenant.
 #[derive(Debug, Default, Args)]
 pub struct SettingsFlags {
-    /// How long a spent token is still answered with its successor, for families without a grace of
-    /// their own. Default 30s, at most 1h.
+    /// The default grace period: how long presenting an already rotated token returns the same
+    /// successor, instead of counting as reuse. Default 30s, at most 1h.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub grace: Option<Duration>,
-    /// Whether that grace also lasts until the successor is first used, for new families. Default
-    /// false.
+    /// Extend the grace period of new families until the successor is first used. Default false.
     #[arg(long, value_name = "BOOL")]
     pub grace_until_used: Option<bool>,
-    /// Longest absolute lifetime of a family. Default and most 400d.
+    /// Longest absolute lifetime of a token family. Default and maximum: 400d.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub lifetime_max: Option<Duration>,
-    /// When a family ends if it isn't rotated before, unless it has its own value. Default 30d.
+    /// The default idle timeout: a family expires if it isn't rotated for this long. Default 30d.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub idle: Option<Duration>,
-    /// Longest access token that this tenant issues. Default 24h, at most 30d.
+    /// Longest lifetime of an access token that this tenant issues. Default 24h, at most 30d.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub access_ttl_max: Option<Duration>,
     /// How many rotations of one family are allowed at once. Default 16.
     #[arg(long, value_name = "COUNT")]
     pub rotation_burst: Option<u32>,
-    /// How many rotations of one family per second are allowed permanently. Default 1; 0: no limit.
+    /// The sustained rate limit for rotations of one family, per second. Default 1; 0: no limit.
     #[arg(long, value_name = "COUNT")]
     pub rotations_per_s: Option<u32>,
     /// Shadow mode: reuse is reported, but revokes nothing. Default false.
@@ -110,7 +109,7 @@ pub struct SettingsFlags {
     /// rejected. Default 0: none.
     #[arg(long, value_name = "COUNT")]
     pub families_max_soft: Option<u64>,
-    /// How many generations behind its newest token a new family of opaque tokens remembers.
+    /// How many earlier tokens a new family of opaque tokens remembers, to detect their reuse.
     /// Default 4096; 16 to 65536.
     #[arg(long, value_name = "COUNT")]
     pub ancestors_max: Option<u32>,

@@ -8,14 +8,14 @@ use crate::completions::script;
 
 #[test]
 fn every_shell_completes_every_command_and_flag() {
-    fn visit(command: &clap::Command, script: &str, path: &str, levels: usize) {
+    fn assert_script_covers(command: &clap::Command, script: &str, path: &str, remaining_depth: usize) {
         let path = format!("{path} {}", command.get_name());
         assert!(script.contains(command.get_name()), "{path} is missing");
         for flag in command.get_arguments().filter_map(clap::Arg::get_long) {
             assert!(script.contains(flag), "{path} --{flag} is missing");
         }
-        if let Some(levels) = levels.checked_sub(1) {
-            command.get_subcommands().for_each(|sub| visit(sub, script, &path, levels));
+        if let Some(remaining_depth) = remaining_depth.checked_sub(1) {
+            command.get_subcommands().for_each(|sub| assert_script_covers(sub, script, &path, remaining_depth));
         }
     }
 
@@ -23,6 +23,6 @@ fn every_shell_completes_every_command_and_flag() {
         let script = String::from_utf8(script(*shell, Cli::command())).unwrap();
         // The generator for fish supports only two levels of commands.
         let max_depth = if *shell == Shell::Fish { 2 } else { usize::MAX };
-        visit(&Cli::command(), &script, &shell.to_string(), max_depth);
+        assert_script_covers(&Cli::command(), &script, &shell.to_string(), max_depth);
     }
 }

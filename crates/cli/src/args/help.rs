@@ -25,6 +25,9 @@ pub(super) const GROUPS: [(&str, &str); 6] = [
 /// The commands whose first example appears at the end of the top-level help.
 const FEATURED_COMMANDS: [&str; 4] = ["dev", "token create", "why", "revoke"];
 
+/// The maximum number of examples in the help of a command that has subcommands.
+const SUBCOMMAND_EXAMPLES_MAX: usize = 4;
+
 /// Builds the root command with its styled help.
 pub fn command() -> Command {
     let styles = Styles::plain().header(STRONG).usage(STRONG).literal(LITERAL);
@@ -37,6 +40,8 @@ pub fn command() -> Command {
     let examples =
         render_examples(FEATURED_COMMANDS.iter().filter_map(|path| find_examples(path).next()));
 
+    // `{STRONG}` turns a style on, and `{STRONG:#}` resets it. Doubled braces are clap's
+    // placeholders.
     root.help_template(format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{groups}{STRONG}Options:{STRONG:#}\n\
          {{options}}{{after-help}}"
@@ -110,7 +115,7 @@ fn with_examples(command: Command, parent: &str) -> Command {
     let path = format!("{parent}{}", command.get_name());
     let first_example = |sub: &Command| find_examples(&format!("{path} {}", sub.get_name())).next();
     let mut text = if command.has_subcommands() {
-        render_examples(command.get_subcommands().filter_map(first_example).take(4))
+        render_examples(command.get_subcommands().filter_map(first_example).take(SUBCOMMAND_EXAMPLES_MAX))
     } else {
         render_examples(find_examples(&path))
     };

@@ -27,8 +27,8 @@ pub struct CheckArgs {
     /// The tenant.
     #[command(flatten)]
     pub tenant: TenantFlag,
-    /// Accept an answer that is up to this old, at most 1m. Default: the answer reflects everything
-    /// that was acknowledged before.
+    /// Accept a result that is stale by up to this long, at most 1m. Default: the result reflects
+    /// every acknowledged write.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub max_age: Option<Duration>,
     /// The access token's claims.
@@ -58,7 +58,7 @@ pub struct ClaimArgs {
     /// The token's family: 32 hexadecimal digits.
     #[arg(long, value_name = "FAMILY", value_parser = family_id)]
     pub family: Option<FamilyId>,
-    /// The token's `jpos` claim: position of the reply that it was made from.
+    /// The token's `jpos` claim: the log position in the response on which the token was issued.
     #[arg(long)]
     pub position: Option<u64>,
     /// The token's `iat` claim: Unix seconds, milliseconds, or RFC 3339.
@@ -95,7 +95,7 @@ pub async fn run(args: CheckArgs, format: Format) -> anyhow::Result<Exit> {
     Ok(if access == Access::Active { Exit::Ok } else { Exit::Refused })
 }
 
-/// Formats the result of an access check as of `position`.
+/// Formats the result of an access check that reflects the log up to `position`.
 fn printout(access: Access, position: Position) -> Printout {
     let printout = match access {
         Access::Denied(denied) => {

@@ -27,7 +27,7 @@ use jeton_cli_base::with;
 pub enum FamilyCommand {
     /// List the logins of a user, client, device, session or grant.
     List(list::ListArgs),
-    /// Count such logins.
+    /// Count the logins of a user, client, device, session or grant.
     Count(list::FilterArgs),
     /// Show a family, whether it is active, revoked or expired.
     #[command(alias = "get")]
@@ -50,17 +50,19 @@ pub struct CreateArgs {
     /// The device that the token is for.
     #[arg(long, value_name = "ID")]
     pub device: Option<String>,
-    /// How long a spent token is still answered with its successor. Default: the tenant's.
+    /// The grace period: how long presenting an already rotated token returns the same successor,
+    /// instead of counting as reuse. Default: the tenant's.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub grace: Option<std::time::Duration>,
-    /// After that time, still answer the last spent token until its successor is first used. For
-    /// apps that may be killed before they receive an answer. Bind such families to a key.
+    /// Extend the grace period of the last rotated token until its successor is first used. For
+    /// apps that may be killed before they receive a response. Bind such families to a key.
     #[arg(long)]
     pub grace_until_used: bool,
-    /// When the family ends at the latest. Default: the tenant's maximum.
+    /// The family's absolute lifetime. Default: the tenant's maximum.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub lifetime: Option<std::time::Duration>,
-    /// When the family ends if it isn't rotated before. Default: the tenant's.
+    /// The idle timeout: the family expires if it isn't rotated for this long. Default: the
+    /// tenant's.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub idle: Option<std::time::Duration>,
     /// The session to bind the family to; the family ends with it at the latest. Default: none.
@@ -81,7 +83,7 @@ pub struct CreateArgs {
     /// An attribute of your own; may be repeated, up to 16 times.
     #[arg(long = "attribute", value_name = "NAME=VALUE", value_parser = pair)]
     pub attributes: Vec<(String, String)>,
-    /// Use opaque tokens, which an authorization server mints. This command does it in its place.
+    /// Use opaque tokens. Normally your authorization server generates them; here the command does.
     #[arg(long)]
     pub opaque: bool,
     /// Limit the active families of the subject (or of subject and client) to this number: 1 to
@@ -94,8 +96,8 @@ pub struct CreateArgs {
     /// What happens at the cap.
     #[arg(long, value_enum, value_name = "POLICY", default_value_t, requires = "cap")]
     pub cap_policy: CapPolicyFlag,
-    /// The code to exchange for the family; both happen in the same command, or neither does. Give
-    /// the code's text, `hex:` and its digest, or `-` to read it from standard input.
+    /// An authorization code to consume atomically with the creation of the family. Give the code's
+    /// text, `hex:` and its digest, or `-` to read it from standard input.
     #[arg(long, value_name = "KEY", value_parser = KeyArg::parse)]
     pub code: Option<KeyArg>,
     /// The kind of records that contains the codes.

@@ -1,5 +1,5 @@
 //! `jeton lock`: distributed locks for scripts and operators. A lock is a lease, which expires
-//! unless it is renewed.
+//! unless it is renewed. Each lease has a fencing token (fence) that is larger than all before it.
 
 pub mod guard;
 mod list;
@@ -81,7 +81,7 @@ pub struct LeaseArgs {
     /// The holder's name, as `lock acquire` printed it.
     #[arg(long, value_name = "NAME")]
     pub holder: String,
-    /// The fence, as `lock acquire` printed it.
+    /// The fencing token, as `lock acquire` printed it.
     #[arg(long, value_name = "NUMBER")]
     pub fence: u64,
 }
@@ -92,8 +92,8 @@ pub struct RunArgs {
     /// The options for acquiring the lock.
     #[command(flatten)]
     pub acquire: AcquireArgs,
-    /// How long the command has between SIGTERM and SIGKILL. If the lease can't be renewed: at most
-    /// a third of its duration, before it ends.
+    /// The delay between SIGTERM and SIGKILL. If the lease can't be renewed, the delay is capped at
+    /// a third of the ttl, so that the command is gone before the lease expires.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "5s")]
     pub kill_after: Duration,
     /// The command and its arguments, after `--`.
@@ -205,10 +205,10 @@ async fn run_with_lease(
     format: Format,
 ) -> Result<Exit> {
     let mut signals = UnixSignals::termination()?;
-    let variables = [(FENCE_VAR, lease.fence().to_string()), (LOCK_VAR, run.acquire.lock.clone())];
+    let env_vars = [(FENCE_VAR, lease.fence().to_string()), (LOCK_VAR, run.acquire.lock.clone())];
     let kill_after = run.kill_after;
     let ttl = run.acquire.ttl;
-    let mut command = GuardedCommand::start(&run.command, variables, kill_after, ttl, format)?;
+    let mut command = GuardedCommand::start(&run.command, env_vars, kill_after, ttl, format)?;
 
     let mut is_lease_lost = false;
     let exit_status = loop {

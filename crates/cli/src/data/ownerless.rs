@@ -1,4 +1,4 @@
-//! Warns that a command can't reach the logins whose owner the cluster doesn't know.
+//! Warns about logins that are stored without a user, which commands that select by user miss.
 
 use std::time::Duration;
 
@@ -15,7 +15,9 @@ pub async fn warning(
     timeout: Duration,
 ) -> Printout {
     let subject = subject.unwrap_or_default();
-    match admin.list_logins(tenant, subject, LoginKind::Family, "", timeout).await {
+    let first_page_token = "";
+    // The listing is requested only for the warning text in its `ownerless` field.
+    match admin.list_logins(tenant, subject, LoginKind::Family, first_page_token, timeout).await {
         Ok(page) if !page.ownerless.is_empty() => {
             Printout::default().json("ownerless", page.ownerless.as_str()).note(page.ownerless)
         }

@@ -1,4 +1,5 @@
-//! `jeton record`: reads and writes records, such as authorization codes and consents.
+//! `jeton record`: reads and writes records, such as authorization codes and consents. A record is
+//! a key-value entry in a namespace called its kind. It may also have secondary (index) keys.
 
 use std::io::Read as _;
 use std::time::Duration;
@@ -42,16 +43,16 @@ pub enum RecordCommand {
     Update(UpdateArgs),
     /// Show a record.
     #[command(alias = "get")]
-    Show(GetArgs),
+    Show(ShowArgs),
     /// List the records that have an index key.
     Find(FindArgs),
-    /// Look up a record in a kind that counts misses.
+    /// Look up a record in a kind that limits failed look-ups.
     LookUp(LookUpArgs),
     /// Delete a record, or all that have an index key.
     Delete(DeleteArgs),
     /// Consume a record and print its value. Only one caller ever gets it.
     Consume(ConsumeArgs),
-    /// Check whether a proof is presented for the first time.
+    /// Detect the replay of a DPoP proof or client assertion.
     #[command(override_usage = "jeton record seen-once [OPTIONS] <KIND>\n         --issuer <ID> \
                                 --id <ID> --expires-at <TIME>")]
     SeenOnce(SeenOnceArgs),
@@ -85,7 +86,7 @@ pub struct RecordKeyArgs {
 
 /// The arguments of `jeton record show`.
 #[derive(Debug, Args)]
-pub struct GetArgs {
+pub struct ShowArgs {
     /// The record.
     #[command(flatten)]
     pub record: RecordKeyArgs,
@@ -115,8 +116,8 @@ pub struct UpdateArgs {
     /// Change the record only if it is still at this version.
     #[arg(long, value_name = "VERSION")]
     pub if_version: Option<u64>,
-    /// Change the record only if it was created at this position, as `record show` shows it.
-    /// Protects a later record under the same key.
+    /// Change the record only if it was created at this log position, as `record show` shows it.
+    /// This protects a record that was recreated under the same key.
     #[arg(long, value_name = "POSITION")]
     pub if_created: Option<u64>,
 }
@@ -130,8 +131,8 @@ pub struct PutArgs {
     /// The value, or `-` to read it from standard input; at most 256 KiB.
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub value: String,
-    /// The record's lifetime, at most 400d. Default: unlimited, which only records without roots
-    /// may have.
+    /// The record's lifetime, at most 400d. Default: unlimited, which is allowed only if the record
+    /// is not bound to an owner, such as a user or a session.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub lifetime: Option<Duration>,
     /// Fail if the record exists already.
@@ -140,8 +141,8 @@ pub struct PutArgs {
     /// Replace the record only if it is still at this version.
     #[arg(long, value_name = "VERSION")]
     pub if_version: Option<u64>,
-    /// Replace the record only if it was created at this position, as `record show` shows it.
-    /// Protects a later record under the same key.
+    /// Replace the record only if it was created at this log position, as `record show` shows it.
+    /// This protects a record that was recreated under the same key.
     #[arg(long, value_name = "POSITION", conflicts_with = "create_only")]
     pub if_created: Option<u64>,
     /// An additional key to find the record by; may be repeated, at most 8 times.
@@ -172,7 +173,8 @@ pub struct PutArgs {
     /// made apply to the new one, too, and the new one takes over its grant.
     #[arg(long, value_names = ["KIND", "KEY"], num_args = 2)]
     pub made_from: Vec<String>,
-    /// The record ends with this family, as a reference token must.
+    /// Bind the record to this token family, so that it ends when the family does. Reference access
+    /// tokens need this.
     #[arg(long, value_name = "FAMILY", value_parser = family_id)]
     pub family_root: Option<FamilyId>,
     /// The family that the record is about. The record doesn't end with it: see `--family-root`.
@@ -209,7 +211,7 @@ pub struct LookUpArgs {
     /// Treat the key as an index key.
     #[arg(long)]
     pub index: bool,
-    /// The session or address that asks, whose misses are counted.
+    /// The requester's session or address. Failed look-ups are limited per requester.
     #[arg(long, value_name = "WHO")]
     pub guesser: String,
 }
@@ -226,8 +228,8 @@ pub struct DeleteArgs {
     /// Delete the record only if it is still at this version.
     #[arg(long, value_name = "VERSION")]
     pub if_version: Option<u64>,
-    /// Delete the record only if it was created at this position, as `record show` shows it.
-    /// Protects a later record under the same key.
+    /// Delete the record only if it was created at this log position, as `record show` shows it.
+    /// This protects a record that was recreated under the same key.
     #[arg(long, value_name = "POSITION", conflicts_with = "if_version")]
     pub if_created: Option<u64>,
     /// Delete all records that have this index key, at once.
@@ -254,7 +256,7 @@ pub struct ConsumeArgs {
     /// Keep the value readable after the record was consumed.
     #[arg(long)]
     pub keep_value: bool,
-    /// The session or address that asks, in kinds that count misses.
+    /// The requester's session or address, if the kind limits failed look-ups.
     #[arg(long, value_name = "WHO")]
     pub guesser: Option<String>,
 }
@@ -274,7 +276,8 @@ pub struct SeenOnceArgs {
     /// When the proof expires (`exp`): Unix seconds, milliseconds, or RFC 3339.
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     pub expires_at: UnixMs,
-    /// When the proof was issued (`iat`). By this time, a restored cluster knows that it is new.
+    /// When the proof was issued (`iat`). It lets a cluster that was restored from a backup accept
+    /// proofs issued after the restore.
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     pub issued_at: Option<UnixMs>,
 }
@@ -306,7 +309,7 @@ async fn execute(args: TenantScoped<RecordCommand>, format: Format) -> Result<Ex
                 tenant.update_record(build_update(&update)?, timeout).await?,
             ))?;
         }
-        RecordCommand::Show(GetArgs { record: RecordKeyArgs { kind, key }, index }) => {
+        RecordCommand::Show(ShowArgs { record: RecordKeyArgs { kind, key }, index }) => {
             let key = key.digest()?;
             let consistency = Consistency::Linearizable;
             let read = if index {

@@ -26,7 +26,7 @@ pub enum RevocationCommand {
     List(list::ListArgs),
     /// Show the criteria, the time and the reason of a revocation.
     Show {
-        /// The position that `jeton revoke` printed.
+        /// The revocation's log position, as `jeton revoke` printed it.
         #[arg(value_name = "POSITION")]
         revocation: u64,
     },
@@ -94,6 +94,7 @@ fn printout(view: RevocationProgress) -> Printout {
         match_criteria.attributes.iter().map(|(name, value)| format!("attribute {name}={value}"));
     let criteria: Vec<String> = fields.chain(attributes).collect();
 
+    // A revocation by subject, client, device or session alone is a cutoff, which has no sweep.
     let state = match &view.sweep {
         None => "CUTOFF",
         Some(SweepProgress { done_at: None, .. }) => "SWEEPING",
@@ -117,20 +118,20 @@ fn printout(view: RevocationProgress) -> Printout {
 }
 
 fn sweep_printout(sweep: SweepProgress) -> Printout {
-    let SweepProgress { looked, rows_estimate, families, sessions, done_at } = sweep;
-    let estimate_suffix = if done_at.is_none() && looked < rows_estimate {
+    let SweepProgress { looked: rows_scanned, rows_estimate, families, sessions, done_at } = sweep;
+    let estimate_suffix = if done_at.is_none() && rows_scanned < rows_estimate {
         format!(" of about {rows_estimate}")
     } else {
         String::new()
     };
 
     let progress = Printout::default()
-        .row("looked at", format!("{looked} rows{estimate_suffix}"))
+        .row("looked at", format!("{rows_scanned} rows{estimate_suffix}"))
         .row(
             "marked",
             format!("{}, {}", format_count(families, "login"), format_count(sessions, "session")),
         )
-        .json("rows_looked_at", looked)
+        .json("rows_looked_at", rows_scanned)
         .json("rows_estimate", rows_estimate)
         .json("families_marked", families)
         .json("sessions_marked", sessions)

@@ -24,7 +24,7 @@ use jeton_cli_base::with;
 /// An earlier `--expires-at` is raised to this value. The flag's parser has already converted the
 /// time to milliseconds, but the client library would mistake such a small number for seconds, and
 /// reject it.
-const EXPIRY_MIN: UnixMs = UnixMs(1_000_000_000_000);
+const PLAUSIBLE_TIME_MIN: UnixMs = UnixMs(1_000_000_000_000);
 
 const NOTES: &str = "\
 All criteria must match. Logins that begin afterwards stay active.
@@ -54,15 +54,15 @@ pub struct RevokeArgs {
     /// What to revoke.
     #[command(flatten)]
     pub what: RevokeCriteria,
-    /// The reason, which events and refusals contain; at most 256 bytes.
+    /// The reason, included in events and error responses; at most 256 bytes.
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
     /// The access token's `exp` claim: Unix seconds, milliseconds, or RFC 3339. Default: that of
     /// the longest access token that the tenant could issue now.
     #[arg(long, value_name = "TIME", value_parser = time::parse, requires = "jti")]
     pub expires_at: Option<UnixMs>,
-    /// Spare this family, if it is active and its session stays: 32 hexadecimal digits. May be
-    /// repeated.
+    /// Exempt this family: 32 hexadecimal digits. It must be active, and its session must not be
+    /// revoked. May be repeated.
     #[arg(long, value_name = "FAMILY", value_parser = family_id)]
     #[arg(conflicts_with_all = ["family", "jti"])]
     pub except_family: Vec<FamilyId>,
@@ -121,9 +121,9 @@ pub struct RevokeCriteria {
     #[arg(conflicts_with_all = ["subject", "client", "device", "session", "family", "jti"])]
     #[arg(conflicts_with_all = ["region", "ip", "attribute", "created_before"])]
     pub grant: Option<String>,
-    /// Every login of the tenant. The adapters' registered clients, consents, lockouts and used
-    /// proofs stay. Your own records that expire end, even consents, unless their kind is declared
-    /// with `--logins false`.
+    /// Every login of the tenant. Keeps the registered clients, consents, lockouts and used proofs
+    /// that Jeton's framework adapters store. Your own records with an expiry are revoked, even
+    /// consents, unless their kind is declared with `--logins false`.
     #[arg(long, conflicts_with = "tenant_wide")]
     #[arg(conflicts_with_all = ["subject", "client", "device", "session", "family", "jti"])]
     #[arg(conflicts_with_all = ["region", "ip", "attribute", "created_before", "grant"])]
@@ -183,7 +183,7 @@ fn parse_attribute(text: &str) -> Result<(String, String), String> {
 /// Rejects criteria that would silently revoke less than intended: a `--created-before` that is
 /// decades ago, or two different values for one attribute.
 pub fn validate_criteria(criteria: &RevokeCriteria) -> anyhow::Result<()> {
-    if criteria.created_before.is_some_and(|before| before < EXPIRY_MIN) {
+    if criteria.created_before.is_some_and(|before| before < PLAUSIBLE_TIME_MIN) {
         let message = "--created-before is decades ago: give a time like 2030-01-31T12:00:00Z";
         return Err(UsageError::error(message));
     }
@@ -214,7 +214,7 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
     let (mut printout, position, note) = if let Some(family) = args.what.family {
         outcome_parts(tenant.revoke_family(family, args.reason.as_deref(), timeout).await?)
     } else if let (Some(jti), Some(client)) = (&args.what.jti, &args.what.client) {
-        let expires_at = args.expires_at.map(|at| at.max(EXPIRY_MIN));
+        let expires_at = args.expires_at.map(|at| at.max(PLAUSIBLE_TIME_MIN));
         outcome_parts(tenant.revoke_access_token(jti, client, expires_at, timeout).await?)
     } else if args.dry_run {
         let counts = tenant.count_all_matching(&build_revocation(&args), timeout).await?;
@@ -231,7 +231,7 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
     } else {
         let (revoked, counts) =
             tenant.revoke_and_count_all(build_revocation(&args), timeout).await?;
-        let RevokedMatching { revocation, predicate, kept: except, .. } = revoked;
+        let RevokedMatching { revocation, predicate, kept: applied_exceptions, .. } = revoked;
         let printout = Printout::result("REVOKED")
             .field("position", revocation.to_string())
             // True if the revocation is a predicate, whose matching rows a background sweep marks
@@ -239,8 +239,8 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
             .json("predicate", predicate)
             .and(counts.map(matches_printout).unwrap_or_default())
             .and(scope_printout(&args))
-            .and(exceptions_printout(&except))
-            .rows(unapplied_exceptions(&args, &except).map(|id| ("not kept", id)));
+            .and(exceptions_printout(&applied_exceptions))
+            .rows(unapplied_exceptions(&args, &applied_exceptions).map(|id| ("not kept", id)));
 
         if counts.as_ref().is_some_and(matches_nothing) {
             (printout.at_terminal("result", "NOTHING TO END"), revocation, &*no_match_note)
@@ -259,7 +259,8 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// Warns of logins without an owner, unless the revocation ends them too, or names a single login.
+/// Warns that logins stored without a user may escape the revocation. Returns an empty printout if
+/// the revocation covers all users, or names a single login.
 async fn ownerless_warning(admin: &Admin, args: &RevokeArgs) -> Printout {
     let what = &args.what;
     let names_one_login = what.family.is_some()
@@ -291,6 +292,7 @@ fn scope_printout(args: &RevokeArgs) -> Printout {
 /// the reason of a revocation.
 pub fn build_revocation(args: &RevokeArgs) -> Cut {
     let criteria = &args.what;
+    // Start with the widest scope. Each criterion below narrows it.
     let base_scope = if let Some(grant) = &criteria.grant {
         Cut::of_grant(grant)
     } else if criteria.all_users {
@@ -413,13 +415,13 @@ fn matches_printout(count: FullMatchCount) -> Printout {
 
 /// Returns the ids from `--except-family` and `--except-session` that the cluster did not exempt
 /// from the revocation.
-fn unapplied_exceptions(args: &RevokeArgs, kept: &Except) -> impl Iterator<Item = String> {
-    let unmatched_families =
-        args.except_family.iter().filter(|family| !kept.families.contains(family));
-    let is_session_exempt = |id: &str| kept.sessions.iter().any(|session| session.as_str() == id);
-    let unmatched_sessions =
+fn unapplied_exceptions(args: &RevokeArgs, applied: &Except) -> impl Iterator<Item = String> {
+    let unapplied_families =
+        args.except_family.iter().filter(|family| !applied.families.contains(family));
+    let is_session_exempt = |id: &str| applied.sessions.iter().any(|session| session.as_str() == id);
+    let unapplied_sessions =
         args.except_session.iter().filter(move |session| !is_session_exempt(session));
-    unmatched_families.map(ToString::to_string).chain(unmatched_sessions.cloned())
+    unapplied_families.map(ToString::to_string).chain(unapplied_sessions.cloned())
 }
 
 /// Formats the families and sessions that were exempted from a revocation.
@@ -439,7 +441,7 @@ fn confirmations_printout(pending: Option<Pending>) -> Printout {
     let (nodes, safe_after) = pending
         .map(|pending| (pending.nodes, pending.bounded_reads_safe_after))
         .unwrap_or_default();
-    let safe_ms = jeton_core::ids::millis(safe_after);
+    let stale_read_window_ms = jeton_core::ids::millis(safe_after);
     let nodes: Vec<_> =
         nodes.iter().map(|(node, address)| format!("{node} at {address}")).collect();
 
@@ -450,7 +452,7 @@ fn confirmations_printout(pending: Option<Pending>) -> Printout {
             "A pending node has not confirmed it yet, but answers no ordinary check before it has \
              caught up. Only callers that accept old answers (--max-age) may still get \"active\" \
              there, for at most {}.",
-            duration::format(safe_ms)
+            duration::format(stale_read_window_ms)
         )
     };
 
@@ -458,7 +460,7 @@ fn confirmations_printout(pending: Option<Pending>) -> Printout {
         .json("all", nodes.is_empty())
         .rows(nodes.iter().map(|node| ("pending", format!("node {node}"))))
         .json("pending", nodes)
-        .json("bounded_reads_safe_after_ms", safe_ms)
+        .json("bounded_reads_safe_after_ms", stale_read_window_ms)
         .note(note);
     Printout::default().part("everywhere", propagation_printout)
 }

@@ -31,7 +31,7 @@ pub enum SessionCommand {
         /// The session's `sid`.
         #[arg(value_name = "SID")]
         session: String,
-        /// The reason, which events and refusals contain; at most 256 bytes.
+        /// The reason, included in events and error responses; at most 256 bytes.
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
     },
@@ -67,23 +67,24 @@ pub struct CreateArgs {
     /// An attribute of your own; may be repeated, up to 16 times.
     #[arg(long = "attribute", value_name = "NAME=VALUE", value_parser = pair)]
     pub attributes: Vec<(String, String)>,
-    /// When the session ends at the latest. Default and most: the tenant's maximum.
+    /// The session's absolute lifetime. Default and upper limit: the tenant's maximum.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub lifetime: Option<Duration>,
-    /// When the session ends if nobody touches it before. Default: the tenant's.
+    /// The idle timeout: the session expires if it isn't touched for this long. Default: the
+    /// tenant's.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub idle: Option<Duration>,
-    /// The position that was read when the user's credentials were checked.
+    /// The cluster's log position at the time when the user's credentials were checked.
     #[arg(long, value_name = "POSITION")]
     pub authenticated_at: Option<u64>,
     /// How the user signed in.
     #[command(flatten)]
-    pub proof: ProofArgs,
+    pub proof: AuthenticationArgs,
 }
 
 /// How a user signed in.
 #[derive(Debug, Args)]
-pub struct ProofArgs {
+pub struct AuthenticationArgs {
     /// A method by which the user signed in (`amr`), for example `pwd` or `otp`; may be repeated.
     #[arg(long, value_name = "METHOD")]
     pub amr: Vec<String>,
@@ -92,7 +93,7 @@ pub struct ProofArgs {
     pub acr: Option<String>,
 }
 
-impl ProofArgs {
+impl AuthenticationArgs {
     /// Returns the `amr` and `acr` values of the sign-in, or `None` if neither flag is given.
     fn authentication_proof(&self) -> Option<Proof> {
         let methods: Vec<_> = self.amr.iter().map(|method| method.as_str().into()).collect();
@@ -115,12 +116,12 @@ pub struct TouchArgs {
     #[arg(long = "attribute", value_name = "NAME=VALUE", value_parser = pair)]
     #[arg(requires = "at_version")]
     pub attributes: Vec<(String, String)>,
-    /// A client that got no refresh token, to be notified when the session ends, too.
+    /// Add this client to those notified when the session ends, although it has no refresh token.
     #[arg(long, value_name = "ID")]
     pub client: Option<String>,
     /// How the user has signed in now; replaces the earlier values.
     #[command(flatten)]
-    pub proof: ProofArgs,
+    pub proof: AuthenticationArgs,
 }
 
 /// The arguments of `jeton session list`.
@@ -129,7 +130,7 @@ pub struct ListArgs {
     /// The user whose sessions are shown.
     #[arg(value_name = "SUBJECT")]
     pub subject: String,
-    /// Include ended and expired sessions, for the 24 hours in which answers name their cause.
+    /// Include sessions that ended or expired within the last 24 hours.
     #[arg(long)]
     pub ended: bool,
     /// The most sessions to show, 1 to 1,000.

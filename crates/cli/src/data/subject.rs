@@ -93,8 +93,8 @@ async fn export(
             if !row.payload.is_empty() {
                 line["payload_base64"] = STANDARD.encode(&row.payload).into();
             }
-            let has_reader = write(&format!("{line}\n"))?;
-            if !has_reader {
+            let is_stdout_open = write(&format!("{line}\n"))?;
+            if !is_stdout_open {
                 return Ok(());
             }
         }
@@ -118,10 +118,9 @@ async fn erase(
     timeout: Duration,
 ) -> anyhow::Result<Printout> {
     let erasure = admin.erase_subject(tenant, subject, timeout).await?;
-    let gone_at = erasure.gone_at.0;
-    // The erasure leaves a revocation of the subject, which the cluster deletes at
-    // `gone_at`. Compute the hours until then, rounded up.
-    let hours = gone_at.saturating_sub(time::now().0).div_ceil(HOUR_MS);
+    let revocation_expiry_ms = erasure.gone_at.0;
+    // The erasure leaves a revocation of the subject behind, which the cluster deletes later.
+    let retention_hours = revocation_expiry_ms.saturating_sub(time::now().0).div_ceil(HOUR_MS);
     let suspension_note = erasure.still_suspended.then(|| {
         format!(
             "{subject} stays suspended, and the store keeps the name for that. To lift the \
@@ -134,12 +133,12 @@ async fn erase(
         .field("subject", subject)
         .field("tenant", tenant)
         .field("rows", erasure.rows)
-        .json("gone_at_unix_ms", gone_at)
+        .json("gone_at_unix_ms", revocation_expiry_ms)
         .json("still_suspended", erasure.still_suspended)
         .note(format!(
             "\nThe revocation itself is kept for another {}, so that access tokens issued \
              before it are refused.",
-            duration::format(hours * HOUR_MS)
+            duration::format(retention_hours * HOUR_MS)
         ));
     Ok(printout.notes(suspension_note).and(warning))
 }

@@ -27,12 +27,12 @@ pub struct SuspendArgs {
     /// The tenant.
     #[command(flatten)]
     pub tenant: TenantFlag,
-    /// The reason, which events and refusals contain; at most 256 bytes.
+    /// The reason, included in events and error responses; at most 256 bytes.
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
     /// What to suspend.
     #[command(flatten)]
-    pub what: SuspensionRoot,
+    pub what: SuspensionTarget,
 }
 
 /// The arguments of `jeton resume`.
@@ -45,19 +45,19 @@ pub struct ResumeArgs {
     /// The tenant.
     #[command(flatten)]
     pub tenant: TenantFlag,
-    /// First end the logins, so that none of them returns. With --tenant-wide, this logs out all
-    /// users, and keeps the records that aren't logins.
+    /// Revoke the suspended logins first, so that none becomes active again. With --tenant-wide,
+    /// this logs out all users, and keeps the records that aren't logins.
     #[arg(long, conflicts_with = "family")]
     pub log_out: bool,
     /// The suspension to end.
     #[command(flatten)]
-    pub what: SuspensionRoot,
+    pub what: SuspensionTarget,
 }
 
-/// The root of a suspension.
+/// What to suspend or resume. Exactly one of these flags is set.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-pub struct SuspensionRoot {
+pub struct SuspensionTarget {
     /// Everything of this subject, including its sessions.
     #[arg(long, value_name = "ID")]
     pub subject: Option<String>,
@@ -84,12 +84,12 @@ pub struct ReauthenticateArgs {
     /// The user who must log in again.
     #[arg(value_name = "SUBJECT")]
     pub subject: String,
-    /// The reason, which events and refusals contain; at most 256 bytes.
+    /// The reason, included in events and error responses; at most 256 bytes.
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
 }
 
-impl SuspensionRoot {
+impl SuspensionTarget {
     /// Returns whether the suspension applies to an OAuth client or to the whole tenant.
     pub fn affects_many_users(&self) -> bool {
         self.tenant_wide || self.client.is_some()

@@ -33,8 +33,8 @@ pub enum TokenCommand {
     Create(CreateArgs),
     /// Exchange a refresh token for its successor, and print the successor.
     ///
-    /// A token that is presented again within its grace gets the identical successor. After the
-    /// grace, reuse counts as theft, and the whole family is revoked.
+    /// A token that is presented again within its grace period gets the identical successor. After
+    /// that period, reuse counts as theft, and the whole family is revoked.
     Rotate(RotateArgs),
     /// Check whether a token is the current one of an active family. Changes nothing.
     Validate(ValidateArgs),
@@ -56,14 +56,14 @@ pub struct RotateArgs {
     /// The token, and the client that presents it.
     #[command(flatten)]
     pub presented: PresentedArgs,
-    /// For opaque tokens: if another caller rotates first, accept the successor that this command
-    /// mints as well.
+    /// For opaque tokens: if another caller has rotated the token first, make the successor that
+    /// this command generates valid too.
     #[arg(long)]
     pub adopt: bool,
     /// The address that the token is presented from. It becomes the family's last known address.
     #[arg(long, value_name = "ADDRESS")]
     pub ip: Option<String>,
-    /// The device that presents the token. Only for events: it has no influence on the answer.
+    /// The device that presents the token. It is recorded in events, and doesn't affect the result.
     #[arg(long, value_name = "ID")]
     pub device: Option<String>,
 }
@@ -129,11 +129,11 @@ pub async fn run(args: TenantScoped<TokenCommand>, format: Format) -> anyhow::Re
         }
         TokenCommand::Validate(validate) => {
             let token = TokenArgument::read(&validate.token)?;
-            let check = with!(Check::new(), client = &validate.client);
+            let validation_options = with!(Check::new(), client = &validate.client);
             let tenant = connect_tenant().await?;
             let validation = match &token {
-                TokenArgument::Native(token) => tenant.validate(token, check, timeout).await?,
-                TokenArgument::Opaque(token) => tenant.validate(token, check, timeout).await?,
+                TokenArgument::Native(token) => tenant.validate(token, validation_options, timeout).await?,
+                TokenArgument::Opaque(token) => tenant.validate(token, validation_options, timeout).await?,
             };
 
             match validation {

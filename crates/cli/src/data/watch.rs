@@ -59,6 +59,7 @@ pub async fn run(args: WatchArgs, format: Format) -> anyhow::Result<Exit> {
         let entries = match notice {
             Notice::Snapshot { entries, .. } => entries,
             Notice::Changed(entry) => vec![entry],
+            // Only a heartbeat, which confirms that the watcher is up to date.
             Notice::Fresh { .. } => continue,
         };
 
@@ -66,8 +67,8 @@ pub async fn run(args: WatchArgs, format: Format) -> anyhow::Result<Exit> {
             if remaining_events == 0 {
                 break;
             }
-            let has_reader = format.print_next(&line)?;
-            if !has_reader {
+            let is_stdout_open = format.print_next(&line)?;
+            if !is_stdout_open {
                 return Ok(Exit::Ok);
             }
             remaining_events -= 1;
@@ -85,13 +86,14 @@ fn format_change(entry: &FeedEntry, change: &Change) -> Printout {
     // The ids of the families and sessions that are exempt from the revocation.
     let mut exceptions: Vec<String> = Vec::new();
     let (event, fields) = match change {
-        Change::FamilyRevoked { family, cause: by } => {
-            let fields = vec![("family", family.to_string()), ("cause", cause(*by).to_owned())];
+        Change::FamilyRevoked { family, cause: revocation_cause } => {
+            let fields = vec![("family", family.to_string()), ("cause", cause(*revocation_cause).to_owned())];
             ("FAMILY_REVOKED", fields)
         }
         Change::SessionEnded { session } => {
             ("SESSION_ENDED", vec![("session", session.to_string())])
         }
+        // A cutoff revokes everything issued so far that matches all of the given ids.
         Change::Cutoff { subject, client, device, session, except: spared } => {
             exceptions.extend(spared.families.iter().map(ToString::to_string));
             exceptions.extend(spared.sessions.iter().map(ToString::to_string));
@@ -109,8 +111,8 @@ fn format_change(entry: &FeedEntry, change: &Change) -> Printout {
         Change::AccessTokenRevoked { jti, client } => {
             ("ACCESS_TOKEN_REVOKED", vec![("client", client.to_string()), ("jti", jti.to_string())])
         }
-        Change::Suspended { what } => ("SUSPENDED", root_fields(what)),
-        Change::Resumed { what } => ("RESUMED", root_fields(what)),
+        Change::Suspended { what } => ("SUSPENDED", suspension_target_fields(what)),
+        Change::Resumed { what } => ("RESUMED", suspension_target_fields(what)),
         _ => ("OTHER", Vec::new()),
     };
 
@@ -131,7 +133,7 @@ fn format_change(entry: &FeedEntry, change: &Change) -> Printout {
 
 /// Returns the output fields that identify the target of a suspension. The list is empty if the
 /// whole tenant is suspended.
-fn root_fields(target: &Suspendable) -> Vec<(&'static str, String)> {
+fn suspension_target_fields(target: &Suspendable) -> Vec<(&'static str, String)> {
     match target {
         Suspendable::Subject(subject) => vec![("subject", subject.to_string())],
         Suspendable::Client(client) => vec![("client", client.to_string())],

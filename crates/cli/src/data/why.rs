@@ -28,6 +28,9 @@ use jeton_cli_base::output::{Format, Printout};
 use listing::LoginListing;
 use report::build_report;
 
+/// A placeholder id that matches no event in the login history.
+const UNKNOWN_FAMILY: FamilyId = FamilyId([0; 16]);
+
 const NOTES: &str = "\
 Nodes keep the history of logins for login_history_days.";
 
@@ -113,8 +116,8 @@ async fn has_logins(tenant: &Tenant, name: &str, timeout: Duration) -> Result<bo
         return Ok(true);
     }
 
-    // Find web sessions with a dry run. A listing would write `name`, which may be a token, to the
-    // audit log.
+    // Count the user's records and Redis keys instead of listing them. A listing would write
+    // `name`, which may be a token, to the audit log.
     let counts = tenant.count_all_matching(&Cut::of_subject(name), timeout).await;
     Ok(none_if_refused(counts)?.is_some_and(|counts| counts.records + counts.redis_keys > 0))
 }
@@ -135,8 +138,8 @@ async fn is_known_family(
     Ok(history.is_ok_and(|history| !history.logins.is_empty()))
 }
 
-/// Lists the web sessions of the selected subject, if there is one. If one of `families` has ended,
-/// also lists the families of its user, to learn who has ended them.
+/// Lists the subject's web sessions, which are logins stored as records or Redis keys. If one of
+/// `families` has ended, also lists its user's families, because the listing names the revoker.
 async fn fetch_listing(
     admin: &Admin,
     tenant: &Tenant,
@@ -172,8 +175,8 @@ fn none_if_refused<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
 /// them.
 type CriteriaByPosition = BTreeMap<Position, Option<RevocationProgress>>;
 
-/// Fetches the criteria of the cutoffs and predicates that revoked `logins`. An old revocation that
-/// the cluster has already removed maps to `None`.
+/// Fetches the criteria of the bulk revocations (cutoffs and predicates) that revoked `logins`. An
+/// old revocation that the cluster has already removed maps to `None`.
 async fn fetch_criteria(
     tenant: &Tenant,
     logins: &[FamilyView],
@@ -181,12 +184,12 @@ async fn fetch_criteria(
 ) -> Result<CriteriaByPosition> {
     let mut by_position = CriteriaByPosition::new();
     for login in logins {
-        if let Some(Refusal::Revoked(by)) = &login.dead
-            && matches!(by.cause, RevocationCause::Cutoff | RevocationCause::Predicate)
-            && let Entry::Vacant(entry) = by_position.entry(by.position)
+        if let Some(Refusal::Revoked(revoked_by)) = &login.dead
+            && matches!(revoked_by.cause, RevocationCause::Cutoff | RevocationCause::Predicate)
+            && let Entry::Vacant(entry) = by_position.entry(revoked_by.position)
         {
             let lookup_result =
-                tenant.revocation(by.position, Consistency::Linearizable, timeout).await;
+                tenant.revocation(revoked_by.position, Consistency::Linearizable, timeout).await;
             entry.insert(none_if_refused(lookup_result)?.map(|read| read.value));
         }
     }
@@ -274,9 +277,8 @@ async fn find_logins(
         let family = match (&lookup, &token) {
             (Ok(login), _) => login.value.family,
             (Err(_), TokenArgument::Native(token)) => token.family(),
-            // The look-up failed, and an opaque token doesn't contain its family's id. Query the
-            // history of logins with an all-zero id, which matches no event.
-            (Err(_), TokenArgument::Opaque(_)) => FamilyId([0; 16]),
+            // Unlike a native token, an opaque token doesn't contain its family's id.
+            (Err(_), TokenArgument::Opaque(_)) => UNKNOWN_FAMILY,
         };
         return Ok((lookup.map(|login| vec![login.value]), WhoseLogins::Family(family)));
     }
@@ -289,6 +291,7 @@ async fn find_logins(
     let (families, query) = if let Some(subject) = selector.subject {
         (Families::of_subject(&subject), WhoseLogins::Subject(subject))
     } else {
+        // clap requires exactly one selector, so `--session` is set.
         let session = selector.session.unwrap_or_default();
         (Families::of_session(&session), WhoseLogins::Session(session))
     };

@@ -45,13 +45,15 @@ encrypts the backup with the first of them: give that to verify and restore (--e
 
 const RESTORE_NOTES: &str = "\
 A restore makes the first node of a new cluster. What happened after the backup is unknown, so it
-ends all logins: families, sessions, Redis keys, and records that have an end or a root. It lists
+ends all logins: families, sessions, Redis keys, and records with an expiry or an owner. It lists
 what stays valid. To keep the logins of a tenant, accept the risk in exactly these words:
   --keep acme=\\
 \"I accept that what was revoked or used after this backup may come alive\"";
 
 /// Timeout for a node to create a backup and start sending it.
 const BACKUP_START_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// The minimum timeout between two chunks of a backup, even if `--timeout` is shorter.
+const DOWNLOAD_IDLE_TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
 /// Works with backups.
 #[derive(Debug, Subcommand)]
@@ -113,16 +115,16 @@ pub enum BackupCommand {
         /// before the restore are rejected as replays.
         #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "1d")]
         proofs_live: Duration,
-        /// Whether the credentials end.
+        /// Whether to revoke the old cluster's credentials.
         #[command(flatten)]
         credentials: CredentialArgs,
     },
-    /// Return a tenant's lasting records to the cluster that made the backup. No login or session
-    /// returns.
+    /// Restore a tenant's permanent records into the cluster that made the backup. Restores no
+    /// logins or sessions.
     ///
-    /// Only records that never expire and belong to no user or login return, such as registered
-    /// clients, even if they were deleted on purpose: look first with --dry-run. Logins and
-    /// revocations stay as they are.
+    /// Restores only records that never expire and belong to no user or login, such as registered
+    /// clients. That includes records that were deleted on purpose, so check with --dry-run first.
+    /// Logins and revocations stay as they are.
     RestoreTenant {
         /// The backup; - is standard input.
         #[arg(value_name = "FILE")]
@@ -130,7 +132,7 @@ pub enum BackupCommand {
         /// The tenant.
         #[arg(value_name = "TENANT")]
         tenant: String,
-        /// Which records return.
+        /// Which records to restore.
         #[command(flatten)]
         selection: RecordSelection,
         /// The passphrase, if the backup is encrypted.
@@ -286,6 +288,7 @@ async fn create(
     passphrase_args: &PassphraseArgs,
     keys: &OperatorKeys,
 ) -> anyhow::Result<Printout> {
+    // `typed` yields the passphrase without any byte-order mark that its file had.
     let passphrase = passphrase_args.read()?.typed();
     // With a passphrase, this process encrypts the backup. Otherwise the node encrypts it, if the
     // node has encryption keys.
@@ -300,7 +303,7 @@ async fn create(
 
     let admin = connect::client(connection).await?.admin();
     progress("a node makes the backup");
-    let idle_timeout = connection.timeout.max(Duration::from_secs(30));
+    let idle_timeout = connection.timeout.max(DOWNLOAD_IDLE_TIMEOUT_MIN);
     let mut stream = if is_encrypted_here {
         admin.backup(BACKUP_START_TIMEOUT, idle_timeout).await?
     } else {

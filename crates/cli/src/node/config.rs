@@ -35,8 +35,8 @@ pub enum ConfigCommand {
     Default,
     /// Check the configuration that a server would have here, and print its errors.
     Check {
-        /// Fail as a start would on this machine, with its exit code. Also runs the commands in
-        /// `encryption_keys`. Use it as the node's user.
+        /// Fail if a node could not start on this machine, with the exit code that the node would
+        /// have. Also runs the commands in `encryption_keys`. Run this as the node's system user.
         #[arg(long)]
         strict: bool,
         /// The options of the server.
@@ -88,6 +88,7 @@ pub async fn run(
                 let key_commands = if *strict { KeyCommands::Run } else { KeyCommands::Skip };
                 start_errors = start_check::find_errors(report.config.clone(), key_commands).await;
             }
+            // Without `--strict`, problems of this machine are only warnings.
             if !strict {
                 for error in start_errors.drain(..) {
                     let reason = start_check::describe(&error);
@@ -96,13 +97,13 @@ pub async fn run(
             }
 
             let ConfigCheckOutput { result, exit, diagnostics, .. } =
-                explain(report, &start_errors, warnings);
+                build_check_output(report, &start_errors, warnings);
             format.print(&Printout::result(result).and(diagnostics))?;
             Ok(exit)
         }
         ConfigCommand::Explain(source) => {
             let ConfigCheckOutput { settings, result, exit, diagnostics } =
-                explain(source.read(), &[], warnings);
+                build_check_output(source.read(), &[], warnings);
             format.print(&settings.json("result", result).and(diagnostics))?;
             Ok(exit)
         }
@@ -119,7 +120,7 @@ struct ConfigCheckOutput {
     diagnostics: Printout,
 }
 
-fn explain(
+fn build_check_output(
     report: ConfigReport,
     start_errors: &[StartError],
     mut warnings: Vec<String>,

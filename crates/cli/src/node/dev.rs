@@ -100,14 +100,14 @@ pub async fn run(args: DevArgs, format: Format) -> anyhow::Result<Exit> {
         args.listen.clone()
     };
 
-    let secret = random_secret()?;
-    let mut settings = node_settings(&args, &secret);
-    let has_operator = operator::is_needed(&settings);
-    if has_operator {
+    let oauth_secret = random_secret()?;
+    let mut settings = node_settings(&args, &oauth_secret);
+    let needs_operator_cert = operator::is_needed(&settings);
+    if needs_operator_cert {
         operator::add_to_settings(&mut settings);
     }
 
-    let setup = DevSetup { args, format, listen_address, secret, settings, has_operator };
+    let setup = DevSetup { args, format, listen_address, oauth_secret, settings, needs_operator_cert };
     if setup.args.nodes == 1 && !setup.args.control {
         run_node(setup, stop_signals).await
     } else {
@@ -120,21 +120,21 @@ struct DevSetup {
     args: DevArgs,
     format: Format,
     listen_address: String,
-    secret: String,
+    oauth_secret: String,
     settings: NodeSettings,
     /// Whether `jeton dev` issues a client certificate: see [`operator`].
-    has_operator: bool,
+    needs_operator_cert: bool,
 }
 
 /// Returns the settings that all nodes share: the defaults of `jeton dev`, overridden by `--set`.
-fn node_settings(args: &DevArgs, secret: &str) -> NodeSettings {
+fn node_settings(args: &DevArgs, oauth_secret: &str) -> NodeSettings {
     let mut token_keys = Vec::new();
     if let Some(file) = &args.access_token_keys {
         token_keys.push(TokenKeys { tenant: TENANT.to_owned(), file: file.clone(), issuer: None });
     }
     let defaults = [
         ("access-token-keys", Setting::to_toml(&token_keys)),
-        ("gateway-clients", gateway_clients(secret)),
+        ("gateway-clients", gateway_clients(oauth_secret)),
         ("reflection", "true".to_owned()),
         ("console", "true".to_owned()),
         ("receiver-hosts", "127.0.0.1:*,localhost:*".to_owned()),
@@ -150,7 +150,7 @@ fn node_settings(args: &DevArgs, secret: &str) -> NodeSettings {
 
 /// Runs each node as a process of its own, so that the user can kill one.
 async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::Result<Exit> {
-    let DevSetup { args, format, listen_address, secret, settings, has_operator } = setup;
+    let DevSetup { args, format, listen_address, oauth_secret, settings, needs_operator_cert } = setup;
     if args.data_dir.is_some() {
         return Err(UsageError::error(
             "--data-dir needs --nodes 1: for a persistent cluster, use jeton server",
@@ -170,7 +170,7 @@ async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::
     let mut cluster = Cluster::start(ClusterSpec {
         flags: settings.iter().map(|(key, value)| format!("--{key}={value}").into()).collect(),
         tls: args.tls,
-        operator_certificate: has_operator,
+        operator_certificate: needs_operator_cert,
         first_client_address: Some(first_address),
         ..ClusterSpec::small(std::env::current_exe()?, args.nodes.into())
     })?;
@@ -179,7 +179,7 @@ async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::
         cluster.wait_ready(NODE_READY_TIMEOUT).await?;
         prepare_tenant(&listen_address, cluster.pki(), args.example_data).await?;
         if args.control {
-            return control::run_commands(&mut cluster, &secret).await;
+            return control::run_commands(&mut cluster, &oauth_secret).await;
         }
 
         print_stderr(&format!(
@@ -196,9 +196,9 @@ async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::
             "Their data and logs are in {} until then.",
             cluster.dir().display()
         ));
-        print_getting_started(&cluster.endpoints(), &secret, cluster.pki());
+        print_getting_started(&cluster.endpoints(), &oauth_secret, cluster.pki());
         if format == Format::Json {
-            format.print(&control::describe_cluster(&mut cluster, &secret))?;
+            format.print(&control::describe_cluster(&mut cluster, &oauth_secret))?;
         }
         // Keep the nodes running until a signal arrives.
         std::future::pending().await
@@ -213,9 +213,9 @@ async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::
 
 /// Runs a single node inside this process.
 async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<Exit> {
-    let DevSetup { args, format, listen_address, secret, settings, has_operator } = setup;
-    // `_temporary` deletes the temporary directory when this function returns.
-    let (data_dir, _temporary) = match &args.data_dir {
+    let DevSetup { args, format, listen_address, oauth_secret, settings, needs_operator_cert } = setup;
+    // `_temp_dir_guard` deletes the temporary directory when this function returns.
+    let (data_dir, _temp_dir_guard) = match &args.data_dir {
         Some(dir) => (dir.clone(), None),
         None => Scratch::new().map(|scratch| (scratch.path().join("data"), Some(scratch)))?,
     };
@@ -230,10 +230,10 @@ async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<
     let mut flags = Vec::from(node_flags.map(|(key, value)| (key.to_owned(), value)));
 
     // Certificates are valid for one run, so they are temporary even with `--data-dir`.
-    let certificate_dir = if args.tls || has_operator { Some(Scratch::new()?) } else { None };
+    let certificate_dir = if args.tls || needs_operator_cert { Some(Scratch::new()?) } else { None };
     let mut pki = None;
     if let Some(dir) = &certificate_dir {
-        let certificates = Pki::for_cluster(dir.path(), args.tls, has_operator)?;
+        let certificates = Pki::for_cluster(dir.path(), args.tls, needs_operator_cert)?;
         flags.extend(issue_node_certificate(&certificates, dir.path())?);
         pki = Some(certificates);
     }
@@ -257,10 +257,10 @@ async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<
             "One node serves at {listen_address}; its data is in {data_dir}, {retention}. Ctrl-C \
              stops it."
         ));
-        print_getting_started(std::slice::from_ref(&listen_address), &secret, pki);
+        print_getting_started(std::slice::from_ref(&listen_address), &oauth_secret, pki);
         if format == Format::Json {
             let node = control::describe_node(&listen_address, Some(std::process::id()), None);
-            if let Err(error) = format.print(&control::describe(vec![node], &secret, pki)) {
+            if let Err(error) = format.print(&control::describe(vec![node], &oauth_secret, pki)) {
                 print_stderr(&format!("the node's address could not be printed: {error:#}"));
             }
         }
@@ -344,11 +344,11 @@ fn random_secret() -> anyhow::Result<String> {
 
 /// Returns a value for the setting `gateway_clients` that defines three OAuth clients:
 ///
-/// - [`OAUTH_CLIENT`], which authenticates with `secret`, and may revoke and introspect any token
-/// - a resource server, which also authenticates with `secret`
+/// - [`OAUTH_CLIENT`], which uses `oauth_secret`, and may revoke and introspect any token
+/// - a resource server, which also uses `oauth_secret`
 /// - a public client, which has no secret
-fn gateway_clients(secret: &str) -> String {
-    let hash = hex::encode(&Sha256::digest(secret));
+fn gateway_clients(oauth_secret: &str) -> String {
+    let hash = hex::encode(&Sha256::digest(oauth_secret));
     format!(
         "[{{ id = \"{OAUTH_CLIENT}\", tenant = \"{TENANT}\", secret_sha256 = \"{hash}\", \
          revoke = \"any\", introspect = \"any\", access_token_kind = \"access_token\" }}, \

@@ -9,7 +9,7 @@ use tokio::task::block_in_place;
 
 use jeton_cli_base::output::exit::UsageError;
 
-/// The option with these keys.
+/// The flags for encryption at rest.
 #[derive(Debug, Args)]
 pub struct DiskKeys {
     /// The keys of an encrypted data directory, separated by commas, as in the setting
@@ -27,12 +27,12 @@ impl DiskKeys {
     /// Loads the encryption keys from their files, environment variables or commands. Fails if a
     /// key can't be loaded, or if encryption is required and there is no current key.
     pub fn read(&self) -> anyhow::Result<OperatorKeys> {
-        let entries: Vec<String> =
+        let key_sources: Vec<String> =
             self.encryption_keys.iter().map(|entry| entry.trim().to_owned()).collect();
 
         // Blocking is safe here: the CLI runs on the main thread, and the runtime's worker threads
         // keep handling I/O.
-        let read_future = encryption_keys::read(&entries);
+        let read_future = encryption_keys::read(&key_sources);
         let keys = block_in_place(|| Handle::current().block_on(read_future))
             .map_err(|error| UsageError::error(error.to_string()))?;
 

@@ -35,7 +35,7 @@ pub struct InspectArgs {
     /// The directory for temporary copies. Default: the system's directory for temporary files.
     #[arg(long, value_name = "DIR")]
     pub scratch: Option<PathBuf>,
-    /// The directory's keys.
+    /// The directory's encryption keys.
     #[command(flatten)]
     pub keys: DiskKeys,
     /// Apply the committed entries of the log to the copy, as the next start would.
@@ -59,7 +59,7 @@ pub struct InspectArgs {
     /// Print only entries up to this index.
     #[arg(long, value_name = "INDEX", requires = "log")]
     pub to: Option<u64>,
-    /// Print at most this many.
+    /// Print at most this many rows, entries or commands.
     #[arg(long, value_name = "NUMBER")]
     pub limit: Option<u64>,
 }
@@ -185,6 +185,7 @@ fn command_to_json(command: &CommandInfo) -> String {
     let line = json!({
         "command": id.to_string(),
         "index": id.index,
+        // The command's zero-based offset within its log entry.
         "place": id.place,
         "operation": operation,
         "tenant": tenant.as_ref().map(TenantId::as_str),
@@ -293,6 +294,7 @@ fn summarize(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(
 fn log_printout(log: LogInfo) -> Printout {
     let LogInfo { segments, first, last, purged, committed, vote } = log;
     let vote_description = vote.as_ref().map(|vote| {
+        // A vote is committed once a quorum has granted it, which made that node the leader.
         let leader_suffix = if vote.committed { ", who led" } else { "" };
         format!("term {} for node {}{leader_suffix}", vote.term, vote.node)
     });
@@ -338,9 +340,11 @@ fn state_printout(state: StateInfo, replayed: Option<u64>) -> Printout {
         .json("applied", applied)
         .json_if("replayed", replayed)
         .row("applied up to", format!("{}{}", or_dash(applied), from_log.unwrap_or_default()))
+        // The base file is the full snapshot of the state.
         .labelled("base", "base file at", base)
         .field("position", meta.position.to_string())
         .time("clock_unix_ms", "clock", meta.clock.0)
+        // Lease time counts milliseconds on the leaders' monotonic clocks.
         .json("lease_time_ms", meta.lease_clock.0)
         .row("lease time", format!("{} ms", meta.lease_clock.0))
         .field("digest", meta.digest().to_string())

@@ -47,10 +47,10 @@ pub struct RecoverArgs {
     /// nodes had stored.
     #[arg(long)]
     pub cut: bool,
-    /// Whether the credentials end.
+    /// Whether to revoke the old cluster's credentials.
     #[command(flatten)]
     pub credentials: CredentialArgs,
-    /// The keys of both directories.
+    /// The encryption keys of the old and the new directory.
     #[command(flatten)]
     pub keys: DiskKeys,
 }
@@ -90,21 +90,23 @@ pub fn run(args: &RecoverArgs, format: Format) -> anyhow::Result<Exit> {
 /// Formats the recovered cluster, with warnings about writes that may be lost.
 fn printout(recovered: &RecoveryReport, args: &RecoverArgs) -> Printout {
     let revokes_all_logins = args.cut;
+    // Recovery backs up the surviving directory and restores that backup, so `made_at` is the time
+    // of the recovery.
     let backup = &recovered.restored.backup;
     let last_index = recovered.last_index;
-    let age_ms = backup.header.made_at.since(recovered.clock).0;
+    let last_entry_age_ms = backup.header.made_at.since(recovered.clock).0;
     let tenants: Vec<String> = backup.survey.tenants.iter().map(ToString::to_string).collect();
 
     Printout::result("RECOVERED")
         .field("lost_cluster", recovered.cluster.to_string())
         .labelled("of_node", "of its node", recovered.node)
-        .row("its last entry", format!("{last_index}, {} s ago", age_ms / 1_000))
+        .row("its last entry", format!("{last_index}, {} s ago", last_entry_age_ms / 1_000))
         .field("new_cluster", recovered.restored.cluster.to_string())
         .json("new_node_id", recovered.restored.node)
         .json("last_index", last_index)
         .json("last_position", recovered.position.to_string())
         .json("last_entry_unix_ms", recovered.clock.0)
-        .json("last_entry_age_ms", age_ms)
+        .json("last_entry_age_ms", last_entry_age_ms)
         .json("restored_at_position", recovered.restored.position.to_string())
         .json("cut", revokes_all_logins)
         .row("rows", backup.survey.rows.to_string())

@@ -13,8 +13,9 @@ use jeton_cli_base::output::Printout;
 /// What happens to the credentials of the old cluster.
 #[derive(Debug, Args)]
 pub struct CredentialArgs {
-    /// End all API keys, certificate names of identities and client secrets, and disable all
-    /// streams. Otherwise those that were ended after the data was saved are valid again.
+    /// Revoke all API keys and client secrets, remove the identities' certificate names, and
+    /// disable all streams. Otherwise, credentials revoked after the data was saved become valid
+    /// again.
     #[arg(long)]
     pub end_credentials: bool,
 }
@@ -23,11 +24,11 @@ impl CredentialArgs {
     /// Lists the old cluster's credentials, such as API keys, that haven't expired at `now`. The
     /// heading states whether they are valid in the new cluster, or were revoked by
     /// `--end-credentials`.
-    pub fn printout(&self, survey: &BackupSummary, now: UnixMs) -> Printout {
+    pub fn printout(&self, backup_summary: &BackupSummary, now: UnixMs) -> Printout {
         let is_unexpired =
             |credential: &&Credential| credential.ends_at.is_none_or(|end| now < end);
         let items: Vec<Printout> =
-            survey.credentials.iter().filter(is_unexpired).map(credential_printout).collect();
+            backup_summary.credentials.iter().filter(is_unexpired).map(credential_printout).collect();
 
         let heading = if self.end_credentials {
             "\nThese credentials have ended. Hand out new ones, and enable the streams:"

@@ -113,6 +113,7 @@ impl ConfigReloader {
                 info!(log_filter = %config.log_filter, "the configuration was reloaded");
                 for key in KEYS.iter().map(|key| key.name) {
                     let is_reloadable = key == "log_filter" || RELOADABLE_SETTINGS.contains(&key);
+                    // `shown` formats a setting as TOML, which makes values of any type comparable.
                     if !is_reloadable && config.shown(key) != self.startup_config.shown(key) {
                         warn!("{key} has changed: it takes effect at the next start");
                     }
@@ -131,12 +132,12 @@ impl ConfigReloader {
     }
 }
 
-/// Runs a node until a signal stops it, which also works while the node is still waiting for its
-/// cluster to form. On SIGHUP, calls `reload` and applies the configuration that it returns.
-/// With `next_config`, the node reports what would fail its next start.
+/// Runs a node until a signal stops it, even while it is still waiting for its cluster to form. On
+/// SIGHUP, calls `reload` and applies the configuration that it returns. With
+/// `restart_config_loader`, the node also reports problems that would make a restart fail.
 pub async fn serve(
     config: Config,
-    next_config: Option<ConfigLoader>,
+    restart_config_loader: Option<ConfigLoader>,
     mut stop_signals: UnixSignals,
     logging: &FilterHandle,
     reload: impl Fn() -> Option<Config> + Send + Sync + 'static,
@@ -177,7 +178,7 @@ pub async fn serve(
             _ = stop_signals.next() => return Ok(Exit::Ok),
             app = App::build(config) => app?,
         };
-        if let Some(load) = next_config {
+        if let Some(load) = restart_config_loader {
             app.enable_restart_check(load);
         }
 

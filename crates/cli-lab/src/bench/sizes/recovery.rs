@@ -24,8 +24,8 @@ pub struct JoinReport {
     pub peak_bytes: Option<u64>,
 }
 
-/// Kills a node with SIGKILL, preferably not the leader. Measures how long it takes until the node
-/// has caught up and serves again.
+/// Kills a follower (or the only node) with SIGKILL, and restarts it. Returns the time until it
+/// serves again, or `None` after `RECOVERY_TIMEOUT`.
 pub async fn restart(cluster: &mut Cluster) -> Result<Option<Duration>> {
     let node = (cluster.leader(STEP_TIMEOUT).await? + 1) % cluster.len();
     let started_at = Instant::now();
@@ -43,9 +43,9 @@ pub async fn join(cluster: &mut Cluster) -> Result<Option<JoinReport>> {
         cluster.grow()?
     } else {
         let follower = (leader + 1) % cluster.len();
-        let id = cluster.status(follower).await?.node_id;
+        let raft_node_id = cluster.status(follower).await?.node_id;
         cluster.kill(follower).await?;
-        cluster.remove_and_wipe(follower, id).await?;
+        cluster.remove_and_wipe(follower, raft_node_id).await?;
         cluster.restart(follower)?;
         follower
     };
@@ -54,9 +54,10 @@ pub async fn join(cluster: &mut Cluster) -> Result<Option<JoinReport>> {
     let address = cluster.peer_address(node);
     let admin = cluster.client(leader)?.admin();
 
-    // Add the node as a learner. Retry, because it may not be listening yet.
+    let as_voter = false;
+    // Retry, because the node may not be listening yet.
     loop {
-        match admin.add_member(&address, false, STEP_TIMEOUT).await {
+        match admin.add_member(&address, as_voter, STEP_TIMEOUT).await {
             Ok(_) => break,
             Err(error) if started_at.elapsed() > STEP_TIMEOUT => return Err(error.into()),
             Err(_) => sleep(JOIN_RETRY_DELAY).await,

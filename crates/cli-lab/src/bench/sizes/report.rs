@@ -8,7 +8,7 @@ use crate::bench::report::{LoadSummary, as_f64, rounded_ratio};
 use jeton_cli_base::output::numbers::format_number;
 use jeton_cli_base::output::{Json, Printout, or_dash};
 
-/// The results of `jeton bench sizes`, for each number of families.
+/// The results of `jeton bench sizes`. A size is the number of token families in the cluster.
 #[derive(Debug)]
 pub struct SizesReport {
     /// One result for each size, in the requested order.
@@ -56,25 +56,28 @@ fn median<T: Copy + Default + PartialOrd>(
 }
 
 impl SizeReport {
-    /// Describes the latencies at the steady rate, if they were measured.
+    /// Describes the latencies at the fixed request rate, if they were measured. Includes the
+    /// host's longest scheduling or fsync stall in the slowest round, which may explain the
+    /// maximum.
     fn steady_note(&self) -> Option<String> {
         let slowest_round = self.steady_rounds.iter().max_by_key(|round| round.max_us)?;
         let to_millis = |us: u64| as_f64(us) / 1_000.0;
         let p99 = to_millis(median(&self.steady_rounds, |round| round.p99_us));
-        let longest = to_millis(slowest_round.max_us);
-        let stall = to_millis(slowest_round.stall_us.max(slowest_round.disk_stall_us.unwrap_or(0)));
+        let max_latency_ms = to_millis(slowest_round.max_us);
+        let host_stall_ms = to_millis(slowest_round.stall_us.max(slowest_round.disk_stall_us.unwrap_or(0)));
         Some(format!(
             "At the steady rate, {} families had a p99 of {p99:.1} ms. The longest wait was \
-             {longest:.0} ms, in a turn in which machine or disk paused for {stall:.0} ms.",
+             {max_latency_ms:.0} ms, in a turn in which machine or disk paused for \
+{host_stall_ms:.0} ms.",
             format_number(self.families)
         ))
     }
 
-    /// Sums the files that each node wrote over all rounds, and returns the smallest sum. `counts`
-    /// selects whether checkpoints or base files are counted.
-    fn min_file_count(&self, counts: fn(&LoadSummary) -> &Vec<u32>) -> u32 {
-        let nodes = self.rounds.first().map_or(0, |round| counts(round).len());
-        let node_total = |node: usize| self.rounds.iter().map(|round| counts(round)[node]).sum();
+    /// Returns how many files the least active node wrote over all rounds. `files_per_node` selects
+    /// per-node counts of either checkpoints or snapshot (base) files.
+    fn min_file_count(&self, files_per_node: fn(&LoadSummary) -> &Vec<u32>) -> u32 {
+        let nodes = self.rounds.first().map_or(0, |round| files_per_node(round).len());
+        let node_total = |node: usize| self.rounds.iter().map(|round| files_per_node(round)[node]).sum();
         (0..nodes).map(node_total).min().unwrap_or_default()
     }
 

@@ -21,7 +21,7 @@ use jeton_cli_base::output::exit::UsageError;
 /// The text that precedes a line's MAC.
 const MAC_PREFIX: &[u8] = b",\"jeton.code\":\"";
 /// The beginning of an encrypted line.
-const SEALED_PREFIX: &[u8] = b"{\"jeton.sealed\":";
+const ENCRYPTED_LINE_PREFIX: &[u8] = b"{\"jeton.sealed\":";
 /// The magic numbers at the start of gzip and zstd files.
 const COMPRESSION_MAGICS: [&[u8]; 2] = [&[0x1f, 0x8b], &[0x28, 0xb5, 0x2f, 0xfd]];
 /// The byte-order mark that some editors write.
@@ -80,7 +80,7 @@ impl LogSource {
                 let message = format!("{self} is compressed: unpack it first");
                 return Err(UsageError::error(message));
             }
-            if line.starts_with(SEALED_PREFIX) && matches!(self, Self::File(_)) {
+            if line.starts_with(ENCRYPTED_LINE_PREFIX) && matches!(self, Self::File(_)) {
                 let message = format!("{self} is encrypted: leave it out to ask its node");
                 return Err(UsageError::error(message));
             }
@@ -146,6 +146,7 @@ async fn read_from_member(
 
 /// The fields of an audit line that verification needs.
 pub struct ParsedLine {
+    /// What the cluster needs to verify the line: its chain id, its SHA-256 and its MAC.
     pub line: AuditLine,
     pub sequence: Option<u64>,
     /// The MAC of the previous line.
@@ -155,12 +156,14 @@ pub struct ParsedLine {
     pub removed_through: Option<u64>,
 }
 
+/// The JSON fields from which a [`ParsedLine`] is built.
 #[derive(Deserialize)]
 struct ChainFields {
     #[serde(rename = "event.sequence")]
     sequence: Option<u64>,
     #[serde(rename = "jeton.chain")]
     chain: String,
+    /// The MAC of the previous line, in hexadecimal.
     #[serde(rename = "jeton.after")]
     after: Option<String>,
     #[serde(rename = "event.action")]
@@ -174,7 +177,7 @@ struct ChainFields {
 impl ParsedLine {
     /// Parses an audit line. Returns `None` if it is malformed.
     pub fn parse(line: &[u8]) -> Option<Self> {
-        // The MAC is the line's last member, and covers all bytes before it.
+        // The MAC is the line's last JSON field, and covers all bytes before it.
         let offset = line.windows(MAC_PREFIX.len()).rposition(|part| part == MAC_PREFIX)?;
         let mac_hex = line[offset + MAC_PREFIX.len()..].strip_suffix(b"\"}")?;
         let mac = hex::decode_array(std::str::from_utf8(mac_hex).ok()?).map(Mac)?;
@@ -192,11 +195,11 @@ impl ParsedLine {
         // In a removal line, `count` is the sequence number of the last deleted line, which must
         // precede this line.
         let removed_through = if is_removal
-            && let Some(last) = fields.count
+            && let Some(last_removed) = fields.count
             && let Some(sequence) = fields.sequence
-            && last < sequence
+            && last_removed < sequence
         {
-            Some(last)
+            Some(last_removed)
         } else {
             None
         };

@@ -4,6 +4,15 @@
 //! The sequence numbers of genuine lines can be trusted. If numbers are missing between two genuine
 //! lines, each forged line in that gap counts as a changed version of a missing line. If the gap
 //! has more forged lines than missing numbers, the surplus lines were inserted.
+//!
+//! For example, with `x` for a forged line (one without a valid MAC):
+//!
+//! ```text
+//! 1 2 x 4      line 3 was changed
+//! 1 2 x 3      x was inserted
+//! 1 2 5        lines 3 and 4 are missing
+//! 1 2          lines 3 and 4 were cut off, if the cluster has recorded 4 lines
+//! ```
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -16,6 +25,7 @@ use jeton_core::ids::Mac;
 /// A line of an audit log.
 #[derive(Debug, Clone, Copy)]
 pub struct LogLine {
+    /// The index of the source, a file or a member, from which the line was read.
     pub file: usize,
     pub line_number: u64,
     /// The MAC chain to which the line claims to belong. This field and `sequence` can be trusted
@@ -263,12 +273,12 @@ fn check_chain(
 
     // If the cluster has recorded more lines than this log contains, report the lines that are
     // missing at the end.
-    checker.report_gaps((chain.sequence + 1).max(checker.next_sequence), GapPlace::AtEnd);
+    checker.report_gaps((chain.sequence + 1).max(checker.next_sequence), GapKind::AtEnd);
 }
 
 /// Where in a log lines are missing. Lines that are missing at its end count as a truncation.
 #[derive(Clone, Copy)]
-enum GapPlace {
+enum GapKind {
     BeforeGenuineLine,
     AtEnd,
 }
@@ -297,7 +307,7 @@ impl ChainCheck<'_> {
             return;
         }
 
-        self.report_gaps(sequence, GapPlace::BeforeGenuineLine);
+        self.report_gaps(sequence, GapKind::BeforeGenuineLine);
         self.next_sequence = sequence + 1;
 
         // Each line records the MAC of the preceding line. If both lines are genuine and that MAC
@@ -327,12 +337,12 @@ impl ChainCheck<'_> {
     /// Reports a fault for each sequence number in `next_sequence..end`, for which the log has no
     /// genuine line. The line counts as changed if a forged line takes its place, and otherwise as
     /// missing. Leftover forged lines count as inserted.
-    fn report_gaps(&mut self, end: u64, place: GapPlace) {
+    fn report_gaps(&mut self, end: u64, gap_kind: GapKind) {
         let mut first_unreported = self.next_sequence;
         while self.next_sequence < end && !self.forged_lines.is_empty() {
             let sequence = self.next_sequence;
             if let Some(line) = self.take_changed_line(sequence..end) {
-                self.report_missing(first_unreported..sequence, place);
+                self.report_missing(first_unreported..sequence, gap_kind);
                 self.faults.push(Fault::Changed { location: line.location(), sequence });
                 first_unreported = sequence + 1;
             }
@@ -340,7 +350,7 @@ impl ChainCheck<'_> {
         }
 
         // No forged line can be a changed version of the remaining lines, so they are missing.
-        self.report_missing(first_unreported..end, place);
+        self.report_missing(first_unreported..end, gap_kind);
         self.next_sequence = self.next_sequence.max(end);
 
         for line in self.forged_lines.drain(..) {
@@ -361,7 +371,7 @@ impl ChainCheck<'_> {
         self.forged_lines.remove(index)
     }
 
-    fn report_missing(&mut self, gap: Range<u64>, place: GapPlace) {
+    fn report_missing(&mut self, gap: Range<u64>, gap_kind: GapKind) {
         if gap.is_empty() {
             return;
         }
@@ -369,9 +379,9 @@ impl ChainCheck<'_> {
         let node = self.chain.node;
         let first = gap.start;
         let last = gap.end - 1;
-        self.faults.push(match place {
-            GapPlace::BeforeGenuineLine => Fault::Missing { node, first, last },
-            GapPlace::AtEnd => Fault::CutOff { node, first, last },
+        self.faults.push(match gap_kind {
+            GapKind::BeforeGenuineLine => Fault::Missing { node, first, last },
+            GapKind::AtEnd => Fault::CutOff { node, first, last },
         });
     }
 }

@@ -19,36 +19,36 @@ use jeton_cli_base::output::errors::full_message;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::{Format, Printout};
 
-/// Writes the status and diagnostics of every node to the new directory `to`.
-pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::Result<Exit> {
+/// Writes the status and diagnostics of every node to the new directory `bundle_dir`.
+pub async fn run(connection: &Connection, bundle_dir: &Path, format: Format) -> anyhow::Result<Exit> {
     let (_, check_report) = check::check_endpoints(connection).await;
 
     let endpoints = discover_endpoints(connection).await;
-    let nodes =
-        join_all(endpoints.iter().map(|endpoint| fetch_diagnostics(connection, endpoint))).await;
+    let responses =
+        join_all(endpoints.iter().map(|endpoint| fetch_status_and_diagnostics(connection, endpoint))).await;
 
-    create_private_dir(to)?;
-    write_private_file(to, "check.json", &Format::Json.text(&check_report)?)?;
+    create_private_dir(bundle_dir)?;
+    write_private_file(bundle_dir, "check.json", &Format::Json.text(&check_report)?)?;
 
     // Write one folder per node, named after the node's id or, if it has none, its address.
     let mut reachable_nodes = Vec::new();
     let mut unreachable_nodes = Vec::new();
-    for (endpoint, (status, diagnostics)) in endpoints.iter().zip(nodes) {
+    for (endpoint, (status, diagnostics)) in endpoints.iter().zip(responses) {
         let mut errors = Vec::new();
-        let folder = match &status {
-            Ok(status) if status.node_id != 0 => to.join(format!("node-{}", status.node_id)),
-            _ => to.join(endpoint.replace(['/', ':'], "_")),
+        let node_dir = match &status {
+            Ok(status) if status.node_id != 0 => bundle_dir.join(format!("node-{}", status.node_id)),
+            _ => bundle_dir.join(endpoint.replace(['/', ':'], "_")),
         };
         // Two addresses may belong to the same node, whose files have then been written already.
-        if folder.exists() {
+        if node_dir.exists() {
             continue;
         }
-        create_private_dir(&folder)?;
+        create_private_dir(&node_dir)?;
 
         match status {
             Ok(status) => {
                 write_private_file(
-                    &folder,
+                    &node_dir,
                     "status.json",
                     &Format::Json.text(&status::printout(status))?,
                 )?;
@@ -62,26 +62,26 @@ pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::
 
         match diagnostics {
             Ok(Diagnostics { settings, metrics, log, machine, .. }) => {
-                write_private_file(&folder, "settings.toml", &settings)?;
-                write_private_file(&folder, "metrics.txt", &metrics)?;
-                write_private_file(&folder, "log.txt", &log)?;
-                write_private_file(&folder, "machine.txt", &machine)?;
+                write_private_file(&node_dir, "settings.toml", &settings)?;
+                write_private_file(&node_dir, "metrics.txt", &metrics)?;
+                write_private_file(&node_dir, "log.txt", &log)?;
+                write_private_file(&node_dir, "machine.txt", &machine)?;
             }
             Err(error) => errors.push(full_message(&error)),
         }
 
         if !errors.is_empty() {
             write_private_file(
-                &folder,
+                &node_dir,
                 "missing.txt",
                 &format!("{endpoint}: {}\n", errors.join("\n")),
             )?;
         }
     }
 
-    let note = format!("To send it as one file: tar czf {0}.tar.gz {0}", to.display());
+    let note = format!("To send it as one file: tar czf {0}.tar.gz {0}", bundle_dir.display());
     let printout = Printout::result("COLLECTED")
-        .field("directory", to.display().to_string())
+        .field("directory", bundle_dir.display().to_string())
         .field("nodes", reachable_nodes)
         .field("unreachable", unreachable_nodes)
         .note(note);
@@ -108,7 +108,7 @@ async fn discover_endpoints(connection: &Connection) -> Vec<String> {
 }
 
 /// Fetches the status and diagnostics of one node.
-async fn fetch_diagnostics(
+async fn fetch_status_and_diagnostics(
     connection: &Connection,
     endpoint: &str,
 ) -> (anyhow::Result<ClusterStatus>, anyhow::Result<Diagnostics>) {
@@ -126,8 +126,8 @@ fn create_private_dir(path: &Path) -> anyhow::Result<()> {
     create_result.with_context(|| format!("can't create the directory {}", path.display()))
 }
 
-fn write_private_file(folder: &Path, name: &str, text: &str) -> anyhow::Result<()> {
-    let path: PathBuf = folder.join(name);
+fn write_private_file(dir: &Path, name: &str, text: &str) -> anyhow::Result<()> {
+    let path: PathBuf = dir.join(name);
     let open_result = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
     let write_result = open_result.and_then(|mut file| file.write_all(text.as_bytes()));
     write_result.with_context(|| format!("can't write {}", path.display()))

@@ -13,7 +13,7 @@ use jeton_cli_base::input::flags::Connection;
 use jeton_cli_base::output::exit::{CheckStatus, Exit};
 use jeton_cli_base::output::{Format, Printout};
 
-/// The problems with which a stopped node would not start, or not rejoin its cluster.
+/// The kinds of problems that would keep a stopped node from starting or rejoining its cluster.
 const RESTART_BLOCKERS: [&str; 3] = ["restart_fails", "certificate_refused", "certificate_ended"];
 
 /// Whether a node can be stopped, and why.
@@ -104,27 +104,27 @@ fn why_no_majority_remains(
     node: u64,
 ) -> Option<String> {
     let voters = || status.members.iter().filter(|member| member.voter);
-    let mut remaining = 0;
+    let mut voters_left = 0;
     let mut causes = String::new();
     for voter in voters().filter(|voter| voter.node_id != node) {
         match unreliable_state(voter, overview) {
             Some(state) => causes += &format!("; node {}: {state}", voter.node_id),
-            None => remaining += 1,
+            None => voters_left += 1,
         }
     }
 
     let majority = voters().count() / 2 + 1;
-    if remaining < majority {
+    if voters_left < majority {
         return Some(format!(
-            "the cluster would have {remaining} of the {majority} healthy voters that it \
+            "the cluster would have {voters_left} of the {majority} healthy voters that it \
              needs{causes}"
         ));
     }
 
     // During a membership change, Raft needs a majority of both the old and the new voters. The
     // list of members doesn't show these two sets, but the failure tolerance accounts for them.
-    let is_counted = voters().any(|voter| voter.node_id == node && voter.healthy == Some(true));
-    if is_counted && status.failure_tolerance == Some(0) {
+    let is_healthy_voter = voters().any(|voter| voter.node_id == node && voter.healthy == Some(true));
+    if is_healthy_voter && status.failure_tolerance == Some(0) {
         return Some("a change of the members needs its vote".to_owned());
     }
     None
@@ -132,12 +132,13 @@ fn why_no_majority_remains(
 
 /// Returns the state of a voter on which the cluster can't rely now, or `None` if it can.
 fn unreliable_state<'a>(voter: &Member, overview: &'a Overview) -> Option<&'a str> {
-    let Some(current) = overview.members.iter().find(|state| state.node_id == voter.node_id) else {
+    let Some(live_report) = overview.members.iter().find(|state| state.node_id == voter.node_id) else {
         return Some("removed");
     };
 
-    let is_ready = current.counted && current.state != "not serving";
+    let has_responded = live_report.counted;
+    let is_ready = has_responded && live_report.state != "not serving";
     // An older release doesn't report which members are healthy, so any problem counts.
-    let is_healthy = voter.healthy.unwrap_or(current.state == "healthy");
-    if is_ready && is_healthy { None } else { Some(&current.state) }
+    let is_healthy = voter.healthy.unwrap_or(live_report.state == "healthy");
+    if is_ready && is_healthy { None } else { Some(&live_report.state) }
 }

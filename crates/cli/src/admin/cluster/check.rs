@@ -160,7 +160,7 @@ pub fn evaluate_statuses(responses: Vec<EndpointStatus>) -> Evaluation {
 
     let mut unreachable_endpoints = Vec::new();
     for (other_endpoint, failure) in failures {
-        if !is_reported_silent(&other_endpoint, &best_status) {
+        if !is_reported_unreachable(&other_endpoint, &best_status) {
             other_endpoint_problems.push(no_response_problem("WARNING", &other_endpoint, failure));
         }
         unreachable_endpoints.push(other_endpoint);
@@ -207,7 +207,7 @@ fn evaluate_without_status(failures: Vec<(String, StatusError)>) -> Evaluation {
 }
 
 /// Returns whether `status` already reports that the member at `endpoint` doesn't respond.
-fn is_reported_silent(endpoint: &str, status: &ClusterStatus) -> bool {
+fn is_reported_unreachable(endpoint: &str, status: &ClusterStatus) -> bool {
     status.members.iter().any(|member| member.client_address == endpoint && member.silent.is_some())
 }
 
@@ -226,24 +226,30 @@ fn local_problems(
     };
 
     // Another node is ready, so this one has a local problem or is stopping. That is a warning.
-    let worst = match status.problems.into_iter().next() {
+    // Nodes list the problems that make them unready first.
+    let readiness_problem = match status.problems.into_iter().next() {
         Some(problem) => ProblemReport::from(problem),
         None => not_started_problem(reason),
     };
-    vec![not_ready_problem("WARNING", endpoint, worst)]
+    vec![not_ready_problem("WARNING", endpoint, readiness_problem)]
 }
 
-/// Returns a node's own problems of the kinds that `best_status` lacks. A leader of an older
-/// release passes on only the kinds that it knows.
+/// Returns the problems that a node reports about itself, and whose kind `best_status` lacks.
+///
+/// This matters during a rolling upgrade. Followers learn of each other's problems from the leader,
+/// and an older leader drops the kinds that it doesn't know.
 fn unrelayed_problems(status: ClusterStatus, best_status: &ClusterStatus) -> Vec<ProblemReport> {
     let mut problems = Vec::new();
+    // `sort_by_authority` ranks a follower that reports the failure tolerance above a leader too
+    // old to do so. If the leader still came first, its list is taken as complete.
     if best_status.leader_id == Some(best_status.node_id) {
         return problems;
     }
 
     for problem in status.problems {
         let is_known = best_status.problems.iter().any(|known| known.kind == problem.kind);
-        if problem.node_id.is_none() && !is_known {
+        let is_own_problem = problem.node_id.is_none();
+        if is_own_problem && !is_known {
             let what = format!("node {}: {}", status.node_id, problem.what);
             problems.push(ProblemReport { what, node_id: Some(status.node_id), ..problem.into() });
         }
@@ -268,6 +274,7 @@ fn list_problems(
     let mut node_problems: Vec<_> =
         best_status.problems.into_iter().map(ProblemReport::from).collect();
     let is_leaderless = |problem: &ProblemReport| LEADERLESS_KINDS.contains(&&*problem.kind);
+    // Nodes list the problems that make them unready first.
     let lacks_leader =
         best_status.not_ready.is_some() && node_problems.first().is_some_and(is_leaderless);
 
@@ -280,12 +287,12 @@ fn list_problems(
         node_problems.retain(|problem| !is_leaderless(problem) && problem.kind != "member_silent");
         problems.push(lost_majority);
     } else if let Some(reason) = best_status.not_ready {
-        let worst = if node_problems.is_empty() {
+        let readiness_problem = if node_problems.is_empty() {
             not_started_problem(reason)
         } else {
             node_problems.remove(0)
         };
-        problems.push(not_ready_problem("CRITICAL", endpoint, worst));
+        problems.push(not_ready_problem("CRITICAL", endpoint, readiness_problem));
     } else if best_status.leader_id.is_none() {
         problems.push(no_leader_problem());
     }
@@ -293,12 +300,14 @@ fn list_problems(
     problems
 }
 
-/// Whether a ready node doesn't know the failure tolerance, although its release measures it. Such
-/// a node doesn't know the other members' problems either.
+/// Returns whether a ready node lacks a recent health report from the leader, and so doesn't know
+/// the other members' problems. The sign is a missing failure tolerance, except before release 0.4,
+/// where nodes never report one.
 pub fn lacks_leader_report(status: &ClusterStatus) -> bool {
     let own_entry = status.members.iter().find(|member| member.node_id == status.node_id);
-    let level = own_entry.and_then(|member| member.level);
-    status.failure_tolerance.is_none() && level >= Some(Level::RELEASE_0_4.0)
+    let feature_level = own_entry.and_then(|member| member.level);
+    let Level(first_level_with_tolerance) = Level::RELEASE_0_4;
+    status.failure_tolerance.is_none() && feature_level >= Some(first_level_with_tolerance)
 }
 
 /// Builds the report for a node that hasn't started yet. Such a node is waiting for its cluster or

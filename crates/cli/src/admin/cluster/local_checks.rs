@@ -15,11 +15,11 @@ use jeton_cli_base::output::Printout;
 pub enum LocalChecksCommand {
     /// Turn local checks on. Revocations then wait for all members, at most 1.1 s.
     On {
-        /// Also check records of these kinds locally, beside the adapters' sessions and access
-        /// tokens. Each call replaces the kinds of the one before.
+        /// Also check records of these kinds locally. By default, only the kinds in which Jeton's
+        /// framework adapters store sessions and access tokens are. Replaces any earlier list.
         #[arg(long = "kind", value_name = "KIND", value_delimiter = ',')]
         kinds: Vec<String>,
-        /// Leave out these kinds of the adapters, such as sessions that most requests change.
+        /// Exclude these default kinds, for example sessions that most requests change.
         #[arg(long = "except-kind", value_name = "KIND", value_delimiter = ',')]
         except: Vec<String>,
     },
@@ -27,6 +27,7 @@ pub enum LocalChecksCommand {
     Off,
 }
 
+/// Enables or disables local checks for the whole cluster.
 pub async fn set(
     admin: &Admin,
     command: LocalChecksCommand,
@@ -77,9 +78,9 @@ fn delay_note(status: &ClusterStatus) -> Option<String> {
         return Some(format!("Each revocation waits 1.1 s for {}", unreachable.join(" and ")));
     }
 
-    let node = leader.checks.awaited_node_id?;
-    let ms = leader.checks.awaited_ms?;
-    Some(format!("The latest revocation waited {ms} ms for node {node}"))
+    let awaited_node = leader.checks.awaited_node_id?;
+    let waited_ms = leader.checks.awaited_ms?;
+    Some(format!("The latest revocation waited {waited_ms} ms for node {awaited_node}"))
 }
 
 /// Formats the percentage of checks that a member served without asking a quorum. Returns `None` if

@@ -1,7 +1,7 @@
 //! `jeton cluster status`: shows the cluster as one node sees it.
 //!
-//! A member's *level* is the newest version of the data format that it knows. The cluster raises
-//! its own level only when all members know the new one.
+//! A member's feature level (`level`) is the newest version of the data format that it supports.
+//! The cluster raises its own feature level only when all members support the new one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,10 +16,14 @@ use jeton_cli_base::output::{Json, Printout, or_dash};
 
 /// A problem of the cluster or a node.
 pub struct ProblemReport {
+    /// `CRITICAL` or `WARNING`.
     pub severity: &'static str,
+    /// The machine-readable name, such as `no_leader`.
     pub kind: String,
+    /// The human-readable description.
     pub what: String,
     pub advice: String,
+    /// The affected member, if the problem names one.
     pub node_id: Option<u64>,
 }
 
@@ -237,7 +241,7 @@ fn certificate_names_note(members: &[Member]) -> Option<String> {
 /// Returns a note on the members whose old release prevents the cluster from raising its level.
 /// Returns `None` unless `status` comes from the leader, because only the leader knows every
 /// member's level.
-fn pending_level_note(status: &ClusterStatus) -> Option<String> {
+fn pending_feature_level_note(status: &ClusterStatus) -> Option<String> {
     let highest_level = status.members.iter().filter_map(|member| member.level).max()?;
     if status.leader_id != Some(status.node_id) || highest_level <= status.level {
         return None;
@@ -267,10 +271,10 @@ pub fn member_state(status: &ClusterStatus, member: &Member) -> String {
         return format!("unreachable for {}", rounded_duration(silent));
     }
 
-    let is_local = member.node_id == status.node_id;
+    let is_responding_node = member.node_id == status.node_id;
     // A problem without a node id concerns the responding node.
     let member_problem = status.problems.iter().find(|problem| match problem.node_id {
-        None => is_local && problem.critical,
+        None => is_responding_node && problem.critical,
         node => node == Some(member.node_id),
     });
 
@@ -367,7 +371,7 @@ fn member_table(status: &ClusterStatus) -> Printout {
         .notes(round_trips_note(&status.members))
         .notes(priorities_note(&status.members))
         .notes(local_checks::notes(status))
-        .notes(pending_level_note(status))
+        .notes(pending_feature_level_note(status))
         .notes(not_ready.map(|reason| format!("Not ready: {reason}")))
         .notes(other_problems.into_iter().map(|problem| capitalized(&describe_problem(problem))))
         .notes(certificate_names_note(&status.members))

@@ -40,6 +40,7 @@ const EXEC_MARKER: &str = "=begin";
 /// Timeout for killed processes to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 const KILL_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const SIGTERM_REPEAT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns a `Command` for the running executable, even if its file was replaced.
 fn current_exe_command() -> Result<Command> {
@@ -193,10 +194,10 @@ fn exec_command(args: &[OsString]) -> ExitCode {
 fn run_guard(args: &[OsString]) -> ExitCode {
     let Some(holder_pid) = parse_arg(args, 0) else { return Exit::Usage.into() };
     let Some(kill_after_ms) = parse_arg(args, 1) else { return Exit::Usage.into() };
-    let Some(without_holder_ms) = parse_arg(args, 2) else { return Exit::Usage.into() };
+    let Some(without_lease_ms) = parse_arg(args, 2) else { return Exit::Usage.into() };
     let delays = KillDelays {
         kill_after: Duration::from_millis(kill_after_ms),
-        without_holder: Duration::from_millis(without_holder_ms),
+        without_lease: Duration::from_millis(without_lease_ms),
     };
 
     // Use a single-threaded runtime, so that the main thread spawns the user's command. The kernel
@@ -219,16 +220,16 @@ struct KillDelays {
     kill_after: Duration,
     /// The time between SIGTERM and SIGKILL if the `jeton lock run` process has exited, or can't
     /// renew its lease.
-    without_holder: Duration,
+    without_lease: Duration,
 }
 
-/// Starts the user's command, and returns the command's exit code. Meanwhile, stops the command
-/// when signalled to do so by `holder`, the pid of the process that holds the lock.
-async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Result<i32> {
+/// Runs the user's command, stops it when the lock holder requests that or exits, and returns its
+/// exit code. `exec_args` holds the output format, followed by the command line.
+async fn supervise(lock_holder_pid: i32, delays: &KillDelays, exec_args: &[OsString]) -> Result<i32> {
     let mut signals = UnixSignals::termination()?;
     let mut child_signals = signal(SignalKind::child())?;
     set_subreaper();
-    if !set_parent_death_signal(holder, Signal::TERM) {
+    if !set_parent_death_signal(lock_holder_pid, Signal::TERM) {
         return Ok(i32::from(Exit::Failed.code()));
     }
 
@@ -236,7 +237,7 @@ async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Re
     let mut child = current_exe_command()?
         .arg(EXEC_MARKER)
         .arg(guard_pid.to_string())
-        .args(command)
+        .args(exec_args)
         .kill_on_drop(true)
         .spawn()
         .context("can't start the command")?;
@@ -254,19 +255,19 @@ async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Re
             biased;
             status = child.wait() => break status?,
             signal = signals.next() => {
-                let holder_exited = getppid().map(|pid| pid.as_raw_nonzero().get()) != Some(holder);
-                let delay = match signal {
-                    "SIGTERM" if holder_exited => Some(delays.without_holder),
+                let holder_exited = getppid().map(|pid| pid.as_raw_nonzero().get()) != Some(lock_holder_pid);
+                let sigkill_delay = match signal {
+                    "SIGTERM" if holder_exited => Some(delays.without_lease),
                     "SIGTERM" => None,
-                    "SIGUSR1" => Some(delays.without_holder),
+                    "SIGUSR1" => Some(delays.without_lease),
                     // Don't forward other signals. If a signal comes from the terminal, the user's
                     // command has received it too.
                     _ => continue,
                 };
                 has_sent_sigterm = true;
                 process_tree::signal_descendants(guard_pid, Signal::TERM);
-                if let Some(delay) = delay {
-                    kill_deadline = Some(Instant::now() + delay);
+                if let Some(sigkill_delay) = sigkill_delay {
+                    kill_deadline = Some(Instant::now() + sigkill_delay);
                 }
             }
             () = kill_timer => {
@@ -294,7 +295,7 @@ async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Re
 async fn stop_descendants(guard_pid: u32, remaining_time: Duration) {
     let all_exited = async {
         while process_tree::signal_descendants(guard_pid, Signal::TERM) > 0 {
-            sleep_until(Instant::now() + KILL_POLL_INTERVAL * 10).await;
+            sleep_until(Instant::now() + SIGTERM_REPEAT_INTERVAL).await;
         }
     };
     if timeout(remaining_time, all_exited).await.is_err() {

@@ -4,13 +4,13 @@ use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::{Connection, TenantFlag};
 use jeton_cli_base::output::{Printout, duration};
 
-pub(super) async fn list(connection: &Connection, flag: &TenantFlag) -> anyhow::Result<Printout> {
+pub(super) async fn list(connection: &Connection, tenant_flag: &TenantFlag) -> anyhow::Result<Printout> {
     let admin = connect::client(connection).await?.admin();
     let mut locks = Vec::new();
     let mut page_token = String::new();
 
     loop {
-        let page = admin.list_locks(&flag.tenant, &page_token, connection.timeout).await?;
+        let page = admin.list_locks(&tenant_flag.tenant, &page_token, connection.timeout).await?;
         locks.extend(page.locks.into_iter().map(|lock| {
             Printout::default()
                 .field("lock", lock.lock)

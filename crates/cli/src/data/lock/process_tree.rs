@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
-/// Sends a signal to all descendants of `root`, and returns their number.
-pub fn signal_descendants(root: u32, signal: Signal) -> usize {
-    let pids = descendants(root, &read_process_table());
+/// Sends a signal to all descendants of `root_pid`, and returns their number.
+pub fn signal_descendants(root_pid: u32, signal: Signal) -> usize {
+    let pids = descendants(root_pid, &read_process_table());
     for pid in pids.iter().filter_map(|pid| Pid::from_raw(pid.cast_signed())) {
         // Errors are ignored, because the process may have just exited.
         let _ = kill_process(pid, signal);
@@ -52,14 +52,15 @@ fn parse_stat(stat: &str) -> Option<Process> {
     let state = fields.next()?;
     Some(Process {
         parent_pid: fields.next()?.parse().ok()?,
+        // "Z" is a zombie, and "X" a dead process that is being removed.
         is_zombie: state == "Z" || state == "X",
     })
 }
 
-/// Returns the descendants of the process `root`, with each parent before its children. Killing
+/// Returns the descendants of the process `root_pid`, with each parent before its children. Killing
 /// them in this order keeps a parent from restarting a killed child.
-fn descendants(root: u32, processes: &BTreeMap<u32, Process>) -> Vec<u32> {
-    let mut queue = vec![root];
+fn descendants(root_pid: u32, processes: &BTreeMap<u32, Process>) -> Vec<u32> {
+    let mut queue = vec![root_pid];
     let mut next_index = 0;
     while let Some(parent) = queue.get(next_index).copied() {
         let children =
@@ -68,7 +69,7 @@ fn descendants(root: u32, processes: &BTreeMap<u32, Process>) -> Vec<u32> {
         next_index += 1;
     }
 
-    // Leave out `root` itself.
+    // Leave out `root_pid` itself.
     queue.split_off(1)
 }
 

@@ -1,4 +1,4 @@
-//! `jeton record kind`: configures kinds of records.
+//! `jeton record kind`: configures record kinds, the namespaces that group a tenant's records.
 
 use std::time::Duration;
 
@@ -27,22 +27,22 @@ pub struct SetArgs {
     /// Keep expired records readable, marked as expired, until they are collected. Default: hidden.
     #[arg(long)]
     pub keep_expired: bool,
-    /// How many failed look-ups one guesser may make in a window. Default: not counted.
+    /// How many failed look-ups one requester (--guesser) may make per --window. Default: no limit.
     #[arg(long, value_name = "COUNT", requires = "misses_per_tenant")]
     pub misses: Option<u32>,
-    /// How many failed look-ups all guessers together may make in a window.
+    /// How many failed look-ups all requesters together may make per --window.
     #[arg(long, value_name = "COUNT", requires = "misses")]
     pub misses_per_tenant: Option<u32>,
     /// The length of a window: 1s to 24h.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "10m")]
     pub window: Duration,
-    /// Whether its records are logins, which jeton revoke --all-users and a restore end. Unlike the
-    /// other settings, it stays as it is if you don't name it.
+    /// Whether records of this kind represent logins, so that jeton revoke --all-users and a
+    /// restore revoke them. Unlike the other settings, this one keeps its value if omitted.
     #[arg(long, value_name = "BOOL")]
     pub logins: Option<bool>,
 }
 
-/// Runs a `jeton record kind` subcommand. Both `set` and `list` print all configured kinds.
+/// Runs a `jeton record kind` subcommand. Both `set_args` and `list` print all configured kinds.
 pub async fn run(
     admin: &Admin,
     tenant: &str,
@@ -50,10 +50,10 @@ pub async fn run(
     timeout: Duration,
     format: Format,
 ) -> anyhow::Result<Exit> {
-    if let KindCommand::Set(set) = command {
-        let window = jeton_core::ids::millis(set.window);
-        let attempt_limits = if let Some(misses_per_guesser) = set.misses
-            && let Some(misses_per_tenant) = set.misses_per_tenant
+    if let KindCommand::Set(set_args) = command {
+        let window = jeton_core::ids::millis(set_args.window);
+        let attempt_limits = if let Some(misses_per_guesser) = set_args.misses
+            && let Some(misses_per_tenant) = set_args.misses_per_tenant
         {
             Some(AttemptLimits {
                 misses_per_guesser,
@@ -63,9 +63,9 @@ pub async fn run(
         } else {
             None
         };
-        let on_expiry = if set.keep_expired { OnExpiry::Keep } else { OnExpiry::Hide };
+        let on_expiry = if set_args.keep_expired { OnExpiry::Keep } else { OnExpiry::Hide };
         let settings = RecordKindSettings { on_expiry, attempts: attempt_limits };
-        admin.set_record_kind_with_logins(tenant, &set.kind, settings, set.logins, timeout).await?;
+        admin.set_record_kind_with_logins(tenant, &set_args.kind, settings, set_args.logins, timeout).await?;
     }
 
     let kinds = admin.record_kinds_with_logins(tenant, timeout).await?;

@@ -1,4 +1,6 @@
-//! `jeton record transact`: runs the operations of a JSON document as one atomic transaction.
+//! `jeton record transact`: runs the operations of a JSON document as one atomic transaction. The
+//! types here mirror the format in `DOCUMENT_HELP`. Each `Condition` is converted to the client
+//! library's `When`, and each `Operation` to its `Step`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -95,7 +97,9 @@ enum Operation {
     Rotate {
         token: String,
         client: String,
+        /// The thumbprint of the presenter's DPoP key.
         jkt: Option<String>,
+        /// The thumbprint of the presenter's TLS client certificate.
         x5t_s256: Option<String>,
     },
     Touch {
@@ -128,6 +132,7 @@ enum Operation {
 
 type StringMap = BTreeMap<String, String>;
 
+/// The arguments of `put_record`, which mirror the flags of `jeton record put`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Put {
@@ -139,7 +144,7 @@ struct Put {
     #[serde(default)]
     absent: bool,
     version: Option<u64>,
-    /// The position at which the record to replace must have been created.
+    /// The log position at which the record to replace must have been created.
     created: Option<QuotedNumber>,
     lifetime: Option<DurationString>,
     #[serde(default)]
@@ -154,6 +159,7 @@ struct Put {
     preconditions: StringMap,
 }
 
+/// The arguments of `seen_once`: a DPoP proof or client assertion to check for replay.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct PresentedProof {
@@ -176,9 +182,11 @@ struct Consume {
     revoke_on_replay: bool,
     #[serde(default)]
     keep_value: bool,
+    /// The requester's session or address, if the record kind limits failed look-ups.
     guesser: Option<String>,
 }
 
+/// The arguments of `update_record`. `version` and `created` are preconditions, as in [`Put`].
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Update {
@@ -191,6 +199,7 @@ struct Update {
     index: Option<Vec<Key>>,
 }
 
+/// The arguments of `create_family`, which mirror the flags of `jeton token create`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Create {
@@ -464,7 +473,7 @@ fn printout(response: Transacted) -> anyhow::Result<Printout> {
     Ok(match response.outcome {
         Ok(performed) => {
             let operation_results: Vec<Value> =
-                performed.into_iter().map(performed_to_json).collect();
+                performed.into_iter().map(step_result_to_json).collect();
             for (index, outcome) in operation_results.iter().enumerate() {
                 table = table.cells(format_row(index, outcome));
             }
@@ -521,7 +530,7 @@ fn opaque_to_json(result: &str, issuance: &Issued<OpaqueToken>) -> Value {
     issued_token_json(result, issuance.token.expose(), issuance)
 }
 
-fn performed_to_json(performed: Performed) -> Value {
+fn step_result_to_json(performed: Performed) -> Value {
     match performed {
         Performed::RecordPut { version } => json!({ "result": "PUT", "version": version }),
         Performed::RecordDeleted { existed } => {

@@ -14,13 +14,13 @@ use jeton_cli_base::output::{Printout, or_dash};
 /// The arguments of `jeton revocation list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// List spent refresh tokens that were presented again.
+    /// List suspected thefts: refresh tokens that were reused after their rotation.
     #[arg(long)]
     thefts: bool,
     /// List the users and clients that are suspended.
     #[arg(long, conflicts_with = "thefts")]
     suspensions: bool,
-    /// The most to show.
+    /// The maximum number of entries to show.
     #[arg(long, value_name = "COUNT", default_value_t = 20)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
     limit: u32,
@@ -45,7 +45,7 @@ pub(super) async fn list(
     let mut events = Vec::new();
     let mut page_token = String::new();
     let limit = args.limit as usize;
-    let gap = loop {
+    let incomplete_note = loop {
         let page = admin.list_events(tenant, kind, &page_token, connection.timeout).await?;
         events.extend(page.events);
         page_token = page.next_page_token;
@@ -73,12 +73,12 @@ pub(super) async fn list(
     Ok(Printout::listing("events", ["TIME", "SUBJECT", "POSITION", "WHAT"], events)
         .legend(&[("POSITION", "is its place in the order of all writes")])
         .json("more", has_more)
-        .json("gap", gap.clone())
+        .json("gap", incomplete_note.clone())
         .notes(notes)
-        .notes(gap))
+        .notes(incomplete_note))
 }
 
-/// Searches all event lists for the event at `position`.
+/// Searches the revocations, suspensions and thefts for the event at a log position.
 pub(super) async fn find(
     admin: &Admin,
     tenant: &str,

@@ -25,7 +25,7 @@ pub async fn collect_warnings(tenant: &Tenant, args: &RevokeArgs) -> Vec<String>
         let label = format!("login {family}");
         let warning = match tenant.get_family(*family, consistency, timeout).await {
             Ok(read) => state_warning(args, &label, &read.value.subject, read.value.dead.as_ref())
-                .or_else(|| root_warning(args, &read.value)),
+                .or_else(|| revoked_dependency_warning(args, &read.value)),
             Err(Error::Refused(_)) => Some(missing_warning(&label)),
             Err(_) => None,
         };
@@ -45,11 +45,11 @@ fn state_warning(
     args: &RevokeArgs,
     label: &str,
     owner: &SubjectId,
-    refusal: Option<&Refusal>,
+    inactive_reason: Option<&Refusal>,
 ) -> Option<String> {
     let is_suspended =
-        matches!(refusal, Some(Refusal::Revoked(by)) if by.cause == RevocationCause::Suspension);
-    if refusal.is_some() && !is_suspended {
+        matches!(inactive_reason, Some(Refusal::Revoked(revocation)) if revocation.cause == RevocationCause::Suspension);
+    if inactive_reason.is_some() && !is_suspended {
         return Some(missing_warning(label));
     }
 
@@ -59,9 +59,9 @@ fn state_warning(
 
 /// Returns a warning if a family is exempted from the revocation, but its session or parent family
 /// is not. Revoking that session or parent would still revoke the family.
-fn root_warning(args: &RevokeArgs, view: &FamilyView) -> Option<String> {
+fn revoked_dependency_warning(args: &RevokeArgs, view: &FamilyView) -> Option<String> {
     let is_session_exempt = |id: &str| args.except_session.iter().any(|session| session == id);
-    let (root, flag) = if let Some(session) = &view.session
+    let (dependency, flag) = if let Some(session) = &view.session
         && !is_session_exempt(session.as_str())
     {
         ("session", format!("--except-session {session}"))
@@ -72,5 +72,5 @@ fn root_warning(args: &RevokeArgs, view: &FamilyView) -> Option<String> {
     } else {
         return None;
     };
-    Some(format!("The login {} ends if its {root} does: to keep that, add {flag}.", view.family))
+    Some(format!("The login {} ends if its {dependency} does: to keep that, add {flag}.", view.family))
 }

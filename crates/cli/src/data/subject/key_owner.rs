@@ -10,6 +10,7 @@ use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::Connection;
 use jeton_cli_base::output::Printout;
 
+/// The known values of the field `state` in a reply to `JETON.OWNER`.
 const OWNERSHIP_STATES: [&str; 5] = ["OWNED", "SUSPENDED", "NO_OWNER", "ENDED", "ABSENT"];
 
 /// A key of the Redis protocol.
@@ -26,6 +27,7 @@ pub struct KeyArgs {
     db: u8,
 }
 
+/// Asks a node for the key's owner over the Redis protocol, with the custom command `JETON.OWNER`.
 pub(super) async fn fetch_owner(connection: &Connection, key: KeyArgs) -> anyhow::Result<Printout> {
     let config = connect::config(connection)?;
     let tenant = TenantId::new(&key.tenant)?;
@@ -34,6 +36,7 @@ pub(super) async fn fetch_owner(connection: &Connection, key: KeyArgs) -> anyhow
         [vec!["SELECT".to_owned(), key.db.to_string()], vec!["JETON.OWNER".into(), key.name]];
     let request = async { RedisConnection::log_in(&config, &tenant).await?.ask(&commands).await };
     let replies = timeout(connection.timeout, request).await.context("no answer in time")??;
+    // There is one reply per command: first to `SELECT`, then to `JETON.OWNER`.
     let fields = match &replies[..] {
         [RedisAnswer::Error(error), _] | [_, RedisAnswer::Error(error)] => bail!("{error}"),
         [_, RedisAnswer::List(fields)] => fields,

@@ -6,6 +6,7 @@ use jeton_cli_base::output::Printout;
 
 /// Formats an issued token. This deliberately prints the token in plain text.
 pub fn issued<T>(result: &'static str, token: &str, issued: &Issued<T>) -> Printout {
+    // Creating a family can evict the user's oldest families, to stay within `--cap`.
     let evicted_families: Vec<String> = issued.evicted.iter().map(ToString::to_string).collect();
     let quota_note = "The tenant keeps more families than its soft quota.";
 
@@ -22,11 +23,10 @@ pub fn issued<T>(result: &'static str, token: &str, issued: &Issued<T>) -> Print
         .notes(issued.over_soft_quota.then_some(quota_note))
 }
 
-/// Formats the response to a superseded token, whose successor has already been rotated too. `head`
-/// is the generation of the family's newest token.
-pub fn superseded_printout(head: Generation, position: Position) -> Printout {
+/// Formats the response to a superseded token, whose successor has already been rotated too.
+pub fn superseded_printout(newest_generation: Generation, position: Position) -> Printout {
     Printout::result("SUPERSEDED")
-        .labelled("head_generation", "head", head.0)
+        .labelled("head_generation", "head", newest_generation.0)
         .json("position", position.to_string())
         .note("Another caller has a newer token of this login: use that one.")
 }

@@ -34,8 +34,7 @@ pub struct FilterArgs {
     /// Only families with this attribute; may be repeated.
     #[arg(long = "attribute", value_name = "NAME=VALUE", value_parser = pair)]
     pub attributes: Vec<(String, String)>,
-    /// Include revoked, expired and suspended families, for the 24 hours in which answers name
-    /// their cause.
+    /// Include suspended families, and those that were revoked or expired within the last 24 hours.
     #[arg(long, alias = "dead")]
     pub ended: bool,
 }
@@ -131,9 +130,10 @@ pub async fn list(
 
 /// Formats a family with its idle lifetime.
 fn printout(view: FamilyView) -> Printout {
-    let idle_ms = view.idle_expires_at.0.saturating_sub(view.rotated_at.0);
-    let idle_time = view.dead.is_none().then(|| duration::format(idle_ms));
-    family::printout(view).row("idle", or_dash(idle_time))
+    // Each rotation restarts the idle timeout.
+    let idle_timeout_ms = view.idle_expires_at.0.saturating_sub(view.rotated_at.0);
+    let idle_timeout = view.dead.is_none().then(|| duration::format(idle_timeout_ms));
+    family::printout(view).row("idle", or_dash(idle_timeout))
 }
 
 /// Counts the families that match the filter, and formats the count.

@@ -16,7 +16,7 @@ use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::refusal::refused;
 
 /// The number of random bytes in an opaque token that the CLI generates.
-const MINTED_BYTES: usize = 32;
+const TOKEN_RANDOM_BYTES: usize = 32;
 
 /// A token from the command line.
 pub enum TokenArgument {
@@ -60,7 +60,7 @@ impl TokenArgument {
 
 /// Generates an opaque token of 32 random bytes, encoded as hexadecimal.
 pub fn mint() -> anyhow::Result<OpaqueToken> {
-    let mut bytes = [0; MINTED_BYTES];
+    let mut bytes = [0; TOKEN_RANDOM_BYTES];
     OsEntropy.fill(&mut bytes)?;
     Ok(OpaqueToken::new(&hex::encode(&bytes))?)
 }

@@ -1,4 +1,5 @@
-//! Reads what the console shows about a user: web sessions, and who has ended each login.
+//! Lists a user's logins through the admin API that the web console uses. This adds web sessions
+//! (logins stored as records or Redis keys), and the identity that revoked each login.
 
 use std::time::Duration;
 
@@ -62,8 +63,10 @@ impl LoginListing {
         let mut page_token = String::new();
         for _ in 0..PAGES_MAX {
             let page = admin.list_logins(tenant, subject, kind, &page_token, timeout).await?;
+            // Auxiliary records, such as codes and access tokens, aren't logins themselves.
             logins.extend(page.items.into_iter().filter(|login| !login.auxiliary));
             self.ownerless = non_empty(&page.ownerless).map(str::to_owned);
+            // `gap` is the node's description of what is missing from the list.
             if !page.gap.is_empty() {
                 self.incomplete_note = Some(page.gap);
             }
@@ -86,10 +89,11 @@ pub fn describe_revoker(identity: Option<&str>) -> String {
 
 /// Describes the state of a web session and, if it has ended, the reason.
 pub fn describe_web_session(session: &LoginSummary) -> String {
+    // `place` is the record's kind, or the Redis key's database.
     let mut text = format!("The login of {} in {}", session.subject, session.place);
-    for (word, name) in [("at", &session.client), ("from", &session.ip), ("on", &session.device)] {
+    for (preposition, name) in [("at", &session.client), ("from", &session.ip), ("on", &session.device)] {
         if !name.is_empty() {
-            text += &format!(" {word} {name}");
+            text += &format!(" {preposition} {name}");
         }
     }
 

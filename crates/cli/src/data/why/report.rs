@@ -38,7 +38,7 @@ pub fn build_report(
         events_by_family.entry(event.family).or_default().push(event);
     }
 
-    let mut entries = Vec::new();
+    let mut family_reports = Vec::new();
     for login in logins {
         let revoker = listing.revoker(login.family);
         let events = events_by_family.remove(&login.family).unwrap_or_default();
@@ -51,15 +51,16 @@ pub fn build_report(
             .json_if("ended_by", revoker)
             .part("dead", refusal_printout);
         let description = describe_login(login, &events, criteria) + &describe_revoker(revoker);
-        entries.push(LoginReport { json_fields, description, events });
+        family_reports.push(LoginReport { json_fields, description, events });
     }
 
     let mut web_sessions = Vec::new();
     for session in &listing.web_sessions {
-        // A web session's fingerprint is the beginning of its id in the history.
-        let id =
-            events_by_family.keys().find(|id| id.to_string().starts_with(&session.id)).copied();
-        let events = id.and_then(|id| events_by_family.remove(&id)).unwrap_or_default();
+        // The history files a web session's events under a family id. The listing's `session.id` is
+        // a prefix of that id.
+        let history_id =
+            events_by_family.keys().find(|history_id| history_id.to_string().starts_with(&session.id)).copied();
+        let events = history_id.and_then(|history_id| events_by_family.remove(&history_id)).unwrap_or_default();
         web_sessions.push(LoginReport {
             json_fields: web_session_to_json(session),
             description: describe_web_session(session),
@@ -81,16 +82,16 @@ pub fn build_report(
             .json("client", events[0].client.to_string())
             .json("active", false);
         let description = describe_from_history(&events);
-        entries.push(LoginReport { json_fields, description, events });
+        family_reports.push(LoginReport { json_fields, description, events });
     }
 
     let missing_history_note = history_error.or_else(|| partial_history_note(logins, history));
-    let empty_note = (entries.is_empty() && web_sessions.is_empty())
+    let empty_note = (family_reports.is_empty() && web_sessions.is_empty())
         .then_some("No login was found, active or ended.");
 
     let mut printout = Printout::default();
     for (index, LoginReport { description, events, .. }) in
-        entries.iter().chain(&web_sessions).enumerate()
+        family_reports.iter().chain(&web_sessions).enumerate()
     {
         let description = if index == 0 { description.clone() } else { format!("\n{description}") };
         printout =
@@ -106,7 +107,7 @@ pub fn build_report(
     printout
         .notes(empty_note)
         .notes(missing_history_note)
-        .parts("logins", entries.into_iter().map(LoginReport::into_json))
+        .parts("logins", family_reports.into_iter().map(LoginReport::into_json))
         .parts("web_sessions", web_sessions.into_iter().map(LoginReport::into_json))
         .parts("members", members)
 }
@@ -138,8 +139,8 @@ fn event_to_json(event: &LoginEvent) -> Printout {
             .json("event", "reused")
             .json("revoked", reuse.revoked)
             .json_if("age_ms", reuse.age.map(|age| age.0)),
-        LoginEventKind::Revoked(by) => {
-            printout.json("event", "revoked").json("cause", refusal::cause(by.cause))
+        LoginEventKind::Revoked(revoked_by) => {
+            printout.json("event", "revoked").json("cause", refusal::cause(revoked_by.cause))
         }
     }
 }

@@ -33,6 +33,8 @@ pub fn describe_login(
         Some(Refusal::Revoked(by) | Refusal::Suspended(by)) => {
             let (reason, advice) =
                 describe_cause(by, events, criteria.get(&by.position).and_then(Option::as_ref));
+            // A family created by token exchange is revoked along with its parent, and reports the
+            // same cause. Log position 0 marks a parent that expired instead.
             let may_be_inherited =
                 by.cause == RevocationCause::Family && login.parent.is_some() && by.position.0 > 0;
             let reason = if may_be_inherited {
@@ -60,7 +62,8 @@ pub fn describe_login(
 
 /// Returns a sentence about the login's grace if that explains its revocation, or an empty string.
 fn describe_grace(login: &FamilyView, revoked_by: &RevokedBy) -> String {
-    // If Jeton has never rotated the token, a framework has detected the reuse with its own grace.
+    // If Jeton has never rotated the token, the application's framework detected the reuse, and
+    // Jeton's grace period played no part.
     let was_rotated = login.generation.0 > 0;
     if revoked_by.cause != RevocationCause::Reuse || !was_rotated {
         String::new()
@@ -71,8 +74,8 @@ fn describe_grace(login: &FamilyView, revoked_by: &RevokedBy) -> String {
     }
 }
 
-/// Describes when and why a login ended, using only its history events, because its family is no
-/// longer available.
+/// Describes when and why a login ended, using only its history, because its family is no longer
+/// available. `events` must not be empty.
 pub fn describe_from_history(events: &[&LoginEvent]) -> String {
     let intro = format!("A login at {} has ended", events[0].client);
     for event in events.iter().rev() {
@@ -156,6 +159,7 @@ fn describe_cause(
         return (reason, advice.to_owned());
     }
 
+    // Criteria are "exact" if they name only a subject, client, device or session.
     let advice = if revocation.is_some_and(|progress| !progress.matching.is_exact()) {
         format!(" See, with the same --tenant: jeton revocation show {}", revoked_by.position)
     } else {

@@ -44,22 +44,23 @@ pub async fn notes(
         let suspended_since = time::format(suspension.at_unix_ms);
         let reason =
             if suspension.reason.is_empty() { "none was given" } else { &suspension.reason };
-        let by =
+        let requester_suffix =
             suspension.details.get("by").map(|name| format!(", by {name}")).unwrap_or_default();
         let description = format!(
-            "Logins of {description} have been suspended since {suspended_since}{by}. Reason: \
-             {reason}"
+            "Logins of {description} have been suspended since \
+             {suspended_since}{requester_suffix}. Reason: {reason}"
         );
         notes.extend(note_lines(&description, tenant, &flag));
     }
 
-    // The cluster's list of suspensions omits suspensions of single families, so detect those from
-    // the state of each login.
+    // The cluster's list omits suspensions of single families. So a suspended login whose log
+    // position matches no listed suspension was suspended individually. Skip logins with a parent,
+    // which may have inherited the suspension.
     for login in logins {
-        let Some(Refusal::Revoked(by) | Refusal::Suspended(by)) = &login.dead else { continue };
-        let is_family_suspension = by.cause == RevocationCause::Suspension
+        let Some(Refusal::Revoked(blocked_by) | Refusal::Suspended(blocked_by)) = &login.dead else { continue };
+        let is_family_suspension = blocked_by.cause == RevocationCause::Suspension
             && login.parent.is_none()
-            && suspensions.iter().all(|suspension| suspension.position != by.position.0);
+            && suspensions.iter().all(|suspension| suspension.position != blocked_by.position.0);
         if is_family_suspension {
             let flag = format!("--family {}", login.family);
             notes.extend(note_lines("A single login is suspended", tenant, &flag));

@@ -28,19 +28,19 @@ impl PassphraseArgs {
         };
 
         let context = format!("--passphrase-file {}", path.display());
-        let _wait = Wait::for_file(path);
+        let _slow_read_warning = Wait::for_file(path);
         let mut bytes = Vec::with_capacity(FILE_BYTES_MAX);
-        let mut read = |reader: &mut dyn std::io::Read| {
+        let mut read_bounded = |reader: &mut dyn std::io::Read| {
             reader.take(FILE_BYTES_MAX as u64).read_to_end(&mut bytes)
         };
 
         if path == Path::new(STDIO_PATH) {
-            read(&mut std::io::stdin())?;
+            read_bounded(&mut std::io::stdin())?;
         } else {
             let open_result = std::fs::OpenOptions::new().read(true).open(path);
             let mut file =
                 open_result.map_err(|error| UsageError::error(format!("{context}: {error}")))?;
-            read(&mut file)?;
+            read_bounded(&mut file)?;
         }
 
         TypedPassphrase::parse(&bytes)

@@ -32,9 +32,9 @@ impl BackupSource {
             ));
         }
 
-        let is_pipe =
+        let is_pipe_or_device =
             || path.metadata().is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir());
-        if !is_stdin && !is_pipe() {
+        if !is_stdin && !is_pipe_or_device() {
             return Ok(Self { path: path.to_owned(), _spool: None });
         }
 

@@ -1,8 +1,8 @@
 //! `jeton backup restore-tenant`: restores one tenant's deleted records into a running cluster.
 //!
 //! Each record is restored by a separate write. An interrupted restore therefore leaves only
-//! complete records, and running it again adds the rest. The write includes the record's origin
-//! position, so that revocations made after the backup still apply to the record.
+//! complete records, and running it again adds the rest. The write carries the log position from
+//! which the record dates (its origin), so that later revocations still apply to the record.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,20 +24,20 @@ const RESTORE_CONCURRENCY: usize = 64;
 const REVOKED_HINT: &str = "To return records after jeton revoke --tenant-wide or jeton tenant \
     delete, name their kinds with --kind, and add --revoked.";
 
-/// Which records return.
+/// Which records to restore.
 #[derive(Debug, Args)]
 pub struct RecordSelection {
-    /// Also give records that exist the value and index keys from the backup.
+    /// Overwrite the value and index keys of existing records with those from the backup.
     #[arg(long)]
     replace: bool,
-    /// Return only records of this kind; may be repeated.
+    /// Restore only records of this kind; may be repeated.
     #[arg(long = "kind", value_name = "KIND")]
     kinds: Vec<String>,
-    /// Also return records that were lost when the whole tenant was revoked or deleted. Needs
+    /// Also restore records that were lost when the whole tenant was revoked or deleted. Needs
     /// --kind. Create a deleted tenant first, with jeton tenant create --reuse-name.
     #[arg(long, requires = "kinds")]
     revoked: bool,
-    /// Change nothing, and list the records that would return.
+    /// Change nothing, and list the records that would be restored.
     #[arg(long)]
     dry_run: bool,
 }
@@ -133,7 +133,7 @@ pub async fn restore(
 ///
 /// A read can't tell a deleted record from a revoked one. So this sends the put twice in one
 /// transaction: if the first put succeeds, the second is refused, which rolls both back.
-async fn rehearse_put(tenant: &Tenant, put: NewRecord, timeout: Duration) -> Result<(), Error> {
+async fn dry_run_put(tenant: &Tenant, put: NewRecord, timeout: Duration) -> Result<(), Error> {
     let put = put.value(Vec::new());
     let transaction =
         tenant.transact().then(Step::put_record(put.clone())).then(Step::put_record(put));
@@ -196,7 +196,7 @@ impl RecordSelection {
         }
 
         let put = if self.dry_run {
-            rehearse_put(tenant, request, timeout).await
+            dry_run_put(tenant, request, timeout).await
         } else {
             tenant.put_record(request, timeout).await.map(drop)
         };
@@ -216,6 +216,7 @@ impl RecordSelection {
         outcome.or_else(|error| match error {
             Error::Refused(Refusal::AlreadyExists) => Ok(RecordRestoreOutcome::AlreadyExists),
             Error::Refused(
+                // `Already` means that the record was already consumed.
                 Refusal::Already { .. }
                 | Refusal::Revoked(_)
                 | Refusal::NotFound

@@ -20,31 +20,31 @@ pub(super) fn describe_node(address: &str, pid: Option<u32>, log: Option<&Path>)
 }
 
 /// Describes the nodes, and the credentials that a client needs.
-pub(super) fn describe(nodes: Vec<Printout>, secret: &str, pki: Option<&Pki>) -> Printout {
+pub(super) fn describe(nodes: Vec<Printout>, oauth_secret: &str, pki: Option<&Pki>) -> Printout {
     let operator = pki.and_then(Pki::operator);
     Printout::default()
         .json("nodes", Json::Array(nodes))
-        .json("oauth_client_secret", secret)
+        .json("oauth_client_secret", oauth_secret)
         .json("tls_ca", pki.map(|pki| pki.authorities().display().to_string()))
         .json_if("tls_cert", operator.map(|files| files.certificate.display().to_string()))
         .json_if("tls_key", operator.map(|files| files.key.display().to_string()))
 }
 
 /// Describes nodes that run as child processes.
-pub(super) fn describe_cluster(cluster: &mut Cluster, secret: &str) -> Printout {
+pub(super) fn describe_cluster(cluster: &mut Cluster, oauth_secret: &str) -> Printout {
     let mut nodes = Vec::new();
     for (index, address) in cluster.endpoints().iter().enumerate() {
         let process = cluster.process(index);
         let pid = if process.is_running() { process.pid() } else { None };
         nodes.push(describe_node(address, pid, Some(process.log())));
     }
-    describe(nodes, secret, cluster.pki())
+    describe(nodes, oauth_secret, cluster.pki())
 }
 
 /// Runs the commands on standard input until it is closed, and describes the cluster at the start
 /// and after each command. Returns the error of the first command that fails.
-pub(super) async fn run_commands(cluster: &mut Cluster, secret: &str) -> Result<Exit> {
-    Format::Json.print(&describe_cluster(cluster, secret))?;
+pub(super) async fn run_commands(cluster: &mut Cluster, oauth_secret: &str) -> Result<Exit> {
+    Format::Json.print(&describe_cluster(cluster, oauth_secret))?;
 
     while let Some(line) = read_line().await? {
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -63,7 +63,7 @@ pub(super) async fn run_commands(cluster: &mut Cluster, secret: &str) -> Result<
             }
         }
 
-        Format::Json.print(&describe_cluster(cluster, secret).json_if("leader", leader))?;
+        Format::Json.print(&describe_cluster(cluster, oauth_secret).json_if("leader", leader))?;
     }
     Ok(Exit::Ok)
 }

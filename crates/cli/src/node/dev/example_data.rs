@@ -11,7 +11,7 @@ use jeton_client::{
 use jeton_cli_base::output::print_stderr;
 
 const USERS: [&str; 8] = ["alice", "bob", "carol", "dave", "erin", "frank", "grace", "heidi"];
-const APPS: [(&str, &str); 3] = [("web", "laptop"), ("mobile", "phone"), ("tv", "living room")];
+const CLIENTS_AND_DEVICES: [(&str, &str); 3] = [("web", "laptop"), ("mobile", "phone"), ("tv", "living room")];
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
@@ -32,7 +32,8 @@ pub(super) async fn create(tenant: &Tenant) -> Result<()> {
         tenant.put_record(web_session, CALL_TIMEOUT).await?;
 
         // Each user logs in to between one and three apps.
-        for (app, device) in APPS.into_iter().take(3 - index % 3) {
+        for (app, device) in CLIENTS_AND_DEVICES.into_iter().take(3 - index % 3) {
+            // Without a grace period, the immediate reuse below counts as theft.
             let login = NewFamily::new(user, app).device(device).ip(&ip).grace(Duration::ZERO);
             let login = if app == "web" { login.session(&session) } else { login };
             let issued =

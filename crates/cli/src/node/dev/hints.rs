@@ -13,10 +13,10 @@ pub(super) fn print_getting_started(endpoints: &[String], secret: &str, pki: Opt
 
     // With several nodes or TLS, the connection flags are long. The examples then save them in a
     // profile first.
-    let mut profile = String::new();
+    let mut save_profile_line = String::new();
     let mut endpoint_flag = String::new();
     if endpoints.len() > 1 || pki.is_some() {
-        profile = format!("  jeton profile set dev{}\n", connection_flags(endpoints, pki));
+        save_profile_line = format!("  jeton profile set dev{}\n", connection_flags(endpoints, pki));
         endpoint_flag.push_str(" --profile dev");
     } else if *endpoint != default_endpoint() {
         endpoint_flag = connection_flags(endpoints, pki);
@@ -24,7 +24,7 @@ pub(super) fn print_getting_started(endpoints: &[String], secret: &str, pki: Opt
 
     let mut scheme = "http";
     let mut curl_flag = String::new();
-    let mut redis = format!("redis://{endpoint}");
+    let mut redis_url = format!("redis://{endpoint}");
     if let Some(pki) = pki
         && pki.requires_tls()
     {
@@ -32,11 +32,11 @@ pub(super) fn print_getting_started(endpoints: &[String], secret: &str, pki: Opt
         scheme = "https";
         curl_flag = format!(" --cacert {ca_file}");
         // Most Redis libraries take the CA file as a separate option.
-        redis = format!("rediss://{endpoint}   trusting {ca_file}");
+        redis_url = format!("rediss://{endpoint}   trusting {ca_file}");
     }
 
     print_stderr(&format!(
-        "\nTry it in another shell:\n{profile}\
+        "\nTry it in another shell:\n{save_profile_line}\
          \x20 jeton status{endpoint_flag}\n\
          \x20 jeton token create{endpoint_flag} --subject alice --client web\n\
          \x20 jeton token rotate{endpoint_flag} --client web <TOKEN>   twice: one successor\n\
@@ -47,7 +47,7 @@ pub(super) fn print_getting_started(endpoints: &[String], secret: &str, pki: Opt
          \x20 {scheme}://{endpoint}/console\n\
          \n\
          Sessions, locks and counters, for any Redis library:\n\
-         \x20 REDIS_URL={redis}\n\
+         \x20 REDIS_URL={redis_url}\n\
          \n\
          OAuth (RFC 7009, RFC 7662), as the client {OAUTH_CLIENT}, until it stops:\n\
          \x20 SECRET={secret}\n\

@@ -15,7 +15,8 @@ use super::NodeSettings;
 /// The name of the identity that has the operator's certificate.
 pub(super) const IDENTITY: &str = "jeton-dev";
 
-/// Returns whether access control is on, unless the user supplies the certificates.
+/// Returns whether `jeton dev` must issue an operator certificate: access control is on, and the
+/// user has given no `client_tls*` settings.
 pub(super) fn is_needed(settings: &NodeSettings) -> bool {
     let access_control = settings.get("access-control").map(|text| bool::from_text(text));
     let has_own_tls = settings.keys().any(|key| key.starts_with("client-tls"));
@@ -42,7 +43,8 @@ pub(super) async fn grant_all_roles(client: &Client, deadline: Instant) -> anyho
     let mut identity = Identity::new(IDENTITY);
     identity.certificates.push(OPERATOR_NAME.to_owned());
     for role in Role::ALL {
-        identity.grant(role, None);
+        let all_tenants = None;
+        identity.grant(role, all_tenants);
     }
     client.admin().set_identity(&identity, None, deadline).await?;
     Ok(())
