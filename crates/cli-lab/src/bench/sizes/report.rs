@@ -68,7 +68,7 @@ impl SizeReport {
         Some(format!(
             "At the steady rate, {} families had a p99 of {p99:.1} ms. The longest wait was \
              {max_latency_ms:.0} ms, in a turn in which machine or disk paused for \
-{host_stall_ms:.0} ms.",
+             {host_stall_ms:.0} ms.",
             format_number(self.families)
         ))
     }

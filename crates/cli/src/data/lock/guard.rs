@@ -225,11 +225,11 @@ struct KillDelays {
 
 /// Runs the user's command, stops it when the lock holder requests that or exits, and returns its
 /// exit code. `exec_args` holds the output format, followed by the command line.
-async fn supervise(lock_holder_pid: i32, delays: &KillDelays, exec_args: &[OsString]) -> Result<i32> {
+async fn supervise(holder_pid: i32, delays: &KillDelays, exec_args: &[OsString]) -> Result<i32> {
     let mut signals = UnixSignals::termination()?;
     let mut child_signals = signal(SignalKind::child())?;
     set_subreaper();
-    if !set_parent_death_signal(lock_holder_pid, Signal::TERM) {
+    if !set_parent_death_signal(holder_pid, Signal::TERM) {
         return Ok(i32::from(Exit::Failed.code()));
     }
 
@@ -255,7 +255,8 @@ async fn supervise(lock_holder_pid: i32, delays: &KillDelays, exec_args: &[OsStr
             biased;
             status = child.wait() => break status?,
             signal = signals.next() => {
-                let holder_exited = getppid().map(|pid| pid.as_raw_nonzero().get()) != Some(lock_holder_pid);
+                let holder_exited =
+                    getppid().map(|pid| pid.as_raw_nonzero().get()) != Some(holder_pid);
                 let sigkill_delay = match signal {
                     "SIGTERM" if holder_exited => Some(delays.without_lease),
                     "SIGTERM" => None,

@@ -45,11 +45,11 @@ fn state_warning(
     args: &RevokeArgs,
     label: &str,
     owner: &SubjectId,
-    inactive_reason: Option<&Refusal>,
+    end_reason: Option<&Refusal>,
 ) -> Option<String> {
     let is_suspended =
-        matches!(inactive_reason, Some(Refusal::Revoked(revocation)) if revocation.cause == RevocationCause::Suspension);
-    if inactive_reason.is_some() && !is_suspended {
+        matches!(end_reason, Some(Refusal::Revoked(by)) if by.cause == RevocationCause::Suspension);
+    if end_reason.is_some() && !is_suspended {
         return Some(missing_warning(label));
     }
 
