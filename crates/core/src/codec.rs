@@ -11,7 +11,9 @@
 //! | 3 | the number of fields, then the fields | if a field of level 9 or later is set |
 //! | 4 | as in 3, with varints | by families that were created or rotated from level 13 on |
 //!
-//! Form 3 omits fields at the end that have their default value.
+//! Levels are [feature levels](crate::context::level): each field that was added to a structure
+//! after its first release has one. A field is *set* if it differs from its default value. Form 3
+//! omits trailing fields that are not set.
 //!
 //! The form depends only on the value, so every release that can encode a value produces the same
 //! bytes. Replicas that run different releases therefore store identical rows, and the digest of a
@@ -49,15 +51,18 @@ use plain::{Plain, Reader, Writer};
 pub const FORMAT: u8 = Form::First as u8;
 
 /// The leading byte of a value in form 4, which uses varints. Only rows with a [`plain`] layout use
-/// this form.
+/// this form. The serde codec never sees it, so it is not a variant of [`Form`].
 pub(crate) const COMPACT_FORM: u8 = 4;
 
 /// The version of a value's encoding. The module documentation has a table of all forms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Form {
+    /// Only the original fields of each structure.
     First = 1,
+    /// The original fields, followed by a trailer with the fields that were added later.
     Extended = 2,
+    /// Each structure begins with its field count.
     Counted = 3,
 }
 
@@ -178,14 +183,15 @@ fn reject_trailing<T>(value: T, excess: usize) -> Result<T, DecodeError> {
     }
 }
 
-/// The size of a command within a log entry, and the level that the cluster needs to apply it.
+/// The size of a command within a log entry, and the feature level that the cluster needs to apply
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CommandRequirements {
     /// The command's encoded size. The size within an entry may be a few bytes larger: the
     /// request's age may grow, and another command may force the entry into form 3, which adds
     /// field counts. Batches reserve space for both cases.
     pub bytes: usize,
-    /// The level that must be in force before the command may be proposed.
+    /// The feature level that the cluster must have reached before the command may be proposed.
     pub level: Level,
 }
 
@@ -261,26 +267,26 @@ pub(crate) fn read_row<T: DeserializeOwned>(
 
 /// Reads and decodes up to `rows_max` rows in `range`. Returns each value together with the result
 /// of `parse_key` for its key. Skips rows for which `parse_key` returns `None`.
-pub(crate) fn read_rows<N, T: DeserializeOwned>(
+pub(crate) fn read_rows<Key, T: DeserializeOwned>(
     tables: &dyn ReadTables,
     range: KeyRange,
     rows_max: usize,
-    parse_key: impl Fn(&[u8]) -> Option<N>,
-) -> RowsResult<Vec<(N, T)>> {
+    parse_key: impl Fn(&[u8]) -> Option<Key>,
+) -> RowsResult<Vec<(Key, T)>> {
     let rows = tables.scan(&range.0, &range.1, rows_max)?;
-    let named_rows = rows.iter().filter_map(|(key, row)| Some((parse_key(key)?, row)));
-    named_rows.map(|(name, row)| Ok((name, decode_row(row)?))).collect()
+    let keyed_rows = rows.iter().filter_map(|(key, row)| Some((parse_key(key)?, row)));
+    keyed_rows.map(|(key, row)| Ok((key, decode_row(row)?))).collect()
 }
 
 /// Encodes `row` in the plain layout, followed by `added_fields`: the fields that newer releases
 /// have added to the row. They are omitted if all of them have their default values.
-pub(crate) fn encode_plain<T: Plain, L: Plain + Serialize + Default + PartialEq>(
+pub(crate) fn encode_plain<T: Plain, Added: Plain + Serialize + Default + PartialEq>(
     row: &T,
-    added_fields: &L,
+    added_fields: &Added,
     is_compact: bool,
 ) -> Vec<u8> {
     let encoded_additions =
-        if *added_fields == L::default() { Vec::new() } else { encode(added_fields) };
+        if *added_fields == Added::default() { Vec::new() } else { encode(added_fields) };
     // The first byte of the encoded additions is the form that they need. A row with additions
     // needs at least form 2.
     let form = if is_compact {
@@ -307,24 +313,25 @@ pub(crate) fn encode_plain<T: Plain, L: Plain + Serialize + Default + PartialEq>
 
 /// Decodes the output of [`encode_plain`]. Returns the row, and the fields that newer releases have
 /// added to it.
-pub(crate) fn decode_plain<T: Plain, L: Plain + DeserializeOwned + Default>(
+pub(crate) fn decode_plain<T: Plain, Added: Plain + DeserializeOwned + Default>(
     bytes: &[u8],
-) -> RowsResult<(T, L)> {
+) -> RowsResult<(T, Added)> {
     let read = || {
         let (found, body) = split_form(bytes, limits::ROW_BYTES_MAX)?;
         let mut reader = Reader::new(body, found == COMPACT_FORM);
         let row = T::read(&mut reader).map_err(DecodeError::Plain)?;
 
         // In the compact encoding, any bytes after the row are the fields that newer releases have
-        // added. They are encoded with a field count (form 3).
+        // added. They are a serde-encoded value with its own form byte, exactly as in a row of form
+        // 3.
         let form = match found {
             COMPACT_FORM if reader.rest.is_empty() => Form::First,
             COMPACT_FORM => Form::Counted,
             _ => Form::from_number(found).ok_or(DecodeError::Format { found })?,
         };
         let added_fields = match form {
-            Form::First => L::default(),
-            Form::Extended => L::read(&mut reader).map_err(DecodeError::Plain)?,
+            Form::First => Added::default(),
+            Form::Extended => Added::read(&mut reader).map_err(DecodeError::Plain)?,
             Form::Counted => decode(std::mem::take(&mut reader.rest), limits::ROW_BYTES_MAX)?,
         };
         reject_trailing((row, added_fields), reader.rest.len())

@@ -1,4 +1,4 @@
-//! The context of one command: its position, and its access to the rows.
+//! The context of one command: its log position, and its access to the rows.
 //!
 //! All row changes go through [`Context`], which keeps the digest of all rows up to date. A crash
 //! never leaves a partial change: the store writes all changes of an entry and the machine's
@@ -37,17 +37,17 @@ pub(crate) struct Context<'a> {
     pub(crate) tables: &'a mut dyn Tables,
     /// Receives replies and events.
     pub(crate) replies: &'a mut dyn Replies,
-    /// Decoded tenants.
+    /// The cache behind [`Context::tenant`].
     pub(crate) tenants: &'a mut TenantCache,
     /// Digest of all rows.
     pub(crate) rows_digest: &'a mut u128,
-    /// The machine's clock.
+    /// The state machine's clock, which follows the timestamps of the log entries.
     pub(crate) now: UnixMs,
     /// The time of the separate clock that lock leases use, as of this entry.
     pub(crate) lease_now: LeaseMs,
-    /// The level in force, which decides what may be written and which rules apply.
+    /// The cluster's feature level, which decides what may be written and which rules apply.
     pub(crate) level: Level,
-    /// This command's position.
+    /// This command's log position.
     pub(crate) position: Position,
     /// Whether the current events are part of a subject's erasure.
     pub(crate) is_erasure: bool,
@@ -76,7 +76,7 @@ impl Context<'_> {
         self.tables.put(key, value);
     }
 
-    /// Removes a row. `old` is its current value.
+    /// Removes a row whose current value, `old`, the caller has already read.
     pub(crate) fn delete(&mut self, key: &[u8], old: &Bytes) {
         self.debug_assert_old_value(key, Some(old));
         self.tables.spend(Work::rows(1));
@@ -91,7 +91,7 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// Removes a row if it exists.
+    /// Looks up a row, and removes it if it exists.
     pub(crate) fn remove(&mut self, key: &[u8]) -> RowsResult<()> {
         if let Some(old) = self.tables.get(key)? {
             self.delete(key, &old);
@@ -99,7 +99,7 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// Returns a revocation with this command's position and time.
+    /// Returns a revocation with this command's log position and time.
     pub(crate) fn revocation(&self, cause: RevocationCause, reason: Option<Arc<str>>) -> RevokedBy {
         RevokedBy { cause, position: self.position, at: self.now, reason }
     }
@@ -148,8 +148,8 @@ impl Context<'_> {
         });
     }
 
-    /// Converts a rule's outcome to a reply. The rule's writes persist even if it refused the
-    /// command.
+    /// Converts a command handler's outcome to a reply. The handler's writes persist even if it
+    /// refused the command.
     pub(crate) fn reply_from_outcome(&self, outcome: Outcome) -> RowsResult<Reply> {
         Ok(match outcome {
             Ok(done) => self.reply(Ok(done)),
@@ -157,7 +157,7 @@ impl Context<'_> {
         })
     }
 
-    /// Returns a reply with this command's position and time.
+    /// Returns a reply with this command's log position and time.
     pub(crate) fn reply(&self, outcome: Result<Done, Refusal>) -> Reply {
         Reply { position: self.position, at: self.now, outcome }
     }

@@ -10,8 +10,8 @@ pub(crate) type Outcome = Result<Done, Error>;
 /// A refusal or a storage failure. `?` propagates both. The code that creates the reply separates
 /// them with [`Error::refusal`].
 ///
-/// Returning an error doesn't roll back earlier writes. A rule must therefore make its checks
-/// before it writes, except for writes that should persist despite a refusal.
+/// Returning an error doesn't roll back earlier writes. A command handler must therefore make its
+/// checks before it writes, except for writes that should persist despite a refusal.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The command was refused. The caller receives the refusal as a normal reply.

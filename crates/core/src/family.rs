@@ -1,10 +1,10 @@
 //! Families: the chain of refresh tokens of one authorization.
 //!
-//! [`row`] defines the stored data, `liveness` decides whether a family is active, and `rotate` is
-//! the central rule. Each operation changes one family in one entry, so it is atomic even in a
-//! crash. A retry with the same request id takes no second effect. It is recognized by the reply
-//! cache (`request`), by the row's ring of recently spent tokens, or by the older request ids in
-//! its `trail`.
+//! [`row`] defines the stored data, `liveness` decides whether a family is active, and `rotate`
+//! exchanges a token for its successor. Each operation changes one family in one log entry, so it
+//! is atomic even in a crash. A retry with the same request id is not applied twice. It is
+//! recognized by the reply cache (`request`), by the row's ring of recently spent tokens, or by the
+//! older request ids in its `trail`.
 
 pub(crate) mod cap;
 pub(crate) mod create;
@@ -65,14 +65,14 @@ impl LoadedFamily {
     }
 }
 
-/// Whether a family exists and has not ended. A suspended family has not ended.
+/// Whether a family exists and is neither revoked nor expired. A suspension is ignored.
 pub(crate) fn is_open(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<bool> {
     let loaded_family = load(rows, family)?.map(LoadedFamily::without_suspension);
     Ok(loaded_family.is_some_and(|loaded| loaded.liveness(rows.now) == Liveness::Active))
 }
 
-/// Decodes a family's row. If an active predicate matches, the family counts as revoked even before
-/// the sweep marks it.
+/// Decodes a family's row. If the predicate of a running bulk revocation matches, the family counts
+/// as revoked even before the sweep marks it.
 pub(crate) fn read(tenant: &Tenant, family: FamilyId, bytes: &Bytes) -> RowsResult<Box<FamilyRow>> {
     let mut row = Box::new(FamilyRow::decode(bytes)?);
     row.assert_invariants();
@@ -87,8 +87,9 @@ pub(crate) fn read(tenant: &Tenant, family: FamilyId, bytes: &Bytes) -> RowsResu
     Ok(row)
 }
 
-/// Reads a family, and checks whether it or one of its roots is revoked or suspended. Returns
-/// `None` if the family doesn't exist, or is so old that the sweep may remove its row.
+/// Reads a family, and checks whether it or one of its roots (its subject, client, session and so
+/// on) is revoked or suspended. Returns `None` if the family doesn't exist, or is so old that the
+/// sweep may remove its row.
 pub(crate) fn load(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<LoadedFamily>> {
     let key = keys::family(rows.id(), family);
     let Some(bytes) = rows.tables.get(&key)? else { return Ok(None) };
@@ -113,7 +114,7 @@ pub(crate) fn find_revocation(
     let mut revoked = None;
     // Follow the chain of parents, beginning with the family itself.
     let mut next = Some(family);
-    let mut child_created = None;
+    let mut child_creation_position = None;
     while let Some(family) = next {
         let Some(bytes) = rows.tables.get(&keys::family(rows.id(), family))? else {
             // The family's row has been removed, but a denylist entry may still record that the
@@ -130,7 +131,7 @@ pub(crate) fn find_revocation(
         let row = read(rows.tenant, family, &bytes)?;
         // If this family was created after its supposed child, it is not the parent. It has only
         // reused the parent's id.
-        if child_created.is_some_and(|child_created| row.created > child_created) {
+        if child_creation_position.is_some_and(|position| row.created > position) {
             break;
         }
 
@@ -144,7 +145,7 @@ pub(crate) fn find_revocation(
         }
 
         next = row.links.parent;
-        child_created = Some(row.created);
+        child_creation_position = Some(row.created);
     }
     Ok(revoked)
 }

@@ -1,14 +1,15 @@
-//! The state machine of Jeton: its rows and rules. Pure, synchronous, deterministic.
+//! The state machine of Jeton: its stored rows, and the command handlers (*rules*) that change
+//! them. It is synchronous and deterministic.
 //!
-//! It uses no clock, no randomness, no I/O and no hash map order. The same entries give the same
-//! rows, replies and digest on every node, now and in a replay.
+//! It uses no clock, no randomness, no I/O and no hash map order. The same log entries give the
+//! same rows, replies and digest on every node, now and in a replay.
 //!
 //! ```text
 //!  Entry { stamp, commands } ──► machine::apply ──► replies and events
 //!                                     │
 //!                request (id, age, reply cache)
 //!                                     │
-//!                         transact: several of these, or none
+//!                         transact: several operations, atomically
 //!                                     │
 //!        tenant · family · session · record · lock · redis · signals · admin
 //!                                     │
@@ -18,7 +19,8 @@
 //! ```
 //!
 //! Read "Data and revocation" in `ARCHITECTURE.md` first. It introduces the terms that all modules
-//! use: position, root, origin, cutoff, predicate, liveness, retention, sweep, feed and level.
+//! use: log position, root, origin, cutoff, predicate, liveness, retention, sweep, feed and feature
+//! level.
 //!
 //! Where to start: [`machine`], then `family/rotate.rs` (what happens when a spent token is
 //! presented again), then [`read`]. Basic types: [`command`], [`mod@reply`], [`ids`].

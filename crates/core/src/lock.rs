@@ -8,7 +8,7 @@
 //!  LEASE_DUE     an index of the rows above, by the lease time at which they expire
 //! ```
 //!
-//! All expiries use **lease time**: a counter that each entry advances by the milliseconds that
+//! All expiries use **lease time**: a counter that each log entry advances by the milliseconds that
 //! have passed on the leader's monotonic clock. It never runs faster than real time, and stops
 //! while there is no leader, so a failover doesn't expire any lease. A holder that assumes a
 //! slightly shorter lease on its own clock stops before the cluster grants the lock to another
@@ -16,11 +16,11 @@
 //!
 //! Whenever a command finds a lock free, it immediately grants the lock to the first waiter. That
 //! command may be an expiry that the leader proposes, or any other command for the lock. The
-//! command's position becomes the fence. To keep fences unique, a command grants each lock at most
-//! once.
+//! command's log position becomes the *fence* (fencing token). To keep fences unique, a command
+//! grants each lock at most once.
 //!
-//! The rules must never depend on the holder's clock or behaviour. A disconnected holder is not
-//! notified when its lease expires, so it must track the expiry with its own clock.
+//! The state machine must never depend on the holder's clock or behaviour. A disconnected holder is
+//! not notified when its lease expires, so it must track the expiry with its own clock.
 
 pub(crate) mod acquire;
 pub(crate) mod expire;
@@ -41,26 +41,27 @@ pub(crate) use row::{FlightResult, LockRow, Waiter};
 /// changes nothing.
 pub(crate) fn is_held(
     tables: &dyn ReadTables,
-    id: &TenantId,
+    tenant_id: &TenantId,
     lock: &LockName,
     fence: Fence,
     lease_now: LeaseMs,
 ) -> RowsResult<bool> {
-    let row: Option<LockRow> = read_row(tables, &keys::lock(id, lock))?;
+    let row: Option<LockRow> = read_row(tables, &keys::lock(tenant_id, lock))?;
     let current_lease = row.and_then(|row| row.lease);
     Ok(current_lease.is_some_and(|current| current.fence == fence && current.expires > lease_now))
 }
 
-/// Adds an entry to the lease index, so that `ExpireLeases` visits the row with the key `target`
+/// Adds an entry to the lease index, so that `ExpireLeases` visits the row with the key `row_key`
 /// when lease time reaches `due`.
-fn schedule(ctx: &mut Context<'_>, due: LeaseMs, target: &[u8]) {
-    ctx.put(keys::lease_due(due, target), None, vec![FORMAT]);
+fn schedule(ctx: &mut Context<'_>, due: LeaseMs, row_key: &[u8]) {
+    // The key holds all the information. The value is empty except for its format byte.
+    ctx.put(keys::lease_due(due, row_key), None, vec![FORMAT]);
     ctx.replies.lease_due(due);
 }
 
-/// Removes the lease index entry that [`schedule`] has added for `due` and `target`.
-fn unschedule(ctx: &mut Context<'_>, due: LeaseMs, target: &[u8]) {
-    ctx.delete(&keys::lease_due(due, target), &bytes::Bytes::from_static(&[FORMAT]));
+/// Removes the lease index entry that [`schedule`] has added for `due` and `row_key`.
+fn unschedule(ctx: &mut Context<'_>, due: LeaseMs, row_key: &[u8]) {
+    ctx.delete(&keys::lease_due(due, row_key), &bytes::Bytes::from_static(&[FORMAT]));
 }
 
 #[cfg(test)]

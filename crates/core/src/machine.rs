@@ -46,9 +46,9 @@ pub enum ApplyError {
 pub struct Machine {
     meta: Meta,
     tenants: TenantCache,
-    /// The highest level that this release can apply.
+    /// The highest feature level that this release can apply.
     supported_level: Level,
-    /// The level in force; `None` until the first entry is applied.
+    /// The cluster's feature level; `None` until the first entry is applied.
     level: Option<Level>,
 }
 
@@ -76,7 +76,7 @@ impl Machine {
         }
     }
 
-    /// Makes the machine act as a release that supports levels up to `supported_level`.
+    /// Makes the machine act as a release that supports feature levels up to `supported_level`.
     #[must_use]
     pub fn with_supported_level(self, supported_level: Level) -> Self {
         Self { supported_level, ..self }
@@ -88,7 +88,7 @@ impl Machine {
         &self.meta
     }
 
-    /// Returns the level in force, or `None` until the first entry is applied.
+    /// Returns the cluster's feature level, or `None` until the first entry is applied.
     #[must_use]
     pub fn level(&self) -> Option<Level> {
         self.level
@@ -119,6 +119,8 @@ impl Machine {
         level.check_supported(self.supported_level)?;
         self.level = Some(level);
 
+        // Each command has a log position, made of its entry's index and its offset in the entry.
+        // `meta.base` keeps positions increasing after a restore from a backup.
         let first_position = Position::new(self.meta.base, index, 0);
         let is_initial = self.meta.position == Position::default();
         assert!(
@@ -137,14 +139,14 @@ impl Machine {
         outages::record_gap(&mut ctx, previous_time)?;
         self.meta.clock = ctx.now;
 
-        let has_budgets = level >= Level::OF_BUDGETS;
+        let enforces_work_limits = level >= Level::OF_BUDGETS;
         let mut work_spent = Work::NONE;
         for (offset, command) in entry.commands.iter().enumerate() {
-            if has_budgets && work_spent > Work::ENTRY {
+            if enforces_work_limits && work_spent > Work::ENTRY {
                 break;
             }
 
-            let work_max = if has_budgets { command.operation.budget() } else { Work::UNLIMITED };
+            let work_max = if enforces_work_limits { command.operation.budget() } else { Work::UNLIMITED };
             let budget = Budget::new(work_max);
             let reply = if offset < limits::BATCH_COMMANDS_MAX {
                 self.meta.position = Position::new(self.meta.base, index, offset);
@@ -171,6 +173,7 @@ impl Machine {
         Ok(())
     }
 
+    /// Runs one command at the current log position, and updates the machine's own state.
     fn run_command(
         &mut self,
         tables: &mut dyn Tables,
@@ -224,7 +227,7 @@ impl Machine {
 }
 
 /// Applies one command. Dispatches maintenance and administrative commands directly, and passes all
-/// other commands to [`mutate`].
+/// other commands to [`apply_tenant_command`].
 fn apply_command(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
     if ctx.level < Level::OF_SIGNALS && command.operation.level() == Level::OF_SIGNALS {
         let problem = "is new, and not every member knows it yet: upgrade all of them first";
@@ -248,12 +251,13 @@ fn apply_command(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> 
         Operation::SetIssuer(command) => issuer::set(ctx, command),
         Operation::SetStream(command) => stream::set(ctx, command),
         Operation::AcknowledgeEvents(command) => stream::acknowledge(ctx, command),
-        _ => return mutate(ctx, command),
+        _ => return apply_tenant_command(ctx, command),
     };
     ctx.reply_from_outcome(outcome)
 }
 
-/// Raises the cluster's level. Starts to build the index by subject if the new level introduces it.
+/// Raises the cluster's feature level. Starts to build the index by subject if the new level
+/// introduces it.
 fn raise_level(ctx: &mut Context<'_>, level: Level) -> Outcome {
     let old_level = ctx.level;
     let done = level::raise(ctx, level)?;
@@ -263,12 +267,12 @@ fn raise_level(ctx: &mut Context<'_>, level: Level) -> Outcome {
 
 /// Applies a tenant's write command, after validating its request id and tenant. A few operations
 /// handle retries themselves. All others go through [`apply_with_reply_cache`].
-fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
-    let (request_name, id) = match admission::check_mutation(command) {
+fn apply_tenant_command(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
+    let (request_name, tenant_id) = match admission::check_mutation(command) {
         Ok(admitted) => admitted,
         Err(refusal) => return Ok(ctx.reply(Err(refusal))),
     };
-    let tenant = ctx.tenant(id)?;
+    let tenant = ctx.tenant(tenant_id)?;
 
     // A restore loses the reply cache. A request that was first sent before the restore may already
     // have been applied, so applying it now could repeat its effect.
@@ -295,12 +299,12 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
             // An acquire manages its cached reply itself, because the reply changes when the wait
             // ends.
             Operation::Acquire(command) => {
-                return acquire::acquire(ctx, id, request_name, operation, command);
+                return acquire::acquire(ctx, tenant_id, request_name, operation, command);
             }
             // Every renewal is evaluated again, because a cached reply wouldn't reflect the lease's
             // current state.
             Operation::Renew(command) => {
-                let outcome = hold::renew(ctx, id, command);
+                let outcome = hold::renew(ctx, tenant_id, command);
                 return ctx.reply_from_outcome(outcome);
             }
             _ => {}
@@ -309,29 +313,29 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
         return Ok(ctx.reply(Err(Refusal::TenantUnknown)));
     }
 
-    apply_with_reply_cache(ctx, id, tenant.as_deref(), request_name, operation)
+    apply_with_reply_cache(ctx, tenant_id, tenant.as_deref(), request_name, operation)
 }
 
-/// Returns the cached reply if the request is a retry. Otherwise runs the operation's rule, and
+/// Returns the cached reply if the request is a retry. Otherwise runs the operation's handler, and
 /// caches its reply. `tenant` is `None` if the tenant doesn't exist yet.
 fn apply_with_reply_cache(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     tenant: Option<&Tenant>,
     request_name: RequestName,
     operation: &Operation,
 ) -> RowsResult<Reply> {
     let request_digest = request::digest(operation);
-    let old_cache_row = match request::find_reply(ctx, id, request_name, request_digest)? {
+    let old_cache_row = match request::find_reply(ctx, tenant_id, request_name, request_digest)? {
         ReplyLookup::Reply(reply) => return Ok(reply),
         ReplyLookup::Missing(old) => old,
     };
 
     let outcome = match (operation, tenant) {
         (Operation::CreateTenant(command), None) if command.reuse_name => {
-            tenant_deletion::reuse_name(ctx, id, command)
+            tenant_deletion::reuse_name(ctx, tenant_id, command)
         }
-        (Operation::CreateTenant(command), _) => tenant::create(ctx, id, command),
+        (Operation::CreateTenant(command), _) => tenant::create(ctx, tenant_id, command),
         (_, Some(tenant)) => apply_rule(ctx, tenant, request_name, operation),
         (_, None) => Err(Refusal::TenantUnknown.into()),
     };
@@ -340,7 +344,7 @@ fn apply_with_reply_cache(
     if is_cacheable(&reply) {
         request::store_reply(
             ctx,
-            id,
+            tenant_id,
             request_name,
             request_digest,
             operation,
@@ -366,14 +370,14 @@ fn is_cacheable(reply: &Reply) -> bool {
     }
 }
 
-/// Dispatches an operation that uses the reply cache to its rule.
+/// Dispatches an operation that uses the reply cache to its handler.
 fn apply_rule(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     request_name: RequestName,
     operation: &Operation,
 ) -> Outcome {
-    let id = &tenant.id;
+    let tenant_id = &tenant.id;
     match operation {
         Operation::SetTenant(command) => tenant::set(ctx, tenant, command),
         Operation::RotateTenantKey(command) => tenant::rotate_key(ctx, tenant, command),
@@ -389,20 +393,20 @@ fn apply_rule(
         }
         Operation::RevokeAccessToken(command) => denial::revoke_access_token(ctx, tenant, command),
         Operation::TrackAccessToken(command) => tracked::track(ctx, tenant, command),
-        Operation::SendSignal(signal) => signal::send(ctx, id, signal),
+        Operation::SendSignal(signal) => signal::send(ctx, tenant_id, signal),
         Operation::CreateSession(command) => session::create::create(ctx, tenant, command),
         Operation::TouchSession(command) => session::touch::touch(ctx, tenant, command),
         Operation::EndSession(command) => session::end::end(ctx, tenant, command),
         Operation::Suspend(command) => suspension::suspend(ctx, tenant, command),
         Operation::Resume(command) => suspension::resume(ctx, tenant, command),
-        Operation::Release(command) => hold::release(ctx, id, command),
-        Operation::Publish(command) => hold::publish(ctx, id, command),
+        Operation::Release(command) => hold::release(ctx, tenant_id, command),
+        Operation::Publish(command) => hold::publish(ctx, tenant_id, command),
         Operation::SetRecordKind(command) => record::kind::set(ctx, tenant, command),
         Operation::PutRecord(command) => record::put::put(ctx, tenant, command),
         Operation::UpdateRecord(command) => record::update::update(ctx, tenant, command),
         Operation::LookUpRecord(command) => record::attempts::look_up(ctx, tenant, command),
         Operation::DeleteRecord(command) => record::delete::delete(ctx, tenant, command),
-        Operation::DeleteRecords(command) => record::delete::delete_by_index(ctx, id, command),
+        Operation::DeleteRecords(command) => record::delete::delete_by_index(ctx, tenant_id, command),
         Operation::CollectExpired(command) => record::collect::collect(ctx, tenant, command),
         Operation::Consume(command) => record::consume::consume(ctx, tenant, command),
         Operation::SeenOnce(command) => record::seen::seen_once(ctx, tenant, command),

@@ -1,5 +1,6 @@
-//! Maintenance across all kinds of rows: backups, clock correction, inspection, personal data, and
-//! the sweep. [`dispatch`] selects each task's handler for a kind of row.
+//! Maintenance across all kinds of rows: backups, clock correction, inspection, the export and
+//! erasure of personal data, tenant deletion, and the sweep that removes expired rows. [`dispatch`]
+//! selects each task's handler for a kind of row.
 
 pub mod backup;
 pub(crate) mod clock_correction;

@@ -33,13 +33,14 @@ faults! {
     WallTimeLease,
     /// Injected bug: the leader applies entries with a different timestamp than its followers.
     DivergentReplica,
-    /// Injected bug: failover is slow, unless the old leader's port is closed.
+    /// Injected bug: failover is slow, unless connections to the old leader are refused.
     LateElection,
-    /// Injected bug: each rotation extends the grace of all earlier tokens.
+    /// Injected bug: each rotation extends the grace period of all earlier tokens.
     SlidingGrace,
     /// Injected bug: a token that is presented again gets a second, different successor.
     SecondSuccessor,
-    /// Injected bug: a cutoff fails to revoke logins that were created shortly before it.
+    /// Injected bug: a bulk revocation (cutoff) fails to revoke logins that were created shortly
+    /// before it.
     LenientCutoff,
     /// Injected bug: replies are not cached, so a retried request is executed again.
     ForgottenReply,
@@ -49,7 +50,7 @@ faults! {
     ReusableCode,
     /// Injected bug: a record's index entries remain after the record is removed.
     LeftIndexEntry,
-    /// Injected bug: locks that are granted soon after each other have the same fence.
+    /// Injected bug: locks that are granted soon after each other have the same fencing token.
     RepeatedFence,
     /// Injected bug: watchers miss some revocations.
     MissedNotice,
@@ -73,8 +74,8 @@ faults! {
     /// Injected bug: a node that loses its leadership just after being elected waits for the whole
     /// election timeout.
     IdleWinner,
-    /// Injected bug: the time for which the reply to a revocation waits for an unresponsive member
-    /// has no margin for clock drift.
+    /// Injected bug: a revocation waits for an unresponsive member without allowing for clock
+    /// drift.
     ShortWait,
     /// Injected bug: when a new login evicts another login, the reply doesn't wait until all nodes
     /// have seen the eviction.
@@ -85,7 +86,7 @@ faults! {
     /// Injected bug: as soon as local token checks are turned off, replies to revocations stop
     /// waiting for the other nodes.
     ForgottenSetting,
-    /// Injected bug: an outage uses up the grace of spent tokens instead of restarting it.
+    /// Injected bug: an outage uses up the grace period of spent tokens instead of restarting it.
     UnnoticedOutage,
     /// Injected bug: an idle leader writes no log entries, so that idle time counts as an outage.
     MissingPulse,
@@ -93,13 +94,14 @@ faults! {
     StuckLeader,
     /// Injected bug: a connection counts as broken while a large message is slowly arriving.
     ImpatientLink,
-    /// Injected bug: round-trip times never expire, so the leadership may move behind a cut link.
+    /// Injected bug: round-trip times never expire, so the leadership may move to a node whose
+    /// network link has since failed.
     StaleLinks,
     /// Injected bug: the leadership returns without backoff to a node that was unable to commit.
     HastyReturn,
     /// Injected bug: a follower that has lost acknowledged entries keeps running and voting.
     UnfencedRollback,
-    /// Injected bug: a member that responds counts as healthy, although its log stands still.
+    /// Injected bug: a member that responds counts as healthy, although its log no longer advances.
     UnnoticedStall,
 }
 

@@ -1,8 +1,8 @@
 //! Read-only queries on a snapshot of the rows. For the consistency that it needs, the caller must
 //! first wait for a suitable read barrier.
 //!
-//! The parameter `now` is the later of the machine's clock and the timestamp of a confirmed read
-//! index. A read may therefore report an expiry earlier than a command would, by at most the
+//! The parameter `now` is the later of the state machine's clock and the timestamp of a confirmed
+//! read index. A read may therefore report an expiry earlier than a command would, by at most the
 //! permitted clock skew, but never later.
 //!
 //! A *view*, such as [`FamilyView`], is the form in which a read returns a row to its caller.
@@ -76,32 +76,34 @@ pub struct TenantSnapshot(pub(crate) Arc<Tenant>);
 
 impl DecodedTenants {
     /// Returns a tenant, or `None` if it doesn't exist. Decodes the tenant's row again only if it
-    /// has been rewritten, which also happens whenever a predicate begins or ends.
+    /// has been rewritten, which also happens whenever a bulk revocation by filter (a predicate)
+    /// begins or ends.
     ///
     /// # Errors
     /// [`TablesError`] if the rows can't be read.
     pub fn get(
         &mut self,
         tables: &dyn ReadTables,
-        id: &TenantId,
+        tenant_id: &TenantId,
     ) -> Result<Option<TenantSnapshot>, TablesError> {
-        let Some(row) = tables.get(&keys::tenant(id))? else { return Ok(None) };
+        let Some(row) = tables.get(&keys::tenant(tenant_id))? else { return Ok(None) };
         // Compare the buffers' memory addresses instead of their contents. The cached tenant is out
         // of date after any write to its row, even if the bytes are the same.
-        if let Some((cached_row, decoded)) = self.cache.get(id)
+        if let Some((cached_row, decoded)) = self.cache.get(tenant_id)
             && std::ptr::eq::<[u8]>(&**cached_row, &*row)
         {
             return Ok(Some(decoded.clone()));
         }
 
-        let decoded = Tenant::decode(tables, id, &row)?;
+        let decoded = Tenant::decode(tables, tenant_id, &row)?;
         let decoded = TenantSnapshot(Arc::new(decoded));
-        self.cache.insert(id.clone(), (row, decoded.clone()));
+        self.cache.insert(tenant_id.clone(), (row, decoded.clone()));
         Ok(Some(decoded))
     }
 }
 
-/// Returns a family. If the family is inactive, the view contains the cause.
+/// Returns a family (the refresh tokens of one login). If the family is inactive, the view contains
+/// the cause.
 ///
 /// # Errors
 /// [`Refusal::TenantUnknown`] if the tenant doesn't exist. [`Refusal::NotFound`] if the family
@@ -165,7 +167,7 @@ pub fn session_subject(
 }
 
 /// Returns the family of a refresh token, even if the token is spent. The caller must have verified
-/// the MAC of a native token.
+/// the MAC of a token in Jeton's own format.
 ///
 /// # Errors
 /// As [`family`].
@@ -268,7 +270,7 @@ pub fn record(
     kind: &RecordKind,
     key: &KeyDigest,
 ) -> Result<RecordView, Error> {
-    let loaded_tenant = check_kind_readable(tables, tenant, kind)?;
+    let loaded_tenant = load_tenant_if_kind_readable(tables, tenant, kind)?;
     let rows = loaded_tenant.rows(tables, now);
     Ok(view::get(rows, kind, key)?.ok_or(Refusal::NotFound)?)
 }
@@ -286,7 +288,7 @@ pub fn record_to_delete(
     kind: &RecordKind,
     key: &KeyDigest,
 ) -> Result<RecordView, Error> {
-    let loaded_tenant = check_kind_readable(tables, tenant, kind)?;
+    let loaded_tenant = load_tenant_if_kind_readable(tables, tenant, kind)?;
     let rows = loaded_tenant.rows(tables, clock::certain_time(tables, now)?);
     Ok(view::get_deletable(rows, kind, key)?.ok_or(Refusal::NotFound)?)
 }
@@ -302,7 +304,7 @@ pub fn newest_record(
     kind: &RecordKind,
     index: &KeyDigest,
 ) -> Result<RecordView, Error> {
-    let loaded_tenant = check_kind_readable(tables, tenant, kind)?;
+    let loaded_tenant = load_tenant_if_kind_readable(tables, tenant, kind)?;
     let rows = loaded_tenant.rows(tables, now);
     Ok(view::newest(rows, kind, index, view::get)?.ok_or(Refusal::NotFound)?)
 }
@@ -319,7 +321,7 @@ pub fn newest_record_to_delete(
     kind: &RecordKind,
     index: &KeyDigest,
 ) -> Result<RecordView, Error> {
-    let loaded_tenant = check_kind_readable(tables, tenant, kind)?;
+    let loaded_tenant = load_tenant_if_kind_readable(tables, tenant, kind)?;
     let rows = loaded_tenant.rows(tables, clock::certain_time(tables, now)?);
     Ok(view::newest(rows, kind, index, view::get_deletable)?.ok_or(Refusal::NotFound)?)
 }
@@ -338,7 +340,7 @@ pub fn records(
     after: Option<&KeyDigest>,
     rows_max: u32,
 ) -> Result<RecordPage, Error> {
-    let loaded_tenant = check_kind_readable(tables, tenant, kind)?;
+    let loaded_tenant = load_tenant_if_kind_readable(tables, tenant, kind)?;
     let rows_max = rows_max.clamp(1, limits::PAGE_ROWS_MAX) as usize;
     let rows = loaded_tenant.rows(tables, now);
     Ok(view::page(rows, kind, index, after, rows_max, view::get)?)
@@ -357,7 +359,7 @@ pub fn records_to_delete(
     after: Option<&KeyDigest>,
     rows_max: u32,
 ) -> Result<RecordPage, Error> {
-    let loaded_tenant = check_kind_readable(tables, tenant, kind)?;
+    let loaded_tenant = load_tenant_if_kind_readable(tables, tenant, kind)?;
     let rows_max = rows_max.clamp(1, limits::PAGE_ROWS_MAX) as usize;
     let rows = loaded_tenant.rows(tables, clock::certain_time(tables, now)?);
     Ok(view::page(rows, kind, index, after, rows_max, view::get_deletable)?)
@@ -395,7 +397,7 @@ pub fn record_kinds(
 
 /// Checks that records of `kind` may be fetched by a read, and returns the tenant. Refuses if the
 /// kind limits the number of failed lookups, because counting a failed lookup requires a write.
-fn check_kind_readable(
+fn load_tenant_if_kind_readable(
     tables: &dyn ReadTables,
     tenant: &TenantId,
     kind: &RecordKind,
@@ -460,7 +462,7 @@ pub fn tenants(
     let from = after.map_or(first, |after| keys::successor(&keys::tenant(after)));
     let limit = max.min(limits::TENANTS_MAX);
     let rows: Vec<(_, TenantRow)> = read_rows(tables, (from, to), limit, keys::parse_tenant)?;
-    Ok(rows.into_iter().map(|(id, tenant)| tenant.view(id)).collect())
+    Ok(rows.into_iter().map(|(tenant_id, tenant)| tenant.view(tenant_id)).collect())
 }
 
 /// Returns whether any tenant has a family, a session, a record or a Redis key.
@@ -469,7 +471,7 @@ pub fn tenants(
 /// [`TablesError`] if the rows can't be read.
 pub fn has_logins(tables: &dyn ReadTables) -> Result<bool, TablesError> {
     use keys::kind::{FAMILY, RECORD, REDIS_KEY, SESSION};
-    has_any(tables, &[FAMILY, SESSION, RECORD, REDIS_KEY])
+    has_rows_of_any_kind(tables, &[FAMILY, SESSION, RECORD, REDIS_KEY])
 }
 
 /// Returns whether a tenant was ever created.
@@ -477,10 +479,10 @@ pub fn has_logins(tables: &dyn ReadTables) -> Result<bool, TablesError> {
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
 pub fn ever_had_tenant(tables: &dyn ReadTables) -> Result<bool, TablesError> {
-    has_any(tables, &[keys::kind::TENANT, keys::kind::DELETED_TENANT])
+    has_rows_of_any_kind(tables, &[keys::kind::TENANT, keys::kind::DELETED_TENANT])
 }
 
-fn has_any(tables: &dyn ReadTables, kinds: &[u8]) -> Result<bool, TablesError> {
+fn has_rows_of_any_kind(tables: &dyn ReadTables, kinds: &[u8]) -> Result<bool, TablesError> {
     for (from, to) in kinds.iter().copied().map(keys::all) {
         if !tables.scan(&from, &to, 1)?.is_empty() {
             return Ok(true);

@@ -1,8 +1,8 @@
-//! One-time and keyed records: codes, pushed requests, device codes, clients, consents, and any
-//! other data that a server stores under a key.
+//! One-time and keyed records: authorization codes, pushed authorization requests, device codes,
+//! clients, consents, and any other data that a server stores under a key.
 //!
-//! A record's *kind* names a group of records with the same settings. Its *roots* are what it
-//! belongs to and ends with, such as its subject or session.
+//! A record's *kind* names a group of records with the same settings. Its *roots* are the entities
+//! whose revocation also ends it, such as its subject or session.
 //!
 //! A put creates an active record, which can then be replaced or updated. Consuming the record
 //! leaves a *tombstone*: a row that remembers the consumption until its retention ends. An active
@@ -75,6 +75,7 @@ impl LoadedRecord {
 
     /// Returns the row if the record exists, even if a suspension hides it.
     pub(crate) fn existing_row(&self, now: UnixMs) -> Option<&RecordRow> {
+        // With `keep`, an expired record stays readable until `CollectExpired` removes it.
         let is_hidden_by_expiry = self.row.is_expired(now) && !self.row.keep;
         if self.is_gone || self.is_past_retention || is_hidden_by_expiry {
             return None;
@@ -94,7 +95,7 @@ impl LoadedRecord {
         is_present && !self.row.is_expired(now)
     }
 
-    /// Returns whether the record was created at the position `created`, or `true` if none is
+    /// Returns whether the record was created at the log position `created`, or `true` if none is
     /// given. This keeps a command from changing a newer record that has reused the key.
     pub(crate) fn matches_creation(&self, created: Option<Position>) -> bool {
         created.is_none_or(|created| created == self.row.created)
@@ -120,8 +121,8 @@ pub(crate) fn load(
     key: &KeyDigest,
 ) -> RowsResult<Option<LoadedRecord>> {
     let TenantRows { tables, tenant, now } = rows;
-    let id = &tenant.id;
-    let Some(bytes) = tables.get(&keys::record(id, kind, key))? else { return Ok(None) };
+    let tenant_id = &tenant.id;
+    let Some(bytes) = tables.get(&keys::record(tenant_id, kind, key))? else { return Ok(None) };
     let row: RecordRow = decode_row(&bytes)?;
     row.check();
 
@@ -144,7 +145,7 @@ pub(crate) fn load(
     let ended_by_restore = row.consumed_at.is_none()
         && (is_restored_one_time || logins::is_ended_by_restore(rows, kind, &row)?);
 
-    let is_bulk_deleted = delete::is_bulk_deleted(tables, id, kind, &row.index)?;
+    let is_bulk_deleted = delete::is_bulk_deleted(tables, tenant_id, kind, &row.index)?;
     let is_gone = is_revoked || ended_by_restore || row.deleted || is_bulk_deleted;
     let may_have_been_consumed =
         last_restore.is_some_and(|restored| restored.revokes(row.last_write));
@@ -184,6 +185,7 @@ pub(crate) fn revoked_by(
 /// The full key of a record.
 #[derive(Clone, Copy)]
 pub(crate) struct RecordPath<'a> {
+    /// The tenant that owns the record.
     pub(crate) id: &'a TenantId,
     pub(crate) kind: &'a RecordKind,
     pub(crate) key: &'a KeyDigest,
@@ -197,14 +199,14 @@ pub(crate) fn write(
     old: Option<(&Bytes, &RecordRow)>,
     new: Option<&RecordRow>,
 ) -> RowsResult<()> {
-    let RecordPath { id, kind, key } = path;
+    let RecordPath { id: tenant_id, kind, key } = path;
     if let Some(row) = new {
         row.check();
     }
 
     // Write only the index entries that differ between the old and the new row.
-    let old_entries = old.map_or_else(Vec::new, |(_, row)| row.entries(id, kind, key));
-    let new_entries = new.map_or_else(Vec::new, |row| row.entries(id, kind, key));
+    let old_entries = old.map_or_else(Vec::new, |(_, row)| row.entries(tenant_id, kind, key));
+    let new_entries = new.map_or_else(Vec::new, |row| row.entries(tenant_id, kind, key));
     let empty_value = Bytes::from_static(&[FORMAT]);
     // Tests can plant this bug on purpose, to check that it is detected.
     let leaks_entries = Fault::LeftIndexEntry.is_planted();
@@ -217,7 +219,7 @@ pub(crate) fn write(
         }
     }
 
-    let row_key = keys::record(id, kind, key);
+    let row_key = keys::record(tenant_id, kind, key);
     // The entries in the index by subject depend only on these three values.
     if old.map(|(_, row)| (&row.roots, row.family, row.login.is_some()))
         != new.map(|row| (&row.roots, row.family, row.login.is_some()))

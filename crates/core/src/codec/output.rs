@@ -1,4 +1,7 @@
 //! Sinks for encoded bytes: a buffer, and a counter that only measures the size.
+//!
+//! Default values encode as all zeros, and the serializer may omit them. So even the counter has to
+//! know whether a range of the output is all zeros.
 
 /// A sink for the encoded bytes of a value.
 pub(super) trait Output: Default {
@@ -77,6 +80,8 @@ pub(super) struct ByteCounter {
 }
 
 impl Output for ByteCounter {
+    /// A copy of both counters, so that `truncate` can restore them and `zeros_since` can compare
+    /// them.
     type Offset = Self;
 
     fn preallocated() -> Self {

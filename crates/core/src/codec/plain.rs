@@ -11,8 +11,8 @@
 //!   structures   their fields in order
 //! ```
 //!
-//! In the *compact* variant, 64-bit numbers are LEB128 varints. A timestamp or a position is stored
-//! as the zigzag-encoded delta from the previous one.
+//! In the *compact* variant, 64-bit numbers are LEB128 varints. A timestamp or a log position is
+//! stored as the zigzag-encoded delta from the previous value of its type.
 //!
 //! The [`plain!`] macro generates the encoder and the decoder from one list of fields, so they
 //! always match. The decoder validates its input as the serde decoder does: it rejects invalid
@@ -38,11 +38,11 @@ pub struct PlainError {
     remaining: usize,
 }
 
-/// The most recently encoded timestamp and position. The compact encoding stores the next values as
-/// differences from these.
+/// The most recently encoded timestamp and log position. The compact encoding stores the next
+/// values as differences from these.
 #[derive(Clone, Copy, Default)]
 struct DeltaBase {
-    instant: u64,
+    timestamp: u64,
     position: u64,
 }
 
@@ -50,12 +50,12 @@ struct DeltaBase {
 pub(crate) struct Writer {
     pub(crate) bytes: Vec<u8>,
     /// The base for the next deltas in the compact encoding, or `None` in the fixed-width encoding.
-    compact: Option<DeltaBase>,
+    delta_base: Option<DeltaBase>,
 }
 
 impl Writer {
     pub(crate) fn new(bytes: Vec<u8>, is_compact: bool) -> Self {
-        Self { bytes, compact: is_compact.then(DeltaBase::default) }
+        Self { bytes, delta_base: is_compact.then(DeltaBase::default) }
     }
 
     fn write_varint(&mut self, mut number: u64) {
@@ -71,12 +71,12 @@ impl Writer {
 pub(crate) struct Reader<'a> {
     pub(crate) rest: &'a [u8],
     /// The base for the next deltas in the compact encoding, or `None` in the fixed-width encoding.
-    compact: Option<DeltaBase>,
+    delta_base: Option<DeltaBase>,
 }
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(rest: &'a [u8], is_compact: bool) -> Self {
-        Self { rest, compact: is_compact.then(DeltaBase::default) }
+        Self { rest, delta_base: is_compact.then(DeltaBase::default) }
     }
 
     fn error(&self, problem: &'static str) -> PlainError {
@@ -121,20 +121,20 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn write_bytes(bytes: &[u8], to: &mut Writer) {
-    to.write_varint(bytes.len() as u64);
-    to.bytes.extend_from_slice(bytes);
+fn write_bytes(bytes: &[u8], writer: &mut Writer) {
+    writer.write_varint(bytes.len() as u64);
+    writer.bytes.extend_from_slice(bytes);
 }
 
 /// A value that can be encoded and decoded without serde, in the plain layout that this module
 /// defines.
 pub(crate) trait Plain: Sized {
-    fn write(&self, to: &mut Writer);
-    fn read(from: &mut Reader<'_>) -> Result<Self, PlainError>;
+    fn write(&self, writer: &mut Writer);
+    fn read(reader: &mut Reader<'_>) -> Result<Self, PlainError>;
 
     /// Skips a value, if possible without allocating.
-    fn skip(from: &mut Reader<'_>) -> Result<(), PlainError> {
-        Self::read(from).map(drop)
+    fn skip(reader: &mut Reader<'_>) -> Result<(), PlainError> {
+        Self::read(reader).map(drop)
     }
 }
 
@@ -144,16 +144,16 @@ pub(crate) trait Plain: Sized {
 macro_rules! plain {
     ($name:ident { $($field:ident),* $(,)? } $(later { $($later:ident),* })?) => {
         impl $crate::codec::plain::Plain for $name {
-            fn write(&self, to: &mut $crate::codec::plain::Writer) {
+            fn write(&self, writer: &mut $crate::codec::plain::Writer) {
                 let Self { $($field,)* $($($later: _),*)? } = self;
-                $($crate::codec::plain::Plain::write($field, to);)*
+                $($crate::codec::plain::Plain::write($field, writer);)*
             }
 
             fn read(
-                from: &mut $crate::codec::plain::Reader<'_>,
+                reader: &mut $crate::codec::plain::Reader<'_>,
             ) -> Result<Self, $crate::codec::plain::PlainError> {
                 Ok(Self {
-                    $($field: $crate::codec::plain::Plain::read(from)?,)*
+                    $($field: $crate::codec::plain::Plain::read(reader)?,)*
                     $($($later: Default::default()),*)?
                 })
             }
@@ -165,12 +165,12 @@ pub(crate) use plain;
 macro_rules! impl_fixed_width {
     ($($number:ty),*) => {$(
         impl Plain for $number {
-            fn write(&self, to: &mut Writer) {
-                to.bytes.extend_from_slice(&self.to_le_bytes());
+            fn write(&self, writer: &mut Writer) {
+                writer.bytes.extend_from_slice(&self.to_le_bytes());
             }
 
-            fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
-                Ok(Self::from_le_bytes(from.read_array()?))
+            fn read(reader: &mut Reader<'_>) -> Result<Self, PlainError> {
+                Ok(Self::from_le_bytes(reader.read_array()?))
             }
         }
     )*};
@@ -178,15 +178,15 @@ macro_rules! impl_fixed_width {
 impl_fixed_width!(u16, u32);
 
 impl Plain for u64 {
-    fn write(&self, to: &mut Writer) {
-        if to.compact.is_some() { to.write_varint(*self) } else { self.to_le_bytes().write(to) }
+    fn write(&self, writer: &mut Writer) {
+        if writer.delta_base.is_some() { writer.write_varint(*self) } else { self.to_le_bytes().write(writer) }
     }
 
-    fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
-        if from.compact.is_some() {
-            from.read_varint(Self::BITS)
+    fn read(reader: &mut Reader<'_>) -> Result<Self, PlainError> {
+        if reader.delta_base.is_some() {
+            reader.read_varint(Self::BITS)
         } else {
-            from.read_array().map(Self::from_le_bytes)
+            reader.read_array().map(Self::from_le_bytes)
         }
     }
 }
@@ -204,35 +204,35 @@ fn zigzag_decode(number: u64) -> u64 {
 /// Implements [`Plain`] for timestamps and positions. The compact encoding stores each as its
 /// difference from the previous value.
 macro_rules! impl_delta_encoded {
-    ($($name:ident from $last:ident),*) => {$(
+    ($($name:ident from $base_field:ident),*) => {$(
         impl Plain for $name {
-            fn write(&self, to: &mut Writer) {
-                let Some(last) = &mut to.compact else { return self.0.write(to) };
-                let delta = self.0.wrapping_sub(last.$last);
-                last.$last = self.0;
-                to.write_varint(zigzag_encode(delta));
+            fn write(&self, writer: &mut Writer) {
+                let Some(base) = &mut writer.delta_base else { return self.0.write(writer) };
+                let delta = self.0.wrapping_sub(base.$base_field);
+                base.$base_field = self.0;
+                writer.write_varint(zigzag_encode(delta));
             }
 
-            fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
-                let number = u64::read(from)?;
-                let Some(last) = &mut from.compact else { return Ok(Self(number)) };
-                last.$last = last.$last.wrapping_add(zigzag_decode(number));
-                Ok(Self(last.$last))
+            fn read(reader: &mut Reader<'_>) -> Result<Self, PlainError> {
+                let number = u64::read(reader)?;
+                let Some(base) = &mut reader.delta_base else { return Ok(Self(number)) };
+                base.$base_field = base.$base_field.wrapping_add(zigzag_decode(number));
+                Ok(Self(base.$base_field))
             }
         }
     )*};
 }
-impl_delta_encoded!(UnixMs from instant, Position from position);
+impl_delta_encoded!(UnixMs from timestamp, Position from position);
 
 macro_rules! impl_newtypes {
     ($($name:ident),*) => {$(
         impl Plain for $name {
-            fn write(&self, to: &mut Writer) {
-                self.0.write(to);
+            fn write(&self, writer: &mut Writer) {
+                self.0.write(writer);
             }
 
-            fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
-                Plain::read(from).map(Self)
+            fn read(reader: &mut Reader<'_>) -> Result<Self, PlainError> {
+                Plain::read(reader).map(Self)
             }
         }
     )*};
@@ -242,13 +242,13 @@ impl_newtypes!(Generation, DurationMs, Kid, SecretDigest, RequestId, FamilyId);
 macro_rules! impl_identifiers {
     ($($name:ident),*) => {$(
         impl Plain for $name {
-            fn write(&self, to: &mut Writer) {
-                write_bytes(self.as_str().as_bytes(), to);
+            fn write(&self, writer: &mut Writer) {
+                write_bytes(self.as_str().as_bytes(), writer);
             }
 
-            fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
-                let text = from.read_str()?;
-                Self::new(text).map_err(|_| from.error("invalid identifier"))
+            fn read(reader: &mut Reader<'_>) -> Result<Self, PlainError> {
+                let text = reader.read_str()?;
+                Self::new(text).map_err(|_| reader.error("invalid identifier"))
             }
         }
     )*};
@@ -256,108 +256,108 @@ macro_rules! impl_identifiers {
 impl_identifiers!(SubjectId, ClientId, DeviceId, SessionId, GrantId);
 
 impl Plain for Grace {
-    fn write(&self, to: &mut Writer) {
-        u64::from(*self).write(to);
+    fn write(&self, writer: &mut Writer) {
+        u64::from(*self).write(writer);
     }
 
-    fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
-        u64::read(from).map(Self::from)
+    fn read(reader: &mut Reader<'_>) -> Result<Self, PlainError> {
+        u64::read(reader).map(Self::from)
     }
 }
 
 impl<const N: usize> Plain for [u8; N] {
-    fn write(&self, to: &mut Writer) {
-        to.bytes.extend_from_slice(self);
+    fn write(&self, writer: &mut Writer) {
+        writer.bytes.extend_from_slice(self);
     }
 
-    fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
-        from.read_array()
+    fn read(reader: &mut Reader<'_>) -> Result<Self, PlainError> {
+        reader.read_array()
     }
 }
 
 impl Plain for Arc<str> {
-    fn write(&self, to: &mut Writer) {
-        write_bytes(self.as_bytes(), to);
+    fn write(&self, writer: &mut Writer) {
+        write_bytes(self.as_bytes(), writer);
     }
 
-    fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
-        from.read_str().map(Arc::from)
+    fn read(reader: &mut Reader<'_>) -> Result<Self, PlainError> {
+        reader.read_str().map(Arc::from)
     }
 }
 
 impl Plain for Bytes {
-    fn write(&self, to: &mut Writer) {
-        write_bytes(self, to);
+    fn write(&self, writer: &mut Writer) {
+        write_bytes(self, writer);
     }
 
-    fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
-        let len = from.read_len()?;
-        from.read_bytes(len).map(Bytes::copy_from_slice)
+    fn read(reader: &mut Reader<'_>) -> Result<Self, PlainError> {
+        let len = reader.read_len()?;
+        reader.read_bytes(len).map(Bytes::copy_from_slice)
     }
 
-    fn skip(from: &mut Reader<'_>) -> Result<(), PlainError> {
-        let len = from.read_len()?;
-        from.read_bytes(len).map(drop)
+    fn skip(reader: &mut Reader<'_>) -> Result<(), PlainError> {
+        let len = reader.read_len()?;
+        reader.read_bytes(len).map(drop)
     }
 }
 
 impl<T: Plain> Plain for Option<T> {
-    fn write(&self, to: &mut Writer) {
-        to.bytes.push(u8::from(self.is_some()));
+    fn write(&self, writer: &mut Writer) {
+        writer.bytes.push(u8::from(self.is_some()));
         if let Some(value) = self {
-            value.write(to);
+            value.write(writer);
         }
     }
 
-    fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
-        match from.read_array()? {
+    fn read(reader: &mut Reader<'_>) -> Result<Self, PlainError> {
+        match reader.read_array()? {
             [0] => Ok(None),
-            [1] => T::read(from).map(Some),
-            _ => Err(from.error("invalid option tag")),
+            [1] => T::read(reader).map(Some),
+            _ => Err(reader.error("invalid option tag")),
         }
     }
 
-    fn skip(from: &mut Reader<'_>) -> Result<(), PlainError> {
-        if from.read_array()? == [0] { Ok(()) } else { T::skip(from) }
+    fn skip(reader: &mut Reader<'_>) -> Result<(), PlainError> {
+        if reader.read_array()? == [0] { Ok(()) } else { T::skip(reader) }
     }
 }
 
 impl<T: Plain> Plain for Vec<T> {
-    fn write(&self, to: &mut Writer) {
-        to.write_varint(self.len() as u64);
+    fn write(&self, writer: &mut Writer) {
+        writer.write_varint(self.len() as u64);
         for value in self {
-            value.write(to);
+            value.write(writer);
         }
     }
 
-    fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
-        let len = from.read_len()?;
+    fn read(reader: &mut Reader<'_>) -> Result<Self, PlainError> {
+        let len = reader.read_len()?;
         // Each element takes at least one byte, so a larger length is corrupt. Rejecting it here
         // prevents a huge allocation.
-        if len > from.rest.len() {
-            return Err(from.error("it is truncated"));
+        if len > reader.rest.len() {
+            return Err(reader.error("it is truncated"));
         }
 
         let mut values = Self::with_capacity(len.min(64));
         for _ in 0..len {
-            values.push(T::read(from)?);
+            values.push(T::read(reader)?);
         }
         Ok(values)
     }
 
-    fn skip(from: &mut Reader<'_>) -> Result<(), PlainError> {
-        (0..from.read_len()?).try_for_each(|_| T::skip(from))
+    fn skip(reader: &mut Reader<'_>) -> Result<(), PlainError> {
+        (0..reader.read_len()?).try_for_each(|_| T::skip(reader))
     }
 }
 
 impl<A: Plain, B: Plain> Plain for (A, B) {
-    fn write(&self, to: &mut Writer) {
-        self.0.write(to);
-        self.1.write(to);
+    fn write(&self, writer: &mut Writer) {
+        self.0.write(writer);
+        self.1.write(writer);
     }
 
-    fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
-        Ok((A::read(from)?, B::read(from)?))
+    fn read(reader: &mut Reader<'_>) -> Result<Self, PlainError> {
+        Ok((A::read(reader)?, B::read(reader)?))
     }
 }
 
@@ -366,28 +366,28 @@ impl<A: Plain, B: Plain> Plain for (A, B) {
 macro_rules! rare {
     ($($name:ty),*) => {$(
         impl $crate::codec::plain::Plain for $name {
-            fn write(&self, to: &mut $crate::codec::plain::Writer) {
-                $crate::codec::plain::write_with_serde(self, to);
+            fn write(&self, writer: &mut $crate::codec::plain::Writer) {
+                $crate::codec::plain::write_with_serde(self, writer);
             }
 
             fn read(
-                from: &mut $crate::codec::plain::Reader<'_>,
+                reader: &mut $crate::codec::plain::Reader<'_>,
             ) -> Result<Self, $crate::codec::plain::PlainError> {
-                $crate::codec::plain::read_with_serde(from)
+                $crate::codec::plain::read_with_serde(reader)
             }
         }
     )*};
 }
 pub(crate) use rare;
 
-pub(crate) fn write_with_serde<T: Serialize>(value: &T, to: &mut Writer) {
-    write_bytes(&super::encode(value), to);
+pub(crate) fn write_with_serde<T: Serialize>(value: &T, writer: &mut Writer) {
+    write_bytes(&super::encode(value), writer);
 }
 
-pub(crate) fn read_with_serde<T: DeserializeOwned>(from: &mut Reader<'_>) -> Result<T, PlainError> {
-    let len = from.read_len()?;
-    let bytes = from.read_bytes(len)?;
-    super::decode(bytes, len).map_err(|_| from.error("not a value of this kind"))
+pub(crate) fn read_with_serde<T: DeserializeOwned>(reader: &mut Reader<'_>) -> Result<T, PlainError> {
+    let len = reader.read_len()?;
+    let bytes = reader.read_bytes(len)?;
+    super::decode(bytes, len).map_err(|_| reader.error("not a value of this kind"))
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub(super) fn read<'de, T: Deserialize<'de>>(
     };
 
     let value = match form {
-        Form::Extended => reader.read_extended()?,
+        Form::Extended => reader.read_with_trailer()?,
         _ => T::deserialize(&mut reader)?,
     };
     Ok((value, reader.input.len()))
@@ -51,7 +51,7 @@ struct Reader<'de> {
 }
 
 impl<'de> Reader<'de> {
-    fn number<T: bincode::Decode<()>>(&mut self) -> Result<T, CodecError> {
+    fn read_number<T: bincode::Decode<()>>(&mut self) -> Result<T, CodecError> {
         let (value, bytes_read) =
             bincode::decode_from_slice(self.input, BINCODE_CONFIG).map_err(de::Error::custom)?;
         self.input = &self.input[bytes_read..];
@@ -68,7 +68,7 @@ impl<'de> Reader<'de> {
     /// Reads a length. Each element has at least one byte, so a length that exceeds the remaining
     /// bytes is an error.
     fn read_len(&mut self) -> Result<usize, CodecError> {
-        let len = usize::try_from(self.number::<u64>()?).unwrap_or(usize::MAX);
+        let len = usize::try_from(self.read_number::<u64>()?).unwrap_or(usize::MAX);
         if len > self.input.len() {
             return Err(CodecError::Message("it is truncated".to_owned()));
         }
@@ -82,7 +82,7 @@ impl<'de> Reader<'de> {
     /// Decodes a value whose added fields are stored in a trailer, after all original fields. This
     /// takes two passes, because the trailer's start is known only once the original fields have
     /// been read.
-    fn read_extended<T: Deserialize<'de>>(&mut self) -> Result<T, CodecError> {
+    fn read_with_trailer<T: Deserialize<'de>>(&mut self) -> Result<T, CodecError> {
         let start = self.input;
         let outer_trailer = self.trailer.take();
 
@@ -98,10 +98,11 @@ impl<'de> Reader<'de> {
         Ok(value)
     }
 
-    /// Skips the placeholder byte at the start of `trailer`, without advancing the main input.
+    /// Skips the placeholder byte at the start of `trailer`, without advancing the main input. It
+    /// stands in for the added field of a nested structure that is `None`.
     fn skip_placeholder(&mut self, trailer: &'de [u8]) -> Result<(), CodecError> {
         let main_input = std::mem::replace(&mut self.input, trailer);
-        self.number::<bool>()?;
+        self.read_number::<bool>()?;
         self.trailer = Some(std::mem::replace(&mut self.input, main_input));
         Ok(())
     }
@@ -111,12 +112,12 @@ impl<'de> Reader<'de> {
         struct_name: &'static str,
         field_names: &'static [&'static str],
     ) -> Result<Fields<'_, 'de>, CodecError> {
-        let count = if self.has_field_counts {
-            usize::from(self.number::<u8>()?)
+        let stored_field_count = if self.has_field_counts {
+            usize::from(self.read_number::<u8>()?)
         } else {
             field_names.len()
         };
-        if count > field_names.len() {
+        if stored_field_count > field_names.len() {
             return Err(CodecError::UnknownField);
         }
 
@@ -125,7 +126,7 @@ impl<'de> Reader<'de> {
             struct_name,
             added_fields: later_fields(struct_name),
             field_names,
-            count,
+            stored_field_count,
             next_index: 0,
         })
     }
@@ -133,10 +134,10 @@ impl<'de> Reader<'de> {
 
 /// Implements each listed `deserialize_*` method: it decodes a number, and passes it to the
 /// visitor's method that is named next to it.
-macro_rules! numbers {
+macro_rules! deserialize_numbers {
     ($($method:ident $visit:ident),*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, CodecError> {
-            visitor.$visit(self.number()?)
+            visitor.$visit(self.read_number()?)
         }
     )*};
 }
@@ -144,7 +145,7 @@ macro_rules! numbers {
 impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
     type Error = CodecError;
 
-    numbers!(
+    deserialize_numbers!(
         deserialize_bool visit_bool, deserialize_i8 visit_i8, deserialize_i16 visit_i16,
         deserialize_i32 visit_i32, deserialize_i64 visit_i64, deserialize_u8 visit_u8,
         deserialize_u16 visit_u16, deserialize_u32 visit_u32, deserialize_u64 visit_u64,
@@ -169,7 +170,7 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, CodecError> {
-        if self.number::<bool>()? { visitor.visit_some(self) } else { visitor.visit_none() }
+        if self.read_number::<bool>()? { visitor.visit_some(self) } else { visitor.visit_none() }
     }
 
     fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, CodecError> {
@@ -236,14 +237,14 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, CodecError> {
-        let index = old::alternate_tags(name).variant_index(self.number()?, variants);
+        let index = old::alternate_tags(name).variant_index(self.read_number()?, variants);
         // New variants are always appended, so an out-of-range tag comes from a newer release.
-        let (index, is_extended) = index.ok_or(CodecError::UnknownField)?;
+        let (index, has_trailer) = index.ok_or(CodecError::UnknownField)?;
         visitor.visit_enum(Variant {
             reader: self,
             name: variants[index as usize],
             index,
-            is_extended,
+            has_trailer,
         })
     }
 
@@ -287,7 +288,7 @@ struct Fields<'a, 'de> {
     added_fields: &'static [(&'static str, Level)],
     field_names: &'static [&'static str],
     /// The number of fields in the input.
-    count: usize,
+    stored_field_count: usize,
     next_index: usize,
 }
 
@@ -305,21 +306,22 @@ impl<'de> de::SeqAccess<'de> for Fields<'_, 'de> {
 
         // Read the field in place if the structure has always had it, or if the encoding with field
         // counts (form 3) has stored it.
+        // Form 3 treats added fields like any others.
         let added_field = if reader.has_field_counts {
             None
         } else {
             self.added_fields.iter().find(|(field, _)| field == name)
         };
-        if added_field.is_none() && index < self.count {
+        if added_field.is_none() && index < self.stored_field_count {
             let input_before = reader.input;
             let value = seed.deserialize(&mut *reader)?;
 
             // A nested structure that is `None` still has a zero byte in the trailer. Skip that
             // byte.
-            let is_single_zero =
+            let is_encoded_none =
                 input_before.len() - reader.input.len() == 1 && input_before[0] == 0;
             if let Some(trailer) = reader.trailer
-                && is_single_zero
+                && is_encoded_none
                 && old::contains_later_field(self.struct_name, name)
             {
                 reader.skip_placeholder(trailer)?;
@@ -346,7 +348,7 @@ struct Variant<'a, 'de> {
     name: &'static str,
     index: u32,
     /// Whether the input has the variant's alternate tag, which means that newer fields are set.
-    is_extended: bool,
+    has_trailer: bool,
 }
 
 impl<'de> de::EnumAccess<'de> for Variant<'_, 'de> {
@@ -377,7 +379,7 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
     }
 
     fn newtype_variant<T: Deserialize<'de>>(self) -> Result<T, CodecError> {
-        if self.is_extended { self.reader.read_extended() } else { T::deserialize(self.reader) }
+        if self.has_trailer { self.reader.read_with_trailer() } else { T::deserialize(self.reader) }
     }
 
     fn tuple_variant<V: Visitor<'de>>(

@@ -1,5 +1,6 @@
-//! Lists the fields that newer releases have added to stored structures, each with the lowest level
-//! at which it may be set. To add a field, append it to its structure, and list it here.
+//! Lists the fields that newer releases have added to stored structures, each with the lowest
+//! feature level at which it may be set. To add a field, append it to its structure, and list it
+//! here.
 //!
 //! A new field's default value (`None`, `false`, zero or empty) must preserve the earlier
 //! behaviour, because older data decodes to that value.
@@ -10,16 +11,18 @@
 
 use crate::command::level::Level;
 
-/// The highest level whose added fields fit the legacy encodings (forms 1 and 2). Fields of a
-/// higher level need form 3.
+/// The highest feature level whose added fields fit the legacy encodings (forms 1 and 2). Fields of
+/// a higher level need form 3.
 pub(super) const LEGACY_FORM_LEVEL_MAX: Level = Level::OF_SIGNALS;
 
+/// Generates [`later_fields`] from entries of the form `"Structure" { field: LEVEL }`, where
+/// `LEVEL` is a constant of [`Level`].
 macro_rules! since {
-    ($($(#[$when:meta])? $structure:literal { $($field:ident: $level:ident),* $(,)? })*) => {
+    ($($(#[$attribute:meta])? $structure:literal { $($field:ident: $level:ident),* $(,)? })*) => {
         /// Returns the fields that newer releases have added to `structure`, with their levels.
         pub(super) fn later_fields(structure: &str) -> &'static [(&'static str, Level)] {
             match structure {
-                $($(#[$when])? $structure => {
+                $($(#[$attribute])? $structure => {
                     &[$((stringify!($field), Level::$level)),*]
                 })*
                 _ => &[],

@@ -17,7 +17,8 @@ pub(super) struct EncodedValue<O> {
     pub(super) form: Form,
     /// The reserved header, followed by the encoded value.
     pub(super) bytes: O,
-    /// The level that the value requires: the highest level among its fields that are set.
+    /// The feature level that the value requires: the highest level among its added fields that
+    /// have a non-default value.
     pub(super) level: Level,
 }
 
@@ -82,7 +83,7 @@ impl<O: Output> Writer<O> {
         Self { bytes, trailer: O::default(), has_field_counts, level: Level::FIRST }
     }
 
-    fn number(&mut self, value: impl bincode::Encode) -> Result<(), CodecError> {
+    fn write_number(&mut self, value: impl bincode::Encode) -> Result<(), CodecError> {
         bincode::encode_into_writer(value, BincodeWriter(&mut self.bytes), BINCODE_CONFIG)
             .map_err(ser::Error::custom)
     }
@@ -101,10 +102,10 @@ impl<O: Output> Writer<O> {
 }
 
 /// Implements each listed `serialize_*` method, which encodes a number of the type next to it.
-macro_rules! numbers {
+macro_rules! serialize_numbers {
     ($($method:ident $type:ty),*) => {$(
         fn $method(self, value: $type) -> Result<(), CodecError> {
-            self.number(value)
+            self.write_number(value)
         }
     )*};
 }
@@ -120,7 +121,7 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
     type SerializeStruct = Fields<'a, O>;
     type SerializeStructVariant = Fields<'a, O>;
 
-    numbers!(
+    serialize_numbers!(
         serialize_bool bool, serialize_i8 i8, serialize_i16 i16, serialize_i32 i32,
         serialize_i64 i64, serialize_u16 u16, serialize_u32 u32, serialize_u64 u64,
         serialize_u128 u128, serialize_f32 f32, serialize_f64 f64, serialize_char char
@@ -136,7 +137,7 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
     }
 
     fn serialize_bytes(self, value: &[u8]) -> Result<(), CodecError> {
-        self.number(value.len() as u64)?;
+        self.write_number(value.len() as u64)?;
         self.bytes.extend(value);
         Ok(())
     }
@@ -160,11 +161,11 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
 
     fn serialize_unit_variant(
         self,
-        enumeration: &'static str,
+        enum_name: &'static str,
         index: u32,
         _: &'static str,
     ) -> Result<(), CodecError> {
-        self.number(old::alternate_tags(enumeration).tag(index))
+        self.write_number(old::alternate_tags(enum_name).tag(index))
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
@@ -177,14 +178,14 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
         self,
-        enumeration: &'static str,
+        enum_name: &'static str,
         index: u32,
         variant: &'static str,
         value: &T,
     ) -> Result<(), CodecError> {
-        let tags = old::alternate_tags(enumeration);
+        let tags = old::alternate_tags(enum_name);
         let start = self.bytes.end();
-        self.number(tags.tag(index))?;
+        self.write_number(tags.tag(index))?;
         if self.has_field_counts {
             return value.serialize(self);
         }
@@ -199,6 +200,7 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
         value.serialize(&mut *self)?;
         let trailer = std::mem::replace(&mut self.trailer, outer_trailer);
         if !is_all_zeros(&trailer) {
+            // Both tags are small enough to encode as a single byte.
             self.bytes.replace(start, alternate_tag);
             self.bytes.append(&trailer, O::Offset::default());
         }
@@ -207,7 +209,7 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
 
     fn serialize_seq(self, len: Option<usize>) -> Result<Self, CodecError> {
         let len = len.ok_or(CodecError::Message("a list of unknown length".to_owned()))?;
-        self.number(len as u64)?;
+        self.write_number(len as u64)?;
         Ok(self)
     }
 
@@ -221,12 +223,12 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
 
     fn serialize_tuple_variant(
         self,
-        enumeration: &'static str,
+        enum_name: &'static str,
         index: u32,
         variant: &'static str,
         _: usize,
     ) -> Result<Self, CodecError> {
-        self.serialize_unit_variant(enumeration, index, variant)?;
+        self.serialize_unit_variant(enum_name, index, variant)?;
         Ok(self)
     }
 
@@ -240,12 +242,12 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
 
     fn serialize_struct_variant(
         self,
-        enumeration: &'static str,
+        enum_name: &'static str,
         index: u32,
         variant: &'static str,
         _: usize,
     ) -> Result<Fields<'a, O>, CodecError> {
-        self.serialize_unit_variant(enumeration, index, variant)?;
+        self.serialize_unit_variant(enum_name, index, variant)?;
         Ok(self.begin_struct(variant))
     }
 
@@ -255,7 +257,7 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
 }
 
 /// Implements serde's traits for lists and tuples, which all write their elements in order.
-macro_rules! elements {
+macro_rules! impl_sequence_traits {
     ($($list:ident $method:ident),*) => {$(
         impl<O: Output> ser::$list for &mut Writer<O> {
             type Ok = ();
@@ -271,7 +273,7 @@ macro_rules! elements {
         }
     )*};
 }
-elements!(
+impl_sequence_traits!(
     SerializeSeq serialize_element, SerializeTuple serialize_element,
     SerializeTupleStruct serialize_field, SerializeTupleVariant serialize_field
 );
@@ -290,6 +292,8 @@ struct Fields<'a, O: Output> {
 }
 
 impl<O: Output> Fields<'_, O> {
+    /// Encodes a field in place. Depending on the form, the bytes then stay there, move to the
+    /// trailer, or are dropped.
     fn field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<(), CodecError> {
         let writer = &mut *self.writer;
         let start = writer.bytes.end();
@@ -302,14 +306,15 @@ impl<O: Output> Fields<'_, O> {
         if added_field.is_none() && !writer.has_field_counts {
             // If this field is an optional structure that has an added field, and is `None` (a
             // single zero byte), the trailer still gets a zero byte as a placeholder.
-            let has_added_field =
+            let needs_placeholder_if_none =
                 !self.added_fields.is_empty() && old::contains_later_field(self.struct_name, name);
-            if has_added_field && writer.bytes.zeros_since(start) == Some(1) {
+            if needs_placeholder_if_none && writer.bytes.zeros_since(start) == Some(1) {
                 writer.trailer.push(0);
             }
             return Ok(());
         }
 
+        // A default value encodes as all zeros.
         let is_set = writer.bytes.zeros_since(start).is_none();
         if is_set && let Some((_, level)) = added_field {
             writer.level = writer.level.max(*level);
@@ -346,7 +351,7 @@ impl<O: Output> Fields<'_, O> {
 }
 
 /// Implements serde's two traits for structures, which both delegate to [`Fields`].
-macro_rules! structures {
+macro_rules! impl_struct_traits {
     ($($structure:ident),*) => {$(
         impl<O: Output> ser::$structure for Fields<'_, O> {
             type Ok = ();
@@ -367,4 +372,4 @@ macro_rules! structures {
         }
     )*};
 }
-structures!(SerializeStruct, SerializeStructVariant);
+impl_struct_traits!(SerializeStruct, SerializeStructVariant);

@@ -1,4 +1,4 @@
-//! Detects jumps of the machine's clock, and defines how to set it back.
+//! Detects jumps of the replicated state machine's clock, and defines how to set it back.
 //!
 //! A running cluster writes an entry every few seconds. So if an entry's timestamp is far ahead of
 //! the machine's clock, either no node was running (or all were suspended), or all hosts started
@@ -44,7 +44,7 @@ pub struct Jump {
     pub from: UnixMs,
     /// The clock after the jump.
     pub to: UnixMs,
-    /// Position of the first entry after the jump.
+    /// Log position of the first entry after the jump.
     pub since: Position,
     /// Sweeps remove no expired rows before this time.
     pub doubted_until: UnixMs,
@@ -60,7 +60,7 @@ impl Jump {
     }
 
     /// Returns whether this row records that the clock was set back. A correction is stored as a
-    /// jump of length zero, at the position of the correcting command.
+    /// jump of length zero, at the log position of the correcting command.
     fn is_undone(&self) -> bool {
         self.from == self.to
     }
@@ -85,15 +85,16 @@ impl Jump {
         self.span() > DurationMs(0) && now < self.doubted_until
     }
 
-    /// Returns the time until which a reply that was created at `at` must stay cached because of
-    /// this clock jump. Returns `None` if the reply was created after the jump, and after any
-    /// smaller jumps that followed.
+    /// Returns the time until which a reply that was created at `replied_at` must stay cached
+    /// because of this clock jump. Returns `None` if the reply was created after the jump, and
+    /// after any smaller jumps that followed.
     ///
     /// Callers measure a request's age with their own clocks, so they may still retry after the
     /// cluster's clock has jumped. The retry window therefore starts again at the jump.
-    pub(crate) fn reply_retention_deadline(&self, at: UnixMs) -> Option<UnixMs> {
-        let jumped_to = self.doubted_until.minus(JUMP_DOUBT_PERIOD);
-        (at < jumped_to).then(|| jumped_to.plus(limits::REQUEST_TTL).plus(limits::REQUEST_TTL))
+    pub(crate) fn reply_retention_deadline(&self, replied_at: UnixMs) -> Option<UnixMs> {
+        // This may be later than `self.to`: a smaller, subsequent jump moves only `doubted_until`.
+        let last_jump_at = self.doubted_until.minus(JUMP_DOUBT_PERIOD);
+        (replied_at < last_jump_at).then(|| last_jump_at.plus(limits::REQUEST_TTL).plus(limits::REQUEST_TTL))
     }
 }
 
@@ -110,7 +111,7 @@ pub fn certain_time(tables: &dyn ReadTables, now: UnixMs) -> Result<UnixMs, Tabl
 }
 
 /// If the clock has jumped within the last [`JUMP_DOUBT_PERIOD`], returns the time that it would
-/// show without that jump. Returns `None` otherwise, or if the cluster's level is below
+/// show without that jump. Returns `None` otherwise, or if the cluster's feature level is below
 /// [`Level::OF_DOUBTED_JUMPS`].
 pub(crate) fn without_doubted_jump(
     tables: &dyn ReadTables,
@@ -123,9 +124,9 @@ pub(crate) fn without_doubted_jump(
     Ok(None)
 }
 
-/// Returns the time that the clock would show without the last jump, or `None` if there was no
-/// recent jump. Revocations must cover all logins that are active at the returned time, because
-/// undoing the jump would make them usable again.
+/// Returns the time that the clock would show without the last jump, or `None` if there was none
+/// within [`JUMP_DOUBT_PERIOD`] plus [`LATE_CORRECTION_WINDOW`]. Revocations must cover all logins
+/// that are active at the returned time, because undoing the jump would make them usable again.
 pub(crate) fn without_recent_jump(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -144,17 +145,18 @@ pub(crate) fn without_recent_jump(
 /// undone. If the row were removed and the clock then set back, a revoked token or a used one-time
 /// proof would be accepted again.
 pub(crate) fn must_outlast_jump(level: Level, key: &[u8]) -> bool {
+    // The first byte of a key is the row's kind.
     level >= Level::OF_LATE_CLOCK_CORRECTION
         && matches!(key[0], kind::DENIED | kind::SEEN | kind::FEED)
 }
 
-/// Returns whether a denylist entry that expires at `end` still applies. Ignores a clock jump
-/// within the last [`JUMP_DOUBT_PERIOD`], so that a faulty clock can't expire the entry early.
-pub(crate) fn is_in_force(tables: &dyn ReadTables, now: UnixMs, end: UnixMs) -> RowsResult<bool> {
-    if now < end {
+/// Returns whether a denylist entry that expires at `expires_at` still applies. Ignores a clock
+/// jump within the last [`JUMP_DOUBT_PERIOD`], so that a faulty clock can't expire the entry early.
+pub(crate) fn is_in_force(tables: &dyn ReadTables, now: UnixMs, expires_at: UnixMs) -> RowsResult<bool> {
+    if now < expires_at {
         return Ok(true);
     }
-    Ok(level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS && certain_time(tables, now)? < end)
+    Ok(level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS && certain_time(tables, now)? < expires_at)
 }
 
 /// Returns the earliest time to which the clock can be set back. Rows that had not expired by then
@@ -234,8 +236,8 @@ pub(crate) fn record_set_back(ctx: &mut Context<'_>) -> RowsResult<()> {
     )
 }
 
-/// Returns the position of the command that last set the clock back. Returns `None` if there is no
-/// such command, or the clock has jumped again since.
+/// Returns the log position of the command that last set the clock back. Returns `None` if there is
+/// no such command, or the clock has jumped again since.
 pub(crate) fn set_back_at(tables: &dyn ReadTables) -> RowsResult<Option<Position>> {
     Ok(read_row(tables, &keys::clock_jump())?.filter(Jump::is_undone).map(|jump| jump.since))
 }

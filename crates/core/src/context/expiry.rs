@@ -13,8 +13,9 @@ use crate::ids::UnixMs;
 use crate::rows::keys::{self, kind};
 use crate::tables::RowsResult;
 
-/// The kinds of rows whose keys may contain a subject. An erasure removes these rows first and
-/// their expiry entries later, so an entry may temporarily exist without its row.
+/// The kinds of rows whose keys may contain a subject. The erasure of a subject's personal data
+/// removes these rows first and their expiry entries later, so an entry may temporarily exist
+/// without its row.
 pub(crate) const SUBJECT_KEYED_KINDS: [u8; 4] =
     [kind::CUTOFF, kind::REAUTHENTICATION, kind::SESSION_INDEX, kind::FAMILY_INDEX];
 
@@ -43,48 +44,50 @@ pub(crate) fn put(
     Ok(())
 }
 
-/// Adds the row with the key `target` to the expiry index, so that the sweep visits it at `due`.
+/// Adds the row with the key `row_key` to the expiry index, so that the sweep visits it at `due`.
 /// Does nothing if the row already exists, that is, if `old` is set.
 pub(crate) fn schedule_new(
     ctx: &mut Context<'_>,
-    target: &[u8],
+    row_key: &[u8],
     old: Option<&Bytes>,
     due: UnixMs,
 ) -> RowsResult<()> {
     // An existing row already has an index entry, even if the row has expired.
     match old {
         Some(_) => Ok(()),
-        None => schedule(ctx, target, due),
+        None => schedule(ctx, row_key, due),
     }
 }
 
-/// Schedules the sweep's visit to the row with the key `target` at `due`. Tolerates an identical
+/// Schedules the sweep's visit to the row with the key `row_key` at `due`. Tolerates an identical
 /// index entry that an erased row has left behind.
-pub(crate) fn schedule(ctx: &mut Context<'_>, target: &[u8], due: UnixMs) -> RowsResult<()> {
-    let entry = keys::expiry(due, target);
+pub(crate) fn schedule(ctx: &mut Context<'_>, row_key: &[u8], due: UnixMs) -> RowsResult<()> {
+    let entry_key = keys::expiry(due, row_key);
+    let row_kind = row_key[0];
 
     // The tombstone of an earlier tenant with the same name may have left an identical entry.
-    if target[0] == kind::DELETED_TENANT && ctx.level >= Level::OF_REUSED_TENANT_NAMES {
-        ctx.remove(&entry)?;
+    if row_kind == kind::DELETED_TENANT && ctx.level >= Level::OF_REUSED_TENANT_NAMES {
+        ctx.remove(&entry_key)?;
     }
 
-    if SUBJECT_KEYED_KINDS.contains(&target[0]) {
-        if ctx.tables.get(&entry)?.is_some() {
+    if SUBJECT_KEYED_KINDS.contains(&row_kind) {
+        if ctx.tables.get(&entry_key)?.is_some() {
             return Ok(());
         }
         // The entry's key may contain a subject, so an erasure must be able to find the entry.
-        subject_index::update(ctx, &entry, &[], NameDigest::from_expiry_entry(&entry).as_slice())?;
+        subject_index::update(ctx, &entry_key, &[], NameDigest::from_expiry_entry(&entry_key).as_slice())?;
     }
 
-    ctx.put(entry, None, vec![FORMAT]);
+    // The key holds all the information. The value is empty except for its format byte.
+    ctx.put(entry_key, None, vec![FORMAT]);
     Ok(())
 }
 
 /// Removes an entry from the expiry index, and from the index by subject if it is listed there.
 /// `value` is the entry's current value.
-pub(crate) fn remove(ctx: &mut Context<'_>, entry: &[u8], value: &Bytes) -> RowsResult<()> {
-    ctx.delete(entry, value);
-    subject_index::update(ctx, entry, NameDigest::from_expiry_entry(entry).as_slice(), &[])
+pub(crate) fn remove(ctx: &mut Context<'_>, entry_key: &[u8], value: &Bytes) -> RowsResult<()> {
+    ctx.delete(entry_key, value);
+    subject_index::update(ctx, entry_key, NameDigest::from_expiry_entry(entry_key).as_slice(), &[])
 }
 
 /// The action that the sweep takes after visiting a row.
@@ -105,8 +108,8 @@ pub(crate) enum VisitResult {
 }
 
 impl VisitResult {
-    /// Returns `Remove` if `end` has passed, and otherwise schedules a visit at `end`.
-    pub(crate) fn from_expiry(end: UnixMs, now: UnixMs) -> Self {
-        if now >= end { Self::Remove } else { Self::Later(end, None) }
+    /// Returns `Remove` if `expires_at` has passed, and otherwise schedules a visit for that time.
+    pub(crate) fn from_expiry(expires_at: UnixMs, now: UnixMs) -> Self {
+        if now >= expires_at { Self::Remove } else { Self::Later(expires_at, None) }
     }
 }

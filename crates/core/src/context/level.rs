@@ -1,12 +1,12 @@
 //! Feature levels, which allow nodes that run different releases to work in one cluster.
 //!
-//! A level identifies a set of features: operations, row encodings, rules and base file formats. A
-//! release that adds a feature supports a new level, but doesn't use the feature until that level
-//! is *in force*. The level in force is stored in a row and raised by a log entry, so all replicas
-//! change their rules at the same position. The leader proposes that entry once every member has
-//! reported that it supports the level. The level is never lowered.
+//! A level identifies a set of features: operations, row encodings, rules and snapshot file
+//! formats. A release that adds a feature supports a new level, but doesn't use the feature until
+//! that level is *in force*. The level in force is stored in a row and raised by a log entry, so
+//! all replicas change their rules at the same log position. The leader proposes that entry once
+//! every member has reported that it supports the level. The level is never lowered.
 //!
-//! A newer rule checks `Context::level`; a read checks [`in_force`]:
+//! A command handler checks `Context::level`, and a read calls [`in_force`]:
 //!
 //! ```text
 //!  if ctx.level >= Level::OF_THE_NEW_RULE { … } else { as before }
@@ -24,7 +24,7 @@ use crate::tables::{ReadTables, TablesError};
 
 pub use crate::command::level::{Level, UnsupportedLevel};
 
-/// Returns the level in force in a state.
+/// Returns the cluster's current feature level, as stored in `tables`.
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.

@@ -1,4 +1,5 @@
-//! Records the cluster's outages, so that they don't use up the grace of spent tokens.
+//! Records the cluster's outages, so that they don't use up the grace period in which a client may
+//! present an already rotated refresh token again.
 //!
 //! An idle leader writes an empty entry every [`IDLE_ENTRY_INTERVAL`], and appends nothing once it
 //! has been without a majority for an election timeout. A longer gap between the timestamps of two
@@ -35,7 +36,8 @@ pub(crate) struct Interruption {
     pub(crate) to: UnixMs,
 }
 
-/// The latest outages of the cluster, or the latest suspensions of one root.
+/// The latest outages of the cluster, or the latest suspensions of one subject, client or other
+/// suspendable entity.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Interruptions {
     /// The interruptions, oldest first.
@@ -43,7 +45,8 @@ pub(crate) struct Interruptions {
 }
 
 impl Interruptions {
-    /// Adds an interruption that has just ended. Evicts the oldest if the list is full.
+    /// Adds an interruption that has just ended. Merges it with the previous one if they are
+    /// adjacent. Evicts the oldest if the list is full.
     pub(crate) fn push(&mut self, interruption: Interruption) {
         match self.periods.last_mut() {
             Some(last) if last.to == interruption.from => last.to = interruption.to,
@@ -58,12 +61,12 @@ impl Interruptions {
     /// Applies a clock correction to all timestamps. Returns whether any of them changed.
     pub(crate) fn correct_timestamps(
         &mut self,
-        correct_timestamps: impl Fn(&mut UnixMs) -> bool,
+        correct: impl Fn(&mut UnixMs) -> bool,
     ) -> bool {
         let mut has_changed = false;
         for period in &mut self.periods {
-            has_changed |= correct_timestamps(&mut period.from);
-            has_changed |= correct_timestamps(&mut period.to);
+            has_changed |= correct(&mut period.from);
+            has_changed |= correct(&mut period.to);
         }
         has_changed
     }
@@ -74,10 +77,9 @@ pub(crate) fn load_recent(tables: &dyn ReadTables) -> RowsResult<Interruptions> 
     Ok(read_row(tables, &keys::outages())?.unwrap_or_default())
 }
 
-/// Records an outage if more than [`OUTAGE_THRESHOLD`] has passed since `previous`, the time of the
-/// previous entry.
-pub(crate) fn record_gap(ctx: &mut Context<'_>, previous: UnixMs) -> RowsResult<()> {
-    let is_outage = ctx.now.since(previous) > OUTAGE_THRESHOLD;
+/// Records an outage if more than [`OUTAGE_THRESHOLD`] has passed since the previous log entry.
+pub(crate) fn record_gap(ctx: &mut Context<'_>, previous_entry_at: UnixMs) -> RowsResult<()> {
+    let is_outage = ctx.now.since(previous_entry_at) > OUTAGE_THRESHOLD;
     // A planted fault is a deliberate bug, which only tests enable.
     if !is_outage || ctx.level < Level::OF_INTERRUPTED_GRACE || Fault::UnnoticedOutage.is_planted()
     {
@@ -85,6 +87,6 @@ pub(crate) fn record_gap(ctx: &mut Context<'_>, previous: UnixMs) -> RowsResult<
     }
 
     let mut outages = load_recent(ctx.tables)?;
-    outages.push(Interruption { from: previous, to: ctx.now });
+    outages.push(Interruption { from: previous_entry_at, to: ctx.now });
     ctx.write(keys::outages().to_vec(), &outages)
 }

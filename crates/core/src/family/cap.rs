@@ -5,8 +5,8 @@
 //! which lists the families that may still be active, oldest first. The first creation with a cap
 //! builds the roster from the index. Every later family with that key is added, even if it is
 //! created without a cap, so the roster stays complete. Ended families are removed lazily, once the
-//! roster has reached the cap. A revocation does not update rosters, so a cutoff still writes a
-//! single row.
+//! roster has reached the cap. A revocation does not update rosters, so revoking all families of a
+//! subject still writes a single row.
 //!
 //! An expired family may still be rotated by a request that was sent before the expiry and waited
 //! in a queue. Such a family does not count towards the cap, and is revoked if a new one takes its
@@ -37,7 +37,7 @@ const INDEX_PAGE_ROWS: usize = 1_000;
 /// The families that may count towards a cap, oldest first. Some of them may have ended.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Roster {
-    /// The creation position and the id of each family.
+    /// The log position at which each family was created, and its id.
     members: Vec<(Position, FamilyId)>,
     /// Whether `members` grew too long and was cleared. The next time that a family is created with
     /// a cap, the list is rebuilt from the family index.
@@ -70,6 +70,7 @@ struct LoadedRoster {
 pub(crate) struct EvictionPlan {
     rosters: Vec<LoadedRoster>,
     evicted_families: Vec<(FamilyId, LoadedFamily)>,
+    /// Also revoked, so that a delayed rotation can't revive them, but not reported as evicted.
     recently_expired: Vec<(FamilyId, LoadedFamily)>,
 }
 
@@ -159,6 +160,7 @@ fn build_roster(rows: TenantRows<'_>, index: &[u8]) -> Result<Roster, Error> {
             if !matches!(member_state(rows, created, family)?, CappedFamilyState::Ended) {
                 roster.members.push((created, family));
             }
+            // No writes are planned yet, but the reads alone may exhaust the budget.
             check_budget(rows, Work::NONE)?;
         }
 
@@ -169,12 +171,13 @@ fn build_roster(rows: TenantRows<'_>, index: &[u8]) -> Result<Roster, Error> {
     }
 }
 
+/// Classifies a family in a roster, allowing for a recent clock jump that may still be undone.
 fn member_state(
     rows: TenantRows<'_>,
     creation_position: Position,
     family: FamilyId,
 ) -> RowsResult<CappedFamilyState> {
-    let state = member_state_at(rows, creation_position, family)?;
+    let state = member_state_by_clock(rows, creation_position, family)?;
     if !matches!(state, CappedFamilyState::Ended) {
         return Ok(state);
     }
@@ -185,13 +188,14 @@ fn member_state(
         return Ok(state);
     };
     let rows_without_jump = rows.tenant.rows(rows.tables, time_without_jump);
-    match member_state_at(rows_without_jump, creation_position, family)? {
+    match member_state_by_clock(rows_without_jump, creation_position, family)? {
         CappedFamilyState::Active(_) => Ok(CappedFamilyState::ExpiredByJump),
         _ => Ok(state),
     }
 }
 
-fn member_state_at(
+/// Classifies a family in a roster as of `rows.now`. Never returns `ExpiredByJump`.
+fn member_state_by_clock(
     rows: TenantRows<'_>,
     creation_position: Position,
     family: FamilyId,
@@ -206,7 +210,7 @@ fn member_state_at(
     let loaded = loaded.without_suspension();
     Ok(match loaded.liveness(rows.now) {
         Liveness::Gone | Liveness::Revoked(_) => CappedFamilyState::Ended,
-        Liveness::Expired { idle, .. } if idle.passed(limits::REQUEST_TTL, rows.now) => {
+        Liveness::Expired { idle: expired_at, .. } if expired_at.passed(limits::REQUEST_TTL, rows.now) => {
             CappedFamilyState::Ended
         }
         Liveness::Expired { .. } => CappedFamilyState::RecentlyExpired(loaded),
@@ -269,7 +273,7 @@ fn enforce_cap(
     Ok(())
 }
 
-/// Refuses the creation if its remaining budget doesn't cover `work`.
+/// Refuses the creation if its remaining work budget doesn't cover `work`.
 fn check_budget(rows: TenantRows<'_>, work: Work) -> Result<(), Error> {
     match rows.tables.budget() {
         Some(budget) if budget.is_spent() || work > budget.remaining() => {
@@ -279,8 +283,8 @@ fn check_budget(rows: TenantRows<'_>, work: Work) -> Result<(), Error> {
     }
 }
 
-/// Removes ended families from a roster, until the command's budget is spent. Stopping early is
-/// harmless, because each listed family is checked before it counts towards the cap.
+/// Removes ended families from a roster, until the command's work budget is exhausted. Stopping
+/// early is harmless, because each listed family is checked before it counts towards the cap.
 fn prune_roster(rows: TenantRows<'_>, roster: &mut Roster) -> RowsResult<()> {
     let mut surviving_families = Vec::new();
     for &(created, family) in &roster.members {
@@ -300,14 +304,14 @@ impl EvictionPlan {
     pub(crate) fn apply(
         self,
         ctx: &mut Context<'_>,
-        id: &TenantId,
+        tenant_id: &TenantId,
         family: FamilyId,
     ) -> RowsResult<Vec<FamilyId>> {
         let reason = None;
         let revocation = ctx.revocation(RevocationCause::Evicted, reason);
         let evicted_ids = self.evicted_families.iter().map(|(family, _)| *family).collect();
         for (family, mut loaded) in self.evicted_families.into_iter().chain(self.recently_expired) {
-            super::revoke::mark_revoked(ctx, id, family, &mut loaded, revocation.clone());
+            super::revoke::mark_revoked(ctx, tenant_id, family, &mut loaded, revocation.clone());
         }
 
         for LoadedRoster { key, old_row_bytes, mut roster } in self.rosters {
@@ -330,8 +334,8 @@ fn next_visit(now: UnixMs) -> UnixMs {
 /// by the sweep, which removes the whole roster if no family remains.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], row: &Bytes) -> RowsResult<VisitResult> {
     let mut roster: Roster = decode_row(row)?;
-    let Some((id, _)) = keys::split_tenant(key) else { return Ok(VisitResult::Remove) };
-    let Some(tenant) = ctx.tenant(&id)? else { return Ok(VisitResult::Remove) };
+    let Some((tenant_id, _)) = keys::split_tenant(key) else { return Ok(VisitResult::Remove) };
+    let Some(tenant) = ctx.tenant(&tenant_id)? else { return Ok(VisitResult::Remove) };
 
     let old_len = roster.members.len();
     prune_roster(ctx.tenant_rows(&tenant), &mut roster)?;

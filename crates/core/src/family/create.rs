@@ -1,10 +1,11 @@
 //! `CreateFamily`: creates a family. Its first token has generation 0.
 //!
-//! The family's origin is the oldest position that it depends on: its session's origin, or the
-//! position that the caller read when it checked the user's credentials. The creation is refused if
-//! one of the family's roots was revoked after that origin.
+//! The family's *origin* is the oldest log position that it depends on: its session's origin, or
+//! the position that the caller read when it checked the user's credentials. The creation is
+//! refused if one of the family's roots was revoked after that origin.
 //!
-//! The *roots* are what the family ends with, such as its subject, client and device:
+//! A *root* is an entity whose revocation also revokes the family, such as its subject, client or
+//! device:
 //!
 //! ```text
 //!  position 10  the caller checks Alice's password
@@ -33,7 +34,7 @@ use crate::tenant::{Tenant, TenantRows};
 use crate::{limits, session};
 
 pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFamily) -> Outcome {
-    let id = &tenant.id;
+    let tenant_id = &tenant.id;
     command.check()?;
     admission::check_lifetime(command.lifetime, &tenant.settings)?;
     admission::check_authenticated_at(command.authenticated_at, ctx.position)?;
@@ -72,7 +73,7 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
     }
     check_grant_capacity(ctx.tenant_rows(tenant), &row)?;
 
-    let key = keys::family(id, command.family);
+    let key = keys::family(tenant_id, command.family);
     // An earlier family with this id may have a row that the sweep has not removed yet.
     let old = ctx.tables.get(&key)?;
     check_id_is_free(ctx, tenant, command, old.as_ref())?;
@@ -93,17 +94,17 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
     // Binding the session is the last step that may refuse the command. All writes come after its
     // checks, because a refusal doesn't roll them back.
     if let Some((session_id, loaded)) = session {
-        session::bind(ctx, id, session_id, loaded, &command.client)?;
+        session::bind(ctx, tenant_id, session_id, loaded, &command.client)?;
     }
     if let Some((code, loaded)) = code {
-        consume::spend(ctx, id, code, loaded, Some(command.family))?;
+        consume::spend(ctx, tenant_id, code, loaded, Some(command.family))?;
     }
-    let evicted_ids = evictions.apply(ctx, id, command.family)?;
+    let evicted_ids = evictions.apply(ctx, tenant_id, command.family)?;
 
-    store(ctx, id, command, &row, key, old.as_ref())?;
+    store(ctx, tenant_id, command, &row, key, old.as_ref())?;
 
-    row.emit_login_event(ctx, id, command.family, LoginEventKind::SignedIn(row.expires_at));
-    let over_soft_quota = index::increment_count(ctx, id, &tenant.settings)?;
+    row.emit_login_event(ctx, tenant_id, command.family, LoginEventKind::SignedIn(row.expires_at));
+    let over_soft_quota = index::increment_count(ctx, tenant_id, &tenant.settings)?;
     let first_token = row.head_reply(command.family);
     Ok(Done::FamilyCreated(FamilyCreated {
         first: first_token,
@@ -116,6 +117,7 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
 /// revocation after the code's creation also revokes the family.
 fn inherit_from_code(row: &mut FamilyRow, code: &RecordRow) {
     row.origin = row.origin.min(code.origin);
+    // Keep the earlier of the two authentications, if there are two.
     let authentications = [row.authenticated_at, code.authenticated_at];
     row.authenticated_at = authentications.into_iter().flatten().min();
     if row.links.grant.is_none() {
@@ -152,26 +154,26 @@ fn check_grant_capacity(rows: TenantRows<'_>, row: &FamilyRow) -> Result<(), Err
 /// family with this id.
 fn store(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     command: &CreateFamily,
     row: &FamilyRow,
     key: Vec<u8>,
     old: Option<&Bytes>,
 ) -> Result<(), Error> {
     if let Some(old) = old {
-        index::remove(ctx, id, command.family, &FamilyRow::decode(old)?)?;
-        index::decrement_count(ctx, id)?;
+        index::remove(ctx, tenant_id, command.family, &FamilyRow::decode(old)?)?;
+        index::decrement_count(ctx, tenant_id)?;
     }
 
     expiry::schedule_new(ctx, &key, old, next_visit(row, ctx.now))?;
     ctx.put(key, old, row.encode());
-    index::insert(ctx, id, command.family, row);
-    exchange::insert(ctx, id, command.family, row)?;
+    index::insert(ctx, tenant_id, command.family, row);
+    exchange::insert(ctx, tenant_id, command.family, row)?;
     if command.opaque {
-        opaque::start_chain(ctx, id, command.family, row)?;
+        opaque::start_chain(ctx, tenant_id, command.family, row)?;
     }
     if command.issued_at.is_some() {
-        import::record_import(ctx, id)?;
+        import::record_import(ctx, tenant_id)?;
     }
     Ok(())
 }
@@ -187,6 +189,7 @@ fn check_id_is_free(
     let old = old.map(|old| super::read(tenant, *family, old)).transpose()?;
     let ended_at =
         old.as_ref().map(|old| outliving::last_end(old.own_revocation.as_ref(), old.ends_at()));
+    // An ended family keeps its id for as long as its row is retained.
     if old.is_some_and(|old| ctx.now < old.forgotten_at())
         || outliving::is_id_reserved(ctx, tenant, Root::Family(*family), ended_at)?
     {

@@ -28,15 +28,16 @@ use crate::tables::{RowsResult, unmetered};
 use crate::tenant::TenantRows;
 
 /// Returns the effective start of the grace of the most recently spent token. The lifetime of the
-/// sealed successor starts then, too. Without an interruption, this is the time of the rotation.
+/// sealed successor (the encrypted copy of the newest token that a retry receives) starts then,
+/// too. Without an interruption, this is the time of the rotation.
 pub(super) fn effective_start(
     rows: TenantRows<'_>,
     family: FamilyId,
     row: &FamilyRow,
 ) -> RowsResult<UnixMs> {
     let rotated_at = row.head.made_at;
-    // Don't charge the read of the level to the command's budget. Older releases don't make this
-    // read, and a command must cost the same on all replicas.
+    // Don't charge the read of the feature level to the command's budget. Older releases don't make
+    // this read, and a command must cost the same on all replicas.
     if !rotated_at.passed(row.grace.time(), rows.now)
         || unmetered(rows.tables, level::in_force)? < Level::OF_INTERRUPTED_GRACE
     {
@@ -56,12 +57,14 @@ pub(super) fn effective_start(
         outage.to = outage.to.plus(recovery_allowance(row.grace.time())).min(rows.now);
     }
     interruptions.extend(suspension_periods);
-    Ok(start_after(rotated_at, row.grace.time(), interruptions))
+    Ok(start_after_interruptions(rotated_at, row.grace.time(), interruptions))
 }
 
 /// Returns the extra time that is added to the end of an outage if the grace is short. Without it,
-/// the grace could expire while a recovering node still rejects writes. Returns zero for a grace of
-/// at least twice [`outages::STALL_RECOVERY_PERIOD`].
+/// the grace could expire while a recovering node still rejects writes.
+///
+/// The allowance tops the grace up to twice [`outages::STALL_RECOVERY_PERIOD`], but adds at most
+/// one such period: a grace of 1 s gets 2 s more, 3 s gets 1 s, and 4 s gets nothing.
 fn recovery_allowance(grace: DurationMs) -> DurationMs {
     let recovery_ms = outages::STALL_RECOVERY_PERIOD.0;
     DurationMs((2 * recovery_ms).saturating_sub(grace.0).min(recovery_ms))
@@ -83,8 +86,8 @@ pub(super) fn erase_old_seal(
     Ok(has_expired)
 }
 
-/// Returns the recent periods in which the family, one of its roots, or one of its parent families
-/// was suspended.
+/// Returns the recent periods in which the family, its tenant, subject or client, or one of its
+/// parent families was suspended.
 fn suspension_periods(
     rows: TenantRows<'_>,
     family: FamilyId,
@@ -120,34 +123,34 @@ fn direct_suspensions(
 }
 
 /// Returns the effective start of a grace after `interruptions`, which may overlap.
-fn start_after(
+fn start_after_interruptions(
     rotated_at: UnixMs,
     grace: DurationMs,
     mut interruptions: Vec<Interruption>,
 ) -> UnixMs {
     interruptions.sort_by_key(|period| period.from);
     let mut start = rotated_at;
-    // `serving_since` is the start of the current uninterrupted period, and `served_ms` is the
-    // total length of the earlier ones.
-    let mut serving_since = rotated_at;
-    let mut served_ms: u64 = 0;
+    // `uninterrupted_since` is the start of the current period, and `uninterrupted_ms` is the total
+    // length of the earlier ones.
+    let mut uninterrupted_since = rotated_at;
+    let mut uninterrupted_ms: u64 = 0;
 
     for period in interruptions {
-        if period.to <= serving_since {
+        if period.to <= uninterrupted_since {
             continue;
         }
 
         // An interruption that begins after the grace has expired has no effect.
-        if period.from.max(serving_since) >= start.plus(grace) {
+        if period.from.max(uninterrupted_since) >= start.plus(grace) {
             break;
         }
 
         // Restart the grace at the end of the interruption. If the token has already had more than
         // one grace period of uninterrupted time, shorten the new grace by the excess. The total
         // then never exceeds two grace periods.
-        served_ms += period.from.since(serving_since).0;
-        serving_since = period.to;
-        start = period.to.minus(DurationMs(served_ms.saturating_sub(grace.0)));
+        uninterrupted_ms += period.from.since(uninterrupted_since).0;
+        uninterrupted_since = period.to;
+        start = period.to.minus(DurationMs(uninterrupted_ms.saturating_sub(grace.0)));
     }
     start
 }
@@ -165,7 +168,7 @@ mod tests {
         for (grace_s, end_s) in [(0, 0), (1, 13), (2, 14), (3, 14), (4, 14), (30, 40)] {
             let grace = DurationMs::from_secs(grace_s);
             let interruption_end = UnixMs(10_000).plus(recovery_allowance(grace));
-            let grace_start = start_after(
+            let grace_start = start_after_interruptions(
                 UnixMs(0),
                 grace,
                 vec![Interruption { from: UnixMs(0), to: interruption_end }],
@@ -187,11 +190,11 @@ mod tests {
                 .collect();
 
             let grace_end =
-                start_after(rotated_at, DurationMs(grace_ms), periods.clone()).0 + grace_ms;
+                start_after_interruptions(rotated_at, DurationMs(grace_ms), periods.clone()).0 + grace_ms;
             let is_served =
                 |at: &u64| !periods.iter().any(|period| (period.from.0..period.to.0).contains(at));
-            let served_ms = (rotated_at.0..grace_end).filter(is_served).count() as u64;
-            prop_assert!((grace_ms..=2 * grace_ms).contains(&served_ms));
+            let uninterrupted_ms = (rotated_at.0..grace_end).filter(is_served).count() as u64;
+            prop_assert!((grace_ms..=2 * grace_ms).contains(&uninterrupted_ms));
         }
     }
 }

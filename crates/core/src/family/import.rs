@@ -1,8 +1,8 @@
 //! Imports: a token from another store is refused if a logout happened after it was issued.
 //!
-//! An imported token has no position, so its issue time is compared with the times of revocations.
-//! A client may also have revoked the token before it was imported. [`UnknownTokens`] records such
-//! revocations, in the same log entry as the request, so a crash never loses them.
+//! An imported token has no log position, so its issue time is compared with the times of
+//! revocations. A client may also have revoked the token before it was imported. [`UnknownTokens`]
+//! records such revocations, in the same log entry as the request, so a crash never loses them.
 //!
 //! Normally, nodes don't write the revocation of an unknown token to the log. They do so only while
 //! the tenant [is importing tokens](is_importing).
@@ -25,12 +25,12 @@ use crate::tenant::TenantRows;
 
 /// The maximum number of digests in one [`UnknownTokens`] row. A tenant has at most 65,536 such
 /// rows, so revocations of forged tokens can't fill the store.
-const ROW_DIGESTS_MAX: usize = 8;
+const BUCKET_DIGESTS_MAX: usize = 8;
 
 /// The key suffix of a special [`UnknownTokens`] row, which stores the time of the tenant's last
 /// import to within an hour. It can't collide with the other rows, whose suffix is the first two
 /// bytes of a digest.
-const LAST_IMPORT_GROUP: u64 = u64::MAX;
+const LAST_IMPORT_BUCKET: u64 = u64::MAX;
 const LAST_IMPORT_UPDATE_INTERVAL: DurationMs = DurationMs::from_secs(60 * 60);
 
 /// A bucket of opaque tokens that were revoked before the store knew them. All digests in a bucket
@@ -39,7 +39,8 @@ const LAST_IMPORT_UPDATE_INTERVAL: DurationMs = DurationMs::from_secs(60 * 60);
 pub(crate) struct UnknownTokens {
     /// The digests of the tokens, most recently revoked first.
     digests: Vec<SecretDigest>,
-    /// When the most recent revocation in `digests` happened.
+    /// When the most recent revocation in `digests` happened. In the row [`LAST_IMPORT_BUCKET`],
+    /// which has no digests, this is the time of the last import.
     pub(crate) at: UnixMs,
 }
 
@@ -48,8 +49,8 @@ impl UnknownTokens {
         self.at.plus(limits::UNKNOWN_TOKEN_TTL)
     }
 
-    fn key(id: &TenantId, digest: SecretDigest) -> Vec<u8> {
-        keys::unknown_tokens(id, u64::from(u16::from_be_bytes([digest.0[0], digest.0[1]])))
+    fn key(tenant_id: &TenantId, digest: SecretDigest) -> Vec<u8> {
+        keys::unknown_tokens(tenant_id, u64::from(u16::from_be_bytes([digest.0[0], digest.0[1]])))
     }
 }
 
@@ -60,14 +61,14 @@ impl UnknownTokens {
 /// [`TablesError`] if the rows can't be read.
 pub fn is_importing(tables: &dyn ReadTables, tenant: &TenantId) -> Result<bool, TablesError> {
     // The sweep removes this row when it expires, so its existence is enough.
-    Ok(tables.get(&keys::unknown_tokens(tenant, LAST_IMPORT_GROUP))?.is_some())
+    Ok(tables.get(&keys::unknown_tokens(tenant, LAST_IMPORT_BUCKET))?.is_some())
 }
 
 /// Records that the tenant has imported a token.
-pub(super) fn record_import(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> {
-    let key = keys::unknown_tokens(id, LAST_IMPORT_GROUP);
-    let last: Option<UnknownTokens> = read_row(ctx.tables, &key)?;
-    if last.is_some_and(|last| !last.at.passed(LAST_IMPORT_UPDATE_INTERVAL, ctx.now)) {
+pub(super) fn record_import(ctx: &mut Context<'_>, tenant_id: &TenantId) -> RowsResult<()> {
+    let key = keys::unknown_tokens(tenant_id, LAST_IMPORT_BUCKET);
+    let last_import: Option<UnknownTokens> = read_row(ctx.tables, &key)?;
+    if last_import.is_some_and(|last_import| !last_import.at.passed(LAST_IMPORT_UPDATE_INTERVAL, ctx.now)) {
         return Ok(());
     }
 
@@ -78,20 +79,20 @@ pub(super) fn record_import(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<
 /// Remembers that an unknown token was presented for revocation.
 pub(super) fn remember_revoked(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     digest: SecretDigest,
 ) -> RowsResult<()> {
     if ctx.level < Level::OF_ISSUE_TIMES {
         return Ok(());
     }
 
-    let key = UnknownTokens::key(id, digest);
+    let key = UnknownTokens::key(tenant_id, digest);
     let old = ctx.tables.get(&key)?;
     let mut row: UnknownTokens = old.as_deref().map(decode_row).transpose()?.unwrap_or_default();
 
     row.digests.retain(|stored| *stored != digest);
     row.digests.insert(0, digest);
-    row.digests.truncate(ROW_DIGESTS_MAX);
+    row.digests.truncate(BUCKET_DIGESTS_MAX);
     row.at = ctx.now;
     expiry::put(ctx, key, old.as_ref(), &row, row.ends_at())
 }
@@ -110,10 +111,13 @@ pub(super) fn revoked_since(
         && digests.contains(&row.head.digest)
     {
         let cause = RevocationCause::Token;
+        // A bucket doesn't store the log positions of its revocations.
         let position = Position::default();
         return Ok(Some(RevokedBy { cause, position, at, reason: None }));
     }
 
+    // Also check the revocations of the family's subject, client and so on (cutoffs), and the bulk
+    // revocations by filter (predicates).
     let cutoff = revocation::find_cutoff_since(rows, &row.roots(family), issued_at)?;
     let fields = MatchedFields { created_at: issued_at, ..row.matched_fields() };
     Ok(roots::earliest(cutoff, predicate::find_match_since(rows, &fields)?))

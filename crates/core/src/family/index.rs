@@ -6,6 +6,9 @@
 //! the row, or earlier, once the family has been inactive for longer than the retention period.
 //! Reads no longer return such a family, so the early removal changes no reply. Rotations write no
 //! index entry. A separate row counts the tenant's family rows, including those of ended families.
+//!
+//! [`subject_index`] is a different index from `index::SUBJECT`: it serves the erasure of personal
+//! data, and lists a family only once the family has left the indexes here.
 
 use super::FamilyRow;
 use crate::codec::{FORMAT, decode_row, encode, read_row};
@@ -19,23 +22,23 @@ use crate::rows::keys::{self, index};
 use crate::tables::{ReadTables, RowsResult};
 
 /// Returns the key prefixes of the indexes that contain a family.
-fn index_prefixes(id: &TenantId, row: &FamilyRow) -> Vec<Vec<u8>> {
+fn index_prefixes(tenant_id: &TenantId, row: &FamilyRow) -> Vec<Vec<u8>> {
     let subject = row.subject.as_str();
     let client = row.client.as_str();
     let mut indexes = vec![
-        keys::family_index(id, index::SUBJECT, &[subject]),
-        keys::family_index(id, index::CLIENT, &[client]),
-        keys::family_index(id, index::SUBJECT_CLIENT, &[subject, client]),
+        keys::family_index(tenant_id, index::SUBJECT, &[subject]),
+        keys::family_index(tenant_id, index::CLIENT, &[client]),
+        keys::family_index(tenant_id, index::SUBJECT_CLIENT, &[subject, client]),
     ];
 
     if let Some(device) = &row.device {
-        indexes.push(keys::family_index(id, index::DEVICE, &[device.as_str()]));
+        indexes.push(keys::family_index(tenant_id, index::DEVICE, &[device.as_str()]));
     }
     if let Some(session) = &row.session {
-        indexes.push(keys::family_index(id, index::SESSION, &[session.as_str()]));
+        indexes.push(keys::family_index(tenant_id, index::SESSION, &[session.as_str()]));
     }
     if let Some(grant) = &row.links.grant {
-        indexes.push(keys::family_index(id, index::GRANT, &[grant.as_str()]));
+        indexes.push(keys::family_index(tenant_id, index::GRANT, &[grant.as_str()]));
     }
     indexes
 }
@@ -43,29 +46,29 @@ fn index_prefixes(id: &TenantId, row: &FamilyRow) -> Vec<Vec<u8>> {
 /// Returns the key prefix of the most selective index for the given subject, client, device and
 /// session. Returns `None` if all four are `None`.
 pub(crate) fn most_selective(
-    id: &TenantId,
+    tenant_id: &TenantId,
     [subject, client, device, session]: [Option<&str>; 4],
 ) -> Option<Vec<u8>> {
     if let Some(session) = session {
-        return Some(keys::family_index(id, index::SESSION, &[session]));
+        return Some(keys::family_index(tenant_id, index::SESSION, &[session]));
     }
     if let Some(subject) = subject
         && let Some(client) = client
     {
-        return Some(keys::family_index(id, index::SUBJECT_CLIENT, &[subject, client]));
+        return Some(keys::family_index(tenant_id, index::SUBJECT_CLIENT, &[subject, client]));
     }
     if let Some(device) = device {
-        return Some(keys::family_index(id, index::DEVICE, &[device]));
+        return Some(keys::family_index(tenant_id, index::DEVICE, &[device]));
     }
     if let Some(subject) = subject {
-        return Some(keys::family_index(id, index::SUBJECT, &[subject]));
+        return Some(keys::family_index(tenant_id, index::SUBJECT, &[subject]));
     }
-    client.map(|client| keys::family_index(id, index::CLIENT, &[client]))
+    client.map(|client| keys::family_index(tenant_id, index::CLIENT, &[client]))
 }
 
 /// Adds a new family to its indexes.
-pub(crate) fn insert(ctx: &mut Context<'_>, id: &TenantId, family: FamilyId, row: &FamilyRow) {
-    for index in index_prefixes(id, row) {
+pub(crate) fn insert(ctx: &mut Context<'_>, tenant_id: &TenantId, family: FamilyId, row: &FamilyRow) {
+    for index in index_prefixes(tenant_id, row) {
         // The key holds all of an entry's information. `[FORMAT]` is the encoding of an empty
         // value.
         ctx.put(keys::index_entry(index, row.created, family), None, vec![FORMAT]);
@@ -75,33 +78,33 @@ pub(crate) fn insert(ctx: &mut Context<'_>, id: &TenantId, family: FamilyId, row
 /// Removes a family from its indexes. Does nothing if it was removed before.
 pub(crate) fn remove(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     family: FamilyId,
     row: &FamilyRow,
 ) -> RowsResult<()> {
-    for index in index_prefixes(id, row) {
+    for index in index_prefixes(tenant_id, row) {
         ctx.remove(&keys::index_entry(index, row.created, family))?;
     }
 
-    exchange::remove(ctx, id, family, row)?;
-    // If the family was retired, also remove its entry in the index by subject. The last two
-    // arguments are the old and the new digests under which the row is listed.
-    subject_index::update(ctx, &keys::family(id, family), subject_digest(row).as_slice(), &[])
+    exchange::remove(ctx, tenant_id, family, row)?;
+    // If the family was retired, also remove its entry in `subject_index`. The last two arguments
+    // are the old and the new digests under which the row is listed.
+    subject_index::update(ctx, &keys::family(tenant_id, family), subject_digest(row).as_slice(), &[])
 }
 
 /// Removes an ended family from the regular family indexes, but keeps its row. Adds the family to
-/// the index by subject instead, because an erasure must still be able to find the row.
+/// [`subject_index`] instead, because an erasure must still be able to find the row.
 pub(crate) fn retire(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     family: FamilyId,
     row: &FamilyRow,
 ) -> RowsResult<()> {
-    remove(ctx, id, family, row)?;
-    subject_index::update(ctx, &keys::family(id, family), &[], subject_digest(row).as_slice())
+    remove(ctx, tenant_id, family, row)?;
+    subject_index::update(ctx, &keys::family(tenant_id, family), &[], subject_digest(row).as_slice())
 }
 
-/// Returns the digest of the family's subject, if the index by subject must list this family.
+/// Returns the digest of the family's subject, if [`subject_index`] must list this family.
 ///
 /// That index lists a family only after [`retire`] has removed it from the regular family indexes.
 /// Returns `None` before then, or if the family's subject was erased.
@@ -110,10 +113,10 @@ pub(crate) fn retired_name(
     key: &[u8],
     value: &[u8],
 ) -> RowsResult<Option<NameDigest>> {
-    let Some((id, family)) = keys::parse_family(key) else { return Ok(None) };
+    let Some((tenant_id, family)) = keys::parse_family(key) else { return Ok(None) };
     let row = FamilyRow::decode(value)?;
 
-    let index = keys::family_index(&id, index::SUBJECT, &[row.subject.as_str()]);
+    let index = keys::family_index(&tenant_id, index::SUBJECT, &[row.subject.as_str()]);
     let is_retired = tables.get(&keys::index_entry(index, row.created, family))?.is_none();
     Ok(if is_retired { subject_digest(&row) } else { None })
 }
@@ -125,35 +128,35 @@ fn subject_digest(row: &FamilyRow) -> Option<NameDigest> {
 /// Increments the tenant's family count. Returns whether the tenant now exceeds its soft quota.
 pub(crate) fn increment_count(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     settings: &TenantSettings,
 ) -> RowsResult<bool> {
-    let total = update_count(ctx, id, |total| total.saturating_add(1))?;
+    let total = update_count(ctx, tenant_id, |total| total.saturating_add(1))?;
     let quota = settings.families_max_soft;
     // A quota of 0 means no quota. Emit the event only when the count crosses the quota.
     if quota != 0 && total == quota.saturating_add(1) {
         let no_family = None;
-        ctx.event(id, no_family, EventKind::SoftQuota { kept: total });
+        ctx.event(tenant_id, no_family, EventKind::SoftQuota { kept: total });
     }
     Ok(quota != 0 && total > quota)
 }
 
 /// Decrements the tenant's family count.
-pub(crate) fn decrement_count(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> {
-    update_count(ctx, id, |total| total.saturating_sub(1)).map(drop)
+pub(crate) fn decrement_count(ctx: &mut Context<'_>, tenant_id: &TenantId) -> RowsResult<()> {
+    update_count(ctx, tenant_id, |total| total.saturating_sub(1)).map(drop)
 }
 
 /// Returns the number of the tenant's family rows, including those of ended families.
-pub(crate) fn family_count(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<u64> {
-    Ok(read_row(tables, &keys::family_index(id, index::COUNT, &[]))?.unwrap_or_default())
+pub(crate) fn family_count(tables: &dyn ReadTables, tenant_id: &TenantId) -> RowsResult<u64> {
+    Ok(read_row(tables, &keys::family_index(tenant_id, index::COUNT, &[]))?.unwrap_or_default())
 }
 
 fn update_count(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     change: impl Fn(u64) -> u64,
 ) -> RowsResult<u64> {
-    let key = keys::family_index(id, index::COUNT, &[]);
+    let key = keys::family_index(tenant_id, index::COUNT, &[]);
     let old = ctx.tables.get(&key)?;
     let old_total = match &old {
         Some(row) => decode_row(row)?,
@@ -164,7 +167,7 @@ fn update_count(
     Ok(total)
 }
 
-/// An entry of a family index: the position of the family's creation, and its id.
+/// An entry of a family index: the log position of the family's creation, and its id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct IndexedFamily {
     pub(crate) created: Position,

@@ -1,4 +1,5 @@
-//! Lists families by subject, client, both, device, session or grant, filtered by attributes.
+//! Lists families by subject, client, subject and client, device, session or grant, filtered by
+//! attributes.
 //!
 //! A listing reads an index in the order of creation, which never changes. So a family that matches
 //! during the whole listing is returned exactly once, even if the listing takes many reads.
@@ -28,16 +29,16 @@ const OPEN_SCAN_PAGES_MAX: usize = 11;
 
 /// Returns the key prefix of the most selective family index that can serve `query`. Returns `None`
 /// if the query specifies no grant, subject, client, device or session.
-fn smallest_index(query: &FamilyQuery, id: &TenantId) -> Option<Vec<u8>> {
+fn most_selective_index(query: &FamilyQuery, tenant_id: &TenantId) -> Option<Vec<u8>> {
     if let Some(grant) = &query.grant {
-        return Some(keys::family_index(id, keys::index::GRANT, &[grant.as_str()]));
+        return Some(keys::family_index(tenant_id, keys::index::GRANT, &[grant.as_str()]));
     }
     let FamilyQuery { subject, client, device, session, .. } = query;
-    let names = cutoff_keys(subject.as_ref(), client.as_ref(), device.as_ref(), session.as_ref());
-    index::most_selective(id, names)
+    let filter_ids = cutoff_keys(subject.as_ref(), client.as_ref(), device.as_ref(), session.as_ref());
+    index::most_selective(tenant_id, filter_ids)
 }
 
-fn matches(query: &FamilyQuery, row: &FamilyRow) -> bool {
+fn matches_query(query: &FamilyQuery, row: &FamilyRow) -> bool {
     let has_attribute = |pair| row.attributes.contains(pair);
     query.subject.as_ref().is_none_or(|subject| *subject == row.subject)
         && query.client.as_ref().is_none_or(|client| *client == row.client)
@@ -59,13 +60,14 @@ pub struct FamilySlice {
 /// Returns the ids of up to `limit` families that have not ended, and whether there may be more.
 ///
 /// The families come from the most selective index for `query`. The search stops early after
-/// skipping about ten times `limit` ended families, or when the budget is spent.
+/// skipping about ten times `limit` ended families, or when the work budget is exhausted.
 pub(crate) fn open_families(
     rows: TenantRows<'_>,
     query: &FamilyQuery,
     limit: usize,
 ) -> RowsResult<(Vec<FamilyId>, bool)> {
-    let Some(index) = smallest_index(query, rows.id()) else { return Ok((Vec::new(), true)) };
+    // Without an index nothing can be searched, so report that there may be more.
+    let Some(index) = most_selective_index(query, rows.id()) else { return Ok((Vec::new(), true)) };
 
     let mut open_ids = Vec::new();
     let mut scan_cursor = None;
@@ -103,14 +105,14 @@ pub(crate) fn open_families(
 pub fn families(
     tables: &dyn ReadTables,
     now: UnixMs,
-    id: &TenantId,
+    tenant_id: &TenantId,
     query: &FamilyQuery,
     cursor: Option<FamilyCursor>,
     rows_max: usize,
 ) -> Result<FamilySlice, Error> {
-    let tenant = Tenant::require(tables, id)?;
+    let tenant = Tenant::require(tables, tenant_id)?;
     let problem = "name a subject, client, device, session or grant";
-    let index = smallest_index(query, id).ok_or_else(|| Refusal::invalid("subject", problem))?;
+    let index = most_selective_index(query, tenant_id).ok_or_else(|| Refusal::invalid("subject", problem))?;
 
     let after = cursor.map(|FamilyCursor { created, family }| IndexedFamily { created, family });
     let entries = index::scan(tables, &index, after, rows_max)?;
@@ -122,9 +124,9 @@ pub fn families(
     let stops_at_budget = rows_max > 1;
     let rows = tenant.rows(tables, now);
     let Some(loaded_families) = load_page(rows, &entries, stops_at_budget)? else {
-        // The budget doesn't cover the whole page. Start again with a page of one family, so that
-        // the listing always makes progress.
-        return families(tables, now, id, query, cursor, 1);
+        // The budget doesn't cover the whole page. Start again with a page of one family, which
+        // ignores the budget, so that the listing always makes progress.
+        return families(tables, now, tenant_id, query, cursor, 1);
     };
 
     let mut views = Vec::new();
@@ -140,7 +142,7 @@ pub fn families(
             Liveness::Active => true,
             _ => query.include_dead,
         };
-        if is_listed && matches(query, &loaded.row) {
+        if is_listed && matches_query(query, &loaded.row) {
             loaded.row.payload = Bytes::new();
             views.push(super::view(family, loaded, now));
         }
@@ -158,14 +160,14 @@ fn load_page(
     // Load the families in key order, which is faster than index order because rows with adjacent
     // keys are stored together.
     let mut load_order: Vec<usize> = (0..entries.len()).collect();
-    load_order.sort_unstable_by_key(|slot| entries[*slot].family);
+    load_order.sort_unstable_by_key(|entry_index| entries[*entry_index].family);
 
     let mut loaded_families: Vec<_> = entries.iter().map(|_| None).collect();
-    for slot in load_order {
+    for entry_index in load_order {
         if stops_at_budget && rows.tables.is_spent() {
             return Ok(None);
         }
-        loaded_families[slot] = super::load(rows, entries[slot].family)?;
+        loaded_families[entry_index] = super::load(rows, entries[entry_index].family)?;
     }
     Ok(Some(loaded_families))
 }

@@ -23,9 +23,9 @@
 //! generation, so the chain has no branches. Rotating any token of a generation spends all its
 //! aliases, and the following rotation removes them.
 //!
-//! A new family may use the id of a forgotten one before the sweep has removed the old digests. So
-//! each digest belongs to an *incarnation* of the id, identified by the position of the family's
-//! creation. Digests of an earlier incarnation are no longer accepted.
+//! A new family may use the id of one whose retention has ended, before the sweep has removed the
+//! old digests. So each digest belongs to an *incarnation* of the id, identified by the log
+//! position of the family's creation. Digests of an earlier incarnation are no longer accepted.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -49,10 +49,10 @@ pub(crate) const NO_KEY: Kid = Kid(0);
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Ancestor {
     pub(crate) family: FamilyId,
-    /// Position of the family's creation: distinguishes it from an earlier family with this id.
+    /// Log position of the family's creation: distinguishes it from an earlier family with this id.
     created: Position,
     pub(crate) generation: Generation,
-    /// Position at which the store first saw the token.
+    /// Log position at which the store first saw the token.
     pub(crate) position: Position,
     /// When the store first saw the token.
     pub(crate) at: UnixMs,
@@ -127,7 +127,7 @@ pub(crate) fn resolve(
 /// digest.
 pub(crate) fn insert_digest(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     family: FamilyId,
     creation_position: Position,
     generation: Generation,
@@ -137,9 +137,9 @@ pub(crate) fn insert_digest(
     let at = ctx.now;
     let ancestor = Ancestor { family, created: creation_position, generation, position, at };
     // An old row of this digest may still exist if the sweep has not removed it yet.
-    ctx.write(keys::ancestor(id, digest), &ancestor)?;
+    ctx.write(keys::ancestor(tenant_id, digest), &ancestor)?;
 
-    let links = keys::generation_links(keys::links(id, family, creation_position), generation);
+    let links = keys::generation_links(keys::links(tenant_id, family, creation_position), generation);
     ctx.put(keys::link(links, digest), None, vec![FORMAT]);
     Ok(())
 }
@@ -147,14 +147,14 @@ pub(crate) fn insert_digest(
 /// Saves the first digest of a new family, and schedules the removal of its digests.
 pub(crate) fn start_chain(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     family: FamilyId,
     row: &FamilyRow,
 ) -> RowsResult<()> {
-    insert_digest(ctx, id, family, row.created, row.head.generation, row.head.digest)?;
+    insert_digest(ctx, tenant_id, family, row.created, row.head.generation, row.head.digest)?;
     // This empty row exists only so that the sweep visits it, and then removes the family's
     // digests.
-    let chain = keys::chain(id, family, row.created);
+    let chain = keys::chain(tenant_id, family, row.created);
     let old_value = None;
     expiry::schedule_new(ctx, &chain, old_value, row.ends_at().plus(limits::RETENTION))?;
     ctx.put(chain, old_value, vec![FORMAT]);
@@ -166,7 +166,7 @@ pub(crate) fn start_chain(
 /// `ancestors_max`, and the aliases that are two generations older than the successor.
 pub(crate) fn record_rotation(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     family: FamilyId,
     row: &mut FamilyRow,
 ) -> RowsResult<()> {
@@ -175,40 +175,42 @@ pub(crate) fn record_rotation(
     let chain = row.opaque.as_mut().expect("the family must use opaque tokens");
     // The rotation ages all aliases by one generation: the old head's aliases are now spent, and
     // the previously spent aliases are obsolete.
-    let obsolete_aliases = std::mem::replace(&mut chain.spent_aliases, chain.aliases);
+    let obsolete_alias_count = std::mem::replace(&mut chain.spent_aliases, chain.aliases);
     chain.aliases = 0;
     let generation_to_remove = head.generation.0.checked_sub(u64::from(chain.ancestors_max) + 1);
 
-    if obsolete_aliases > 0 {
+    if obsolete_alias_count > 0 {
         // Remove the aliases that are now two generations old. Of that generation, keep only the
         // token that was rotated, which is now the second of the recently spent tokens.
         let retained_digest = row.ring.get(1).map(|spent| spent.digest);
+        // This can't underflow: obsolete aliases exist only after at least two rotations.
         let generation = Generation(head.generation.0 - 2);
-        remove_generation(ctx, id, family, creation_position, generation, retained_digest)?;
+        remove_generation(ctx, tenant_id, family, creation_position, generation, retained_digest)?;
     }
 
     if let Some(oldest) = generation_to_remove {
         let retained_digest = None;
-        remove_generation(ctx, id, family, creation_position, Generation(oldest), retained_digest)?;
+        remove_generation(ctx, tenant_id, family, creation_position, Generation(oldest), retained_digest)?;
     }
-    insert_digest(ctx, id, family, creation_position, head.generation, head.digest)
+    insert_digest(ctx, tenant_id, family, creation_position, head.generation, head.digest)
 }
 
 /// Removes all digests of one generation, except `retained_digest`.
 fn remove_generation(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     family: FamilyId,
     creation_position: Position,
     generation: Generation,
     retained_digest: Option<SecretDigest>,
 ) -> RowsResult<()> {
     let (from, to) =
-        keys::range(keys::generation_links(keys::links(id, family, creation_position), generation));
+        keys::range(keys::generation_links(keys::links(tenant_id, family, creation_position), generation));
+    // A generation consists of its original token and at most `ALIASES_MAX` aliases.
     let links = ctx.tables.scan(&from, &to, usize::from(limits::ALIASES_MAX) + 1)?;
     for (link, value) in links {
         if keys::link_target(&link) != retained_digest {
-            remove_link(ctx, id, family, creation_position, &link, &value)?;
+            remove_link(ctx, tenant_id, family, creation_position, &link, &value)?;
         }
     }
     Ok(())
@@ -219,7 +221,7 @@ fn remove_generation(
 /// id.
 fn remove_link(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     family: FamilyId,
     creation_position: Position,
     link: &[u8],
@@ -228,7 +230,7 @@ fn remove_link(
     ctx.delete(link, value);
 
     let Some(digest) = keys::link_target(link) else { return Ok(()) };
-    let key = keys::ancestor(id, digest);
+    let key = keys::ancestor(tenant_id, digest);
     if let Some(row) = ctx.tables.get(&key)? {
         let ancestor: Ancestor = decode_row(&row)?;
         if ancestor.family == family && ancestor.created == creation_position {
@@ -242,11 +244,11 @@ fn remove_link(
 /// digests are removed once the family has ended, the retention period has passed, and its access
 /// tokens have expired.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
-    let (id, family, created) = keys::parse_chain(key).expect("the sweep passes only chain keys");
-    if let Some(row) = ctx.tables.get(&keys::family(&id, family))? {
+    let (tenant_id, family, created) = keys::parse_chain(key).expect("the sweep passes only chain keys");
+    if let Some(row) = ctx.tables.get(&keys::family(&tenant_id, family))? {
         let row = FamilyRow::decode(&row)?;
         let retained_until =
-            outliving::retained_until(ctx, &id, row.own_revocation.as_ref(), row.ends_at())?;
+            outliving::retained_until(ctx, &tenant_id, row.own_revocation.as_ref(), row.ends_at())?;
         let ends_at = retained_until.unwrap_or(row.ends_at().plus(limits::RETENTION));
         if row.created == created && ends_at > ctx.now {
             return Ok(VisitResult::Later(ends_at, None));
@@ -255,12 +257,12 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
 
     // Each token has two rows to remove: one maps its digest to the family, and one maps the family
     // to its digest.
-    let (from, to) = keys::range(keys::links(&id, family, created));
+    let (from, to) = keys::range(keys::links(&tenant_id, family, created));
     let links_max = limits::ANCESTORS_RECLAIMED.min(rows_max as usize / 2).max(1);
     let links = ctx.tables.scan(&from, &to, links_max)?;
     let rows = 2 * links.len() as u32;
     for (link, value) in &links {
-        remove_link(ctx, &id, family, created, link, value)?;
+        remove_link(ctx, &tenant_id, family, created, link, value)?;
     }
 
     // The batch was full, so the family may have more digests to remove. In that case, schedule

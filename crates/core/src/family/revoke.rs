@@ -19,22 +19,22 @@ use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 
 /// Marks a family as revoked, writes its row, and emits its events. It must not be revoked already.
-/// This takes `loaded.key`, so the caller can't write the row again.
+/// This moves the key out of `loaded`, so the caller can't write the row again.
 pub(crate) fn mark_revoked(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     family: FamilyId,
     loaded: &mut LoadedFamily,
     revocation: RevokedBy,
 ) {
     let cause = revocation.cause;
-    loaded.row.emit_login_event(ctx, id, family, LoginEventKind::Revoked(revocation.clone()));
+    loaded.row.emit_login_event(ctx, tenant_id, family, LoginEventKind::Revoked(revocation.clone()));
     loaded.row.mark_revoked(revocation);
     loaded.row.assert_invariants();
 
     let key = std::mem::take(&mut loaded.key);
     ctx.put(key, Some(&loaded.bytes), loaded.row.encode());
-    ctx.event(id, Some(family), EventKind::FamilyRevoked { cause });
+    ctx.event(tenant_id, Some(family), EventKind::FamilyRevoked { cause });
 }
 
 /// Marks a family as revoked although it has already ended with one of its roots, and sends the
@@ -45,7 +45,7 @@ pub(crate) fn mark_revoked(
 /// time.
 pub(crate) fn notify_views(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     family: FamilyId,
     mut loaded: LoadedFamily,
     revocation: RevokedBy,
@@ -54,12 +54,13 @@ pub(crate) fn notify_views(
         return Ok(());
     }
 
-    if ended::has_streams(ctx, id)? {
-        ended::record_already_notified(ctx, id);
+    // Keep event streams from reporting the end of this login a second time.
+    if ended::has_streams(ctx, tenant_id)? {
+        ended::record_already_notified(ctx, tenant_id);
     }
 
     // `ctx.changes` goes to the revocation feed, which views read, when the command finishes.
-    ctx.changes.push((id.clone(), Change::FamilyRevoked { family, cause: revocation.cause }));
+    ctx.changes.push((tenant_id.clone(), Change::FamilyRevoked { family, cause: revocation.cause }));
     loaded.row.mark_revoked(revocation);
     ctx.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());
     Ok(())
@@ -81,6 +82,8 @@ pub(crate) fn revoke_family(
     };
 
     let mut cause = RevocationCause::Family;
+    // The caller may report that it has detected a token theft itself. `origin` is then the device
+    // and IP address from which the token was reused.
     if let Some(origin) = &command.reused_from
         && needs_revocation(rows, ctx.level, command.family, &loaded)?
     {
@@ -189,13 +192,12 @@ pub(crate) fn needs_revocation(
 ) -> RowsResult<bool> {
     Ok(match loaded.liveness(rows.now) {
         Liveness::Gone => false,
-        Liveness::Revoked(by) => {
+        Liveness::Revoked(first_revocation) => {
             let has_lasting_revocations = level >= Level::OF_LASTING_REVOCATIONS;
-            // `by` is only the first event that ended the family. If that event was the expiry of
-            // its session or parent, the family still needs to be revoked, unless a real revocation
-            // has followed.
+            // If what first ended the family was only the expiry of its session or parent, the
+            // family still needs to be revoked, unless a real revocation has followed.
             has_lasting_revocations
-                && by.is_expiry()
+                && first_revocation.is_expiry()
                 && super::find_revocation(rows, family)?.is_none()
         }
         Liveness::Active | Liveness::Suspended(_) | Liveness::Expired { .. } => true,

@@ -1,8 +1,10 @@
-//! `Rotate`: exchanges a refresh token for its successor. It implements the table in
-//! docs/reference/tokens.md, in the same order.
+//! `Rotate`: exchanges a refresh token for its successor. It implements the numbered rows of the
+//! *rotation table* in docs/reference/tokens.md, in the same order.
 //!
 //! A *family* is the chain of refresh tokens of one login. A rotated token is *spent*. During a
-//! short *grace* period, presenting it again counts as a retry, and returns the same successor.
+//! short *grace* period, presenting it again counts as a retry, and returns the same successor. For
+//! that purpose, the family stores a *seal*: the successor, encrypted so that only the holder of
+//! the spent token can read it.
 //!
 //! [`apply_table`] only decides and writes nothing, so both commands and reads use it. It evaluates
 //! grace, expiry and the comparison with the head (the family's newest token) at the time when the
@@ -16,10 +18,10 @@
 //! configured that way or the successor was undelivered, or because of outages and suspensions
 //! ([`grace`]).
 //!
-//! Native and opaque tokens follow the same table, with three differences. Opaque tokens are looked
-//! up by digest (`opaque`). An opaque successor must be new to the store. And if two requests
-//! rotate the same opaque token, the second request's successor may be adopted as an alias of the
-//! first.
+//! Native tokens (in Jeton's format) and opaque ones (in the caller's) follow the same table, with
+//! three differences. Opaque tokens are looked up by digest (`opaque`). An opaque successor must be
+//! new to the store. And if two requests rotate the same opaque token, the second request's
+//! successor may be adopted as an alias of the first.
 
 use bytes::Bytes;
 
@@ -43,6 +45,7 @@ use crate::tenant::{Tenant, TenantRows};
 /// A request to rotate a token, together with the time at which the request is evaluated.
 pub(crate) struct RotationRequest<'a> {
     pub(crate) command: &'a Rotate,
+    /// The request's id, and the time since its first attempt.
     pub(crate) request: RequestName,
     /// The state machine's current time.
     pub(crate) now: UnixMs,
@@ -63,8 +66,8 @@ pub(crate) struct RotationInputs {
     /// A stored token that has the same digest as the successor in the request, if there is one.
     /// This is looked up only for opaque tokens.
     existing_successor: Option<Ancestor>,
-    /// Whether the request is a retry of a rotation after which so many others have followed that
-    /// its token is no longer among the recently spent tokens.
+    /// Whether the request retries a rotation whose token has since dropped out of the family's
+    /// list of recently spent tokens.
     is_late_retry: bool,
     /// When the presented token's grace began. This applies only if it is the family's most
     /// recently spent token.
@@ -117,11 +120,12 @@ pub(crate) enum RotationDecision {
     /// Another request rotated the token first. Accept this request's successor as an alias, so
     /// that both successors are valid (row 8 of the rotation table).
     Adopt(OriginMatch),
-    /// The request is a retry, and its successor was already accepted as an alias at the position
-    /// `since` (row 8 of the rotation table).
+    /// The request is a retry, and its successor was already accepted as an alias at the log
+    /// position `since` (row 8 of the rotation table).
     Adopted { since: Position, at: UnixMs, origin_match: OriginMatch },
     /// The token is spent and gets no successor, but doesn't count as stolen (rows 7 and 9 of the
-    /// rotation table).
+    /// rotation table). `older_than_ring` is set if the token is too old for its rotation time to
+    /// be known, and is only assumed to be within its grace. That case emits an event.
     Superseded { older_than_ring: bool },
     /// A spent token was presented after its grace (row 10 of the rotation table).
     Reuse(Reuse),
@@ -176,6 +180,7 @@ pub(crate) fn apply_table(
             Err(retry_after) => RotationDecision::RateLimited { retry_after },
         },
         ChainLocation::Ring(index) => decide_for_recent_token(inputs, tenant, rotation, index),
+        // `Foreign` has already returned above.
         ChainLocation::Older | ChainLocation::Foreign => {
             decide_for_older_token(inputs, tenant, rotation)
         }
@@ -222,9 +227,9 @@ fn decide_for_recent_token(
             || !inputs.grace_start.passed(row.grace.time(), presented_at));
     // `Fault`s are deliberate bugs that tests plant to verify their checks. Without one, the
     // grace begins at the presented token's own rotation.
-    let grace_began =
+    let normal_grace_start =
         if Fault::SlidingGrace.is_planted() { row.head.made_at } else { spent.rotated_at };
-    let within_grace = has_extended_grace || !grace_began.passed(row.grace.time(), presented_at);
+    let within_grace = has_extended_grace || !normal_grace_start.passed(row.grace.time(), presented_at);
     if Fault::SecondSuccessor.is_planted() && within_grace && is_predecessor {
         return RotationDecision::Rotate;
     }
@@ -291,6 +296,7 @@ fn decide_for_sibling(
     let row = &inputs.loaded.row;
     let origin_match = inputs.origin_match(rotation);
 
+    // `losers` is the caller's policy for a request that loses the race to rotate a token.
     if matches!(rotation.command.losers, Losers::Adopt)
         && let Some(chain) = &row.opaque
     {
@@ -313,6 +319,7 @@ fn decide_for_sibling(
         }
     }
 
+    // The seal is empty if the request that rotated the token provided none.
     if !inputs.matches_spent(spent_token) || seal.is_empty() {
         return None;
     }
@@ -378,17 +385,17 @@ fn classify_reuse(
 fn check_rate_limit(arrival: UnixMs, tenant: &Tenant, now: UnixMs) -> Result<UnixMs, DurationMs> {
     let settings = &tenant.settings;
     // A rate of 0 disables the limit.
-    let Some(interval) = 1_000_u64.checked_div(u64::from(settings.rotations_per_s)) else {
+    let Some(interval_ms) = 1_000_u64.checked_div(u64::from(settings.rotations_per_s)) else {
         return Ok(arrival);
     };
 
     // Each rotation moves `arrival` one interval ahead. A rotation is allowed as long as `arrival`
     // is at most `burst_tolerance` in the future.
     let burst_tolerance =
-        DurationMs(interval * u64::from(settings.rotation_burst.saturating_sub(1)));
+        DurationMs(interval_ms * u64::from(settings.rotation_burst.saturating_sub(1)));
     let delay = arrival.since(now.plus(burst_tolerance));
     match delay {
-        DurationMs(0) => Ok(arrival.max(now).plus(DurationMs(interval))),
+        DurationMs(0) => Ok(arrival.max(now).plus(DurationMs(interval_ms))),
         delay => Err(delay),
     }
 }
@@ -404,7 +411,7 @@ pub(crate) fn decide(
         return Ok((None, RotationDecision::Refused(violation.into())));
     }
 
-    let (inputs, decision) = decide_at(rows, rotation)?;
+    let (inputs, decision) = decide_by_clock(rows, rotation)?;
 
     // If the family has expired only because the clock jumped, setting the clock back would make it
     // active again. So also check for token reuse as if the clock had not jumped.
@@ -416,7 +423,7 @@ pub(crate) fn decide(
     if has_expired && let Some(now) = clock::without_recent_jump(rows.tables, rows.now)? {
         let rows_without_jump = rows.tenant.rows(rows.tables, now);
         let request_without_jump = RotationRequest { now, ..*rotation };
-        let (inputs, decision) = decide_at(rows_without_jump, &request_without_jump)?;
+        let (inputs, decision) = decide_by_clock(rows_without_jump, &request_without_jump)?;
         if matches!(decision, RotationDecision::Reuse(_)) {
             return Ok((inputs, decision));
         }
@@ -424,7 +431,9 @@ pub(crate) fn decide(
     Ok((inputs, decision))
 }
 
-fn decide_at(
+/// Loads the token's family and decides the rotation as of `rows.now`, without allowing for a clock
+/// jump.
+fn decide_by_clock(
     rows: TenantRows<'_>,
     rotation: &RotationRequest<'_>,
 ) -> RowsResult<(Option<RotationInputs>, RotationDecision)> {
@@ -455,7 +464,7 @@ fn decide_at(
     Ok((Some(inputs), decision))
 }
 
-/// Builds the reply for a decision. `new_reply` creates a reply at the current position.
+/// Builds the reply for a decision. `new_reply` creates a reply at the current log position.
 pub(crate) fn build_reply(
     inputs: Option<&RotationInputs>,
     decision: RotationDecision,
@@ -493,7 +502,7 @@ fn reply_with_successor(
     let newest_token = &row.head;
     let rotated = row.head_reply(inputs.token.family);
 
-    // A repeated reply carries the position and time of the original command.
+    // A repeated reply carries the log position and time of the original command.
     let (position, at, done) = match decision {
         RotationDecision::Replay(seal, origin_match) => {
             let successor = newest_token.digest;
@@ -506,6 +515,7 @@ fn reply_with_successor(
         RotationDecision::Adopted { since, at, origin_match } => {
             (since, at, Done::Adopted(Adopted { rotated, origin_match }))
         }
+        // The only other decision that `build_reply` passes is `Rotate`.
         _ => (newest_token.position, newest_token.made_at, Done::Rotated(rotated)),
     };
     Reply { position, at, outcome: Ok(done) }
@@ -534,39 +544,39 @@ fn apply_decision(
     inputs: &mut RotationInputs,
     decision: &RotationDecision,
 ) -> RowsResult<()> {
-    let id = &tenant.id;
+    let tenant_id = &tenant.id;
     let family = Some(inputs.token.family);
     let presented_generation = inputs.token.generation;
 
     match decision {
         RotationDecision::Rotate => advance_head(ctx, tenant, rotation, inputs)?,
-        RotationDecision::Adopt(_) => adopt(ctx, id, rotation, inputs)?,
+        RotationDecision::Adopt(_) => adopt(ctx, tenant_id, rotation, inputs)?,
         RotationDecision::ClientMismatch => {
             let presented_client = rotation.command.client.clone();
-            ctx.event(id, family, EventKind::ClientMismatch { presented: presented_client });
+            ctx.event(tenant_id, family, EventKind::ClientMismatch { presented: presented_client });
         }
-        RotationDecision::BindingMismatch => ctx.event(id, family, EventKind::BindingMismatch),
+        RotationDecision::BindingMismatch => ctx.event(tenant_id, family, EventKind::BindingMismatch),
         RotationDecision::Integrity => {
             let newest_generation = inputs.loaded.row.head.generation;
             ctx.event(
-                id,
+                tenant_id,
                 family,
                 EventKind::Integrity { presented: presented_generation, head: newest_generation },
             );
         }
         RotationDecision::Superseded { older_than_ring: true } => {
-            ctx.event(id, family, EventKind::OldTokenInGrace);
+            ctx.event(tenant_id, family, EventKind::OldTokenInGrace);
         }
         RotationDecision::Reuse(reuse) => {
             let origin = &rotation.command.origin;
-            inputs.loaded.row.emit_reuse(ctx, id, inputs.token.family, reuse, origin);
+            inputs.loaded.row.emit_reuse(ctx, tenant_id, inputs.token.family, reuse, origin);
 
             if reuse.revoked {
                 let reason = None;
                 let revocation = ctx.revocation(RevocationCause::Reuse, reason);
                 super::revoke::mark_revoked(
                     ctx,
-                    id,
+                    tenant_id,
                     inputs.token.family,
                     &mut inputs.loaded,
                     revocation,
@@ -597,6 +607,7 @@ fn advance_head(
     let old_generation = row.head.generation;
     let idle_time = now.since(row.head.made_at);
 
+    // `apply_table` has already checked the limit. This call only computes the limiter's new state.
     if let Ok(arrival) = check_rate_limit(row.rate_limit_state, tenant, now) {
         row.rate_limit_state = arrival;
     }
@@ -644,7 +655,7 @@ fn advance_head(
 /// rotation table). The family's next rotation spends the alias, too.
 fn adopt(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     rotation: &RotationRequest<'_>,
     inputs: &mut RotationInputs,
 ) -> RowsResult<()> {
@@ -655,7 +666,7 @@ fn adopt(
     let newest_generation = loaded.row.head.generation;
     opaque::insert_digest(
         ctx,
-        id,
+        tenant_id,
         family,
         loaded.row.created,
         newest_generation,

@@ -1,5 +1,5 @@
-//! The row of a family, with its constructor ([`new`]) and its public form ([`view`]). The row's
-//! size is bounded, however often the family is rotated.
+//! The row of a family (the refresh tokens of one login), with its constructor ([`new`]) and its
+//! public form ([`view`]). The row's size is bounded, however often the family is rotated.
 //!
 //! ```text
 //!   head (generation g) ◄── ring[0] (g−1) ◄── ring[1] (g−2) ◄── ring[2] ◄── ring[3] (g−4)
@@ -51,35 +51,40 @@ pub(crate) struct FamilyRow {
     pub(crate) rate_limit_state: UnixMs,
     /// The client's last known IP address.
     pub(crate) ip: Option<Arc<str>>,
-    /// The revocation of the family itself. Cutoffs are looked up separately.
+    /// The revocation of the family itself. Cutoffs, which revoke all logins of a subject, client
+    /// or device at once, are looked up separately.
     #[serde(rename = "dead")]
     pub(crate) own_revocation: Option<RevokedBy>,
-    /// The suspension of the family itself. Suspensions of its roots are looked up separately.
+    /// The suspension of the family itself. Suspensions of its tenant, subject or client are looked
+    /// up separately.
     pub(crate) suspended: Option<Suspended>,
     /// The bookkeeping for the digests of opaque tokens; `None` for a family of native tokens.
     pub(crate) opaque: Option<Chain>,
     /// The version for compare-and-set. `UpdateFamily` increments it, and rotations don't.
     pub(crate) version: u64,
-    /// The position of the family's creation or last `UpdateFamily`. Rotations set `head.position`
-    /// instead.
+    /// The log position of the family's creation or last `UpdateFamily`. Rotations set
+    /// `head.position` instead.
     pub(crate) updated: Position,
     pub(crate) subject: SubjectId,
     pub(crate) client: ClientId,
     pub(crate) device: Option<DeviceId>,
     /// The session that the family is bound to, and can't outlive.
     pub(crate) session: Option<SessionId>,
+    /// The DPoP key or client certificate that a caller must prove possession of, if any.
     pub(crate) binding: Binding,
+    /// The log position of the family's creation.
     pub(crate) created: Position,
     pub(crate) created_at: UnixMs,
-    /// The position at which the login began, at or before `created`. A cutoff at a later position
-    /// revokes the family.
+    /// The log position at which the login began, at or before `created`. A cutoff at a later
+    /// position revokes the family.
     pub(crate) origin: Position,
-    /// Position at which the user's credentials were checked, if the caller or the session provided
-    /// it.
+    /// Log position at which the user's credentials were checked, if the caller or the session
+    /// provided it.
     pub(crate) authenticated_at: Option<Position>,
     pub(crate) expires_at: UnixMs,
     /// The idle lifetime, which each rotation restarts.
     pub(crate) idle: DurationMs,
+    /// How long a spent token may be presented again without counting as stolen.
     pub(crate) grace: Grace,
     pub(crate) attributes: Vec<(Arc<str>, Arc<str>)>,
     pub(crate) payload: Bytes,
@@ -128,7 +133,7 @@ pub(crate) struct Head {
     pub(crate) digest: SecretDigest,
     /// The id of the token's MAC key; [`super::opaque::NO_KEY`] for an opaque token.
     pub(crate) kid: Kid,
-    /// Position of the command that issued the token.
+    /// Log position of the command that issued the token.
     pub(crate) position: Position,
     /// When the token was issued.
     pub(crate) made_at: UnixMs,
@@ -221,14 +226,14 @@ impl FamilyRow {
 
         // Skip the rest of `head`, and `ring`. The order must match the `plain!` layouts above.
         <((SecretDigest, Kid), (Position, UnixMs))>::skip(reader)?;
-        Option::<UnixMs>::skip(reader)?;
-        Option::<Bytes>::skip(reader)?;
+        Option::<UnixMs>::skip(reader)?; // head.confirmed_at
+        Option::<Bytes>::skip(reader)?; // head.seal
         Vec::<Spent>::skip(reader)?;
-        let (idle_expires_at, _arrival) = <(UnixMs, UnixMs)>::read(reader)?;
+        let (idle_expires_at, _rate_limit_state) = <(UnixMs, UnixMs)>::read(reader)?;
 
         // Skip `ip`. The next two bytes are the option tags of `own_revocation` and `suspended`.
         Option::<Bytes>::skip(reader)?;
-        let is_active = <[u8; 2]>::read(reader)? == [0, 0];
+        let is_active = <[u8; 2]>::read(reader)? == [0, 0]; // both are `None`
         Ok((generation > Generation(0) && is_active).then_some(idle_expires_at))
     }
 
@@ -254,7 +259,7 @@ impl FamilyRow {
         assert!(aliases <= limits::ALIASES_MAX, "too many aliases");
     }
 
-    /// Returns the roots that the family depends on.
+    /// Returns the family's roots: the entities whose revocation also revokes the family.
     pub(crate) fn roots(&self, family: FamilyId) -> Roots<'_> {
         Roots {
             owner: RootsOwner::Family(family),
@@ -271,8 +276,8 @@ impl FamilyRow {
         }
     }
 
-    /// Returns the fields that predicates match. A rotation may change the address, and an update
-    /// may change the attributes.
+    /// Returns the fields that the filter of a bulk revocation can match. A rotation may change the
+    /// IP address, and an update may change the attributes.
     pub(crate) fn matched_fields(&self) -> MatchedFields<'_> {
         MatchedFields {
             subject: &self.subject,

@@ -1,12 +1,13 @@
 //! `Touch`: the client confirms that it has received its newest token. After
 //! [`limits::SUCCESSOR_SETTLE_TIME`], the rotation that issued this token can no longer be
-//! replayed.
+//! replayed: presenting the previous token again doesn't return it.
 //!
 //! Only the first confirmation of a token is stored. The command is therefore idempotent, and its
 //! reply is not cached.
 //!
 //! With `undelivered`, an authorization server reports the opposite: it has rotated the token, and
-//! then failed to respond. The token's grace then lasts until its successor is used.
+//! then failed to respond. The spent token's grace period, in which it may be presented again, then
+//! lasts until its successor is used.
 
 use crate::command::{RequestName, Touch};
 use crate::context::Context;
@@ -54,6 +55,7 @@ pub(crate) fn touch(
         ChainLocation::Head => {
             if loaded.row.head.confirmed_at.is_none() {
                 loaded.row.head.confirmed_at = Some(ctx.now);
+                // The row is written in any case, so it doesn't matter whether this changes it.
                 grace::erase_old_seal(ctx.tenant_rows(tenant), token.family, &mut loaded.row)?;
                 ctx.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());
             }

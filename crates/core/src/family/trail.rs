@@ -1,16 +1,17 @@
 //! A family's *trail* records the requests of rotations that no longer fit into its ring of
 //! recently spent tokens. A delayed duplicate of such a request is then recognized as a retry for
-//! [`REPLY_RETENTION`], however many rotations have followed. The trail contains no seals, so such
-//! a retry never receives a token. This example shows where each generation is stored:
+//! [`REPLY_RETENTION`], however many rotations have followed. The trail contains no encrypted
+//! tokens, so such a retry never receives a token. This example shows where each generation is
+//! stored:
 //!
 //! ```text
 //!   page 0 (0 to 15)    page 1 (16 to 31)    in the family's row (32, 33)    ring (34 to 37)
 //! ```
 //!
-//! A family has a trail only if it rotates more often within that time than its ring has entries.
-//! Each such rotation appends an entry of eight bytes, called a *mark*, to the family's row. Every
-//! 16th generation moves the marks to a separate row, a *page*, which expires. So the family's row
-//! stays small, and only one in 16 of these rotations writes additional rows.
+//! A family has a trail only if it rotates more than [`limits::RING_LEN`] times within
+//! [`REPLY_RETENTION`]. Each such rotation appends an entry of eight bytes, called a *mark*, to the
+//! family's row. Every 16th generation moves the marks to a separate row, a *page*, which expires.
+//! So the family's row stays small, and only one in 16 of these rotations writes additional rows.
 //!
 //! A mark consists of a hash of the request id and the time until the next rotation. Marks cover
 //! consecutive generations, so their generations and times can be computed backwards from the
@@ -37,7 +38,7 @@ use crate::tenant::TenantRows;
 const ROTATIONS_PER_PAGE: u64 = 16;
 /// The bytes that are stored for each past rotation: four for the hash of its request id, and four
 /// for the milliseconds until the next rotation.
-const TRAIL_ENTRY_BYTES: usize = 8;
+const MARK_BYTES: usize = 8;
 
 /// The request hashes and times of up to [`ROTATIONS_PER_PAGE`] consecutive rotations, oldest
 /// first.
@@ -57,15 +58,15 @@ impl TrailPage {
     /// Returns the request hash and the time of one rotation. `offset` counts backwards, so 0 is
     /// the newest rotation in the page.
     fn rotation(&self, offset: usize) -> Option<([u8; 4], UnixMs)> {
-        let (entries, _) = self.marks.as_chunks::<TRAIL_ENTRY_BYTES>();
-        // An entry is four bytes of hash, followed by the interval to the next rotation.
-        // Subtracting the intervals one by one gives the time of each rotation.
+        let (marks, _) = self.marks.as_chunks::<MARK_BYTES>();
+        // A mark is four bytes of hash, followed by the interval to the next rotation. Subtracting
+        // the intervals one by one gives the time of each rotation.
         let mut rotated_at = self.followed_at;
-        for (index, entry) in entries.iter().rev().enumerate() {
-            let interval_ms = u32::from_le_bytes(*entry.last_chunk()?);
+        for (index, mark) in marks.iter().rev().enumerate() {
+            let interval_ms = u32::from_le_bytes(*mark.last_chunk()?);
             rotated_at = rotated_at.minus(DurationMs(u64::from(interval_ms)));
             if index == offset {
-                let request_hash = *entry.first_chunk::<4>()?;
+                let request_hash = *mark.first_chunk::<4>()?;
                 return Some((request_hash, rotated_at));
             }
         }
@@ -90,7 +91,7 @@ fn newest_evicted(row: &FamilyRow) -> Option<u64> {
 /// If that rotation is too old to be retried, clears the trail in `row` instead.
 pub(super) fn extend(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     family: FamilyId,
     row: &mut FamilyRow,
     evicted_token: &Spent,
@@ -106,9 +107,9 @@ pub(super) fn extend(
 
     // The time between the two rotations is shorter than `REPLY_RETENTION`, so its milliseconds fit
     // in 32 bits.
-    let interval = oldest_in_ring.rotated_at.since(evicted_token.rotated_at).0 as u32;
+    let interval_ms = oldest_in_ring.rotated_at.since(evicted_token.rotated_at).0 as u32;
     let request_hash = hash_request_id(evicted_token.request);
-    let marks = Bytes::from([&earlier_marks[..], &request_hash, &interval.to_le_bytes()].concat());
+    let marks = Bytes::from([&earlier_marks[..], &request_hash, &interval_ms.to_le_bytes()].concat());
 
     let completes_page = generation % ROTATIONS_PER_PAGE == ROTATIONS_PER_PAGE - 1;
     if !completes_page {
@@ -119,7 +120,7 @@ pub(super) fn extend(
     // This rotation is the last of its page. Move the collected request hashes out of the family's
     // row, into a row of their own.
     let page = TrailPage { followed_at: oldest_in_ring.rotated_at, marks };
-    let key = keys::trail_page(id, family, generation / ROTATIONS_PER_PAGE);
+    let key = keys::trail_page(tenant_id, family, generation / ROTATIONS_PER_PAGE);
     expiry::write(ctx, key, &page, page.forgotten_at())
 }
 
@@ -133,9 +134,9 @@ pub(super) fn contains(
     Generation(generation): Generation,
     request: RequestId,
 ) -> RowsResult<bool> {
-    let Some(newest) = newest_evicted(row) else { return Ok(false) };
+    let Some(newest_in_trail) = newest_evicted(row) else { return Ok(false) };
     let Some(oldest_in_ring) = row.ring.last() else { return Ok(false) };
-    if generation > newest || Fault::ForgottenRotation.is_planted() {
+    if generation > newest_in_trail || Fault::ForgottenRotation.is_planted() {
         return Ok(false);
     }
 
@@ -143,14 +144,14 @@ pub(super) fn contains(
     let last_in_page = page_number * ROTATIONS_PER_PAGE + (ROTATIONS_PER_PAGE - 1);
     // Rotations that don't fill a whole page yet are stored in the family's row, instead of in a
     // separate row.
-    let page = if last_in_page > newest {
+    let page = if last_in_page > newest_in_trail {
         Some(TrailPage { followed_at: oldest_in_ring.rotated_at, marks: row.links.trail.clone() })
     } else {
         read_row(rows.tables, &keys::trail_page(rows.id(), family, page_number))?
     };
 
     let Some(page) = page else { return Ok(false) };
-    let offset = (last_in_page.min(newest) - generation) as usize;
+    let offset = (last_in_page.min(newest_in_trail) - generation) as usize;
     let Some((request_hash, rotated_at)) = page.rotation(offset) else { return Ok(false) };
     Ok(request_hash == hash_request_id(request) && !rotated_at.passed(REPLY_RETENTION, rows.now))
 }
@@ -158,6 +159,7 @@ pub(super) fn contains(
 /// Clears the request hashes of older rotations (the trail) from a family's row, once all those
 /// rotations are too old to be retried. Returns whether the row changed.
 pub(super) fn erase_old(row: &mut FamilyRow, now: UnixMs) -> bool {
+    // Every rotation in the trail happened before the oldest one in the ring.
     let is_old = row
         .ring
         .last()

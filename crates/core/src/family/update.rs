@@ -1,5 +1,6 @@
-//! `UpdateFamily`: compare-and-set on the version. Rotations don't change the version, so a client
-//! that refreshes its token can't make an administrator's update fail.
+//! `UpdateFamily`: changes the attributes, payload or grace period of a refresh token family, if
+//! the family still has the expected version. Rotations don't change the version, so a client that
+//! refreshes its token can't make an administrator's update fail.
 
 use crate::command::{RequestName, UpdateFamily};
 use crate::context::Context;
@@ -23,7 +24,8 @@ pub(crate) fn update(
     let row = &mut loaded.row;
     Refusal::check_version(Some(command.version), row.version)?;
 
-    // Erase an expired seal first, so that a longer grace can't make it valid again.
+    // The seal is the encrypted newest token, which is kept for retries of its rotation. Erase an
+    // expired seal first, so that a longer grace period can't make it valid again.
     super::grace::erase_old_seal(ctx.tenant_rows(tenant), command.family, row)?;
 
     row.version += 1;

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | got the lock, and still holds it | | the original `GRANTED` |
 //! | got the lock, and lost it since | | `LOST` |
-//! | waits already | | `QUEUED`, with the same place |
+//! | is already waiting | | `QUEUED`, keeping its place in the queue |
 //! | was refused | | the same refusal |
 //! | is new, or was removed from the queue | free | `GRANTED` |
 //! | | held, and the request does not wait (any more) | `HELD` |
@@ -32,15 +32,15 @@ use crate::tables::RowsResult;
 
 pub(crate) fn acquire(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     request_name: RequestName,
     operation: &Operation,
     command: &Acquire,
 ) -> RowsResult<Reply> {
-    let digest = request::digest(operation);
+    let operation_digest = request::digest(operation);
     // If the reply cache yields a refusal for this request id, return the refusal without loading
     // the lock. The cache also yields a refusal if a different request has already used the id.
-    let is_retry = match request::find_reply(ctx, id, request_name, digest)? {
+    let is_retry = match request::find_reply(ctx, tenant_id, request_name, operation_digest)? {
         ReplyLookup::Reply(refused) if refused.outcome.is_err() => return Ok(refused),
         ReplyLookup::Reply(_) => true,
         ReplyLookup::Missing(_) => false,
@@ -48,12 +48,13 @@ pub(crate) fn acquire(
 
     if let Err(violation) = command.check() {
         let reply = ctx.reply(Err(violation.into()));
-        let old_reply_row = request::reply_row(ctx.tables, id, request_name.id)?;
+        // Overwriting a row requires its old bytes, to keep the digest of all rows correct.
+        let old_reply_row = request::reply_row(ctx.tables, tenant_id, request_name.id)?;
         request::store_reply(
             ctx,
-            id,
+            tenant_id,
             request_name,
-            digest,
+            operation_digest,
             operation,
             &reply,
             old_reply_row.as_ref(),
@@ -61,15 +62,15 @@ pub(crate) fn acquire(
         return Ok(reply);
     }
 
-    let mut lock = LoadedLock::load(ctx, id, &command.lock)?;
+    let mut lock = LoadedLock::load(ctx, tenant_id, &command.lock)?;
     lock.expire_and_grant_next(ctx)?;
 
     // Read the cached reply again, because the previous step may have granted the lock to this
     // request.
     let cached =
-        if is_retry { request::stored_reply(ctx.tables, id, request_name.id)? } else { None };
+        if is_retry { request::stored_reply(ctx.tables, tenant_id, request_name.id)? } else { None };
     if let Some(reply) = cached {
-        let retry_reply = reply_to_retry(ctx, id, command, &mut lock, reply)?;
+        let retry_reply = reply_to_retry(ctx, tenant_id, command, &mut lock, reply)?;
         if let Some(retry_reply) = retry_reply {
             lock.store(ctx);
             return Ok(retry_reply);
@@ -79,8 +80,8 @@ pub(crate) fn acquire(
     let reply = grant_or_queue(ctx, request_name, command, &mut lock);
     lock.store(ctx);
 
-    let old_reply_row = request::reply_row(ctx.tables, id, request_name.id)?;
-    request::store_reply(ctx, id, request_name, digest, operation, &reply, old_reply_row.as_ref())?;
+    let old_reply_row = request::reply_row(ctx.tables, tenant_id, request_name.id)?;
+    request::store_reply(ctx, tenant_id, request_name, operation_digest, operation, &reply, old_reply_row.as_ref())?;
     Ok(reply)
 }
 
@@ -88,13 +89,13 @@ pub(crate) fn acquire(
 /// Returns `None` if the request was waiting, but has since been removed from the queue.
 fn reply_to_retry(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     command: &Acquire,
     lock: &mut LoadedLock<'_>,
     reply: Reply,
 ) -> RowsResult<Option<Reply>> {
-    // Update the position of the latest attempt, so that a `Withdraw` of an earlier attempt has no
-    // effect.
+    // Update the log position of the latest attempt, so that a `Withdraw` of an earlier attempt has
+    // no effect.
     match &reply.outcome {
         Ok(Done::Granted(granted)) => match &mut lock.row.lease {
             Some(current) if current.fence == granted.fence => {
@@ -104,10 +105,12 @@ fn reply_to_retry(
             _ => Ok(Some(ctx.reply(Err(Refusal::Lost)))),
         },
         Ok(Done::Queued { .. }) => {
-            let key = keys::lock_waiter(id, &command.lock, reply.position);
+            // A waiter's key contains the log position at which it was queued.
+            let key = keys::lock_waiter(tenant_id, &command.lock, reply.position);
             let waiter: Option<Waiter> = read_row(ctx.tables, &key)?;
             let Some(waiter) = waiter else { return Ok(None) };
             ctx.write(key, &Waiter { last_attempt: ctx.position, ..waiter })?;
+            // `asked` identifies this attempt, so that a `Withdraw` can refer to it.
             let outcome = Ok(Done::Queued { asked: ctx.position });
             Ok(Some(Reply { outcome, ..reply }))
         }
@@ -151,19 +154,21 @@ fn grant_or_queue(
 /// Applies `Withdraw`, which cancels an `Acquire`. The command is idempotent, so its reply is not
 /// cached, and a node can propose it without a request id.
 pub(crate) fn withdraw(ctx: &mut Context<'_>, command: &Command, withdraw: &Withdraw) -> Outcome {
+    // The request id is optional here, but must be valid if it is present.
     if command.request.is_some() {
         admission::request(command.request.as_ref())?;
     }
-    let id = admission::tenant(command)?;
-    ctx.tenant(id)?.ok_or(Refusal::TenantUnknown)?;
+    let tenant_id = admission::tenant(command)?;
+    // Only the tenant's existence matters.
+    ctx.tenant(tenant_id)?.ok_or(Refusal::TenantUnknown)?;
 
-    let Some(reply) = request::stored_reply(ctx.tables, id, withdraw.acquire)? else {
+    let Some(reply) = request::stored_reply(ctx.tables, tenant_id, withdraw.acquire)? else {
         return Ok(Done::Withdrawn);
     };
 
-    let mut lock = LoadedLock::load(ctx, id, &withdraw.lock)?;
-    // The withdrawal may specify one attempt of the `Acquire` request. In that case, do nothing if
-    // the caller has retried the request since that attempt.
+    let mut lock = LoadedLock::load(ctx, tenant_id, &withdraw.lock)?;
+    // The withdrawal may specify one attempt of the `Acquire` request by its log position
+    // (`asked`). In that case, do nothing if the caller has retried the request since that attempt.
     let is_same_attempt =
         |attempt: Position| withdraw.asked.is_none_or(|expected| expected == attempt);
     match reply.outcome {
@@ -177,7 +182,7 @@ pub(crate) fn withdraw(ctx: &mut Context<'_>, command: &Command, withdraw: &With
             }
         }
         Ok(Done::Queued { .. }) => {
-            let key = keys::lock_waiter(id, &withdraw.lock, reply.position);
+            let key = keys::lock_waiter(tenant_id, &withdraw.lock, reply.position);
             if let Some(bytes) = ctx.tables.get(&key)? {
                 let waiter: Waiter = decode_row(&bytes)?;
                 if is_same_attempt(waiter.last_attempt) {

@@ -1,6 +1,6 @@
 //! `ExpireLeases`: removes the leases, waiters and published results that have expired. The leader
 //! proposes the command when it expects an expiry. The state machine checks each expiry again,
-//! because lease time is defined only by the log entries.
+//! because the lease clock advances only with log entries.
 //!
 //! The lease index has exactly one entry for each held lock, each waiter and each result. The
 //! command is atomic, and safe to repeat after a crash.
@@ -22,17 +22,17 @@ use crate::{limits, tenant};
 pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
     let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
     let scan_end = LeaseMs(ctx.lease_now.0.saturating_add(1));
-    let from = keys::lease_due_from(LeaseMs(0));
+    let start_key = keys::lease_due_from(LeaseMs(0));
     let end_key = keys::lease_due_from(scan_end);
 
     // Read one extra entry to detect whether more entries are due than this command may visit.
-    let mut due_entries = ctx.tables.scan(&from, &end_key, rows_max as usize + 1)?;
+    let mut due_entries = ctx.tables.scan(&start_key, &end_key, rows_max as usize + 1)?;
     let mut has_more = due_entries.len() > rows_max as usize;
     due_entries.truncate(rows_max as usize);
 
     let mut visited_count = 0;
     let mut reclaimed_count = 0;
-    for (entry, value) in &due_entries {
+    for (index_key, value) in &due_entries {
         // Stop once the command has used up its work budget.
         if ctx.tables.is_spent() {
             has_more = true;
@@ -42,28 +42,30 @@ pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
 
         // Skip an entry of the lease index that an earlier iteration has already removed together
         // with its row.
-        if ctx.tables.get(entry)?.as_ref() != Some(value) {
+        if ctx.tables.get(index_key)?.as_ref() != Some(value) {
             continue;
         }
 
-        let Some((due_ms, key)) = keys::due_target(entry) else {
-            ctx.delete(entry, value);
+        // An index key consists of the due time and the key of the row. Drop malformed entries.
+        let Some((due_ms, key)) = keys::due_target(index_key) else {
+            ctx.delete(index_key, value);
             continue;
         };
-        let Some((id, lock, _)) = keys::parse_lock(key) else {
-            ctx.delete(entry, value);
+        let Some((tenant_id, lock, _)) = keys::parse_lock(key) else {
+            ctx.delete(index_key, value);
             continue;
         };
         // For a deleted tenant, remove only the entry. The tenant's deletion removes the row.
         if tenant::is_leftover(ctx, key)? {
-            ctx.delete(entry, value);
+            ctx.delete(index_key, value);
             continue;
         }
 
         let due_at = LeaseMs(due_ms);
+        // The first byte of a key is the row's kind.
         let has_expired = match key[0] {
-            kind::LOCK => visit_lock(ctx, &id, &lock, due_at, key)?,
-            kind::LOCK_WAITER => visit_waiter(ctx, &id, &lock, key)?,
+            kind::LOCK => visit_lock(ctx, &tenant_id, &lock, due_at, key)?,
+            kind::LOCK_WAITER => visit_waiter(ctx, &tenant_id, &lock, key)?,
             kind::LOCK_RESULT => visit_result(ctx, due_at, key)?,
             other => unreachable!("rows of kind {other} are never in the lease index"),
         };
@@ -75,12 +77,12 @@ pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
 /// Expires a lease, or reschedules the visit if it was renewed. Returns whether the lease ended.
 fn visit_lock(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     name: &LockName,
     due_at: LeaseMs,
     key: &[u8],
 ) -> RowsResult<bool> {
-    let mut lock = LoadedLock::load(ctx, id, name)?;
+    let mut lock = LoadedLock::load(ctx, tenant_id, name)?;
     let now = ctx.lease_now;
     let has_expired = match &mut lock.row.lease {
         Some(current) if current.expires > now => {
@@ -105,11 +107,11 @@ fn visit_lock(
 /// free. Returns `false` if the waiter had already left the queue.
 fn visit_waiter(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     name: &LockName,
     key: &[u8],
 ) -> RowsResult<bool> {
-    let mut lock = LoadedLock::load(ctx, id, name)?;
+    let mut lock = LoadedLock::load(ctx, tenant_id, name)?;
     lock.expire_and_grant_next(ctx)?;
 
     let Some(bytes) = ctx.tables.get(key)? else {
@@ -124,8 +126,8 @@ fn visit_waiter(
             lock.remove_waiter(ctx, key, &bytes, &waiter);
             lock.send_reply(ctx, key, reply);
         }
-        // The wait has timed out, but the lock is free and no other caller is waiting. So grant the
-        // lock to this waiter anyway.
+        // The wait has timed out, but the lock is free and every other waiter has timed out, too.
+        // So grant the lock to this waiter anyway.
         None => lock.grant_to_waiter(ctx, key, &bytes, waiter)?,
     }
 
@@ -147,7 +149,7 @@ fn visit_result(ctx: &mut Context<'_>, due_at: LeaseMs, key: &[u8]) -> RowsResul
 /// # Errors
 /// Fails if the rows can't be read.
 pub fn next_lease_due(tables: &dyn ReadTables) -> RowsResult<Option<LeaseMs>> {
-    let (from, to) = keys::all(kind::LEASE_DUE);
-    let first = tables.scan(&from, &to, 1)?;
+    let (start_key, end_key) = keys::all(kind::LEASE_DUE);
+    let first = tables.scan(&start_key, &end_key, 1)?;
     Ok(first.first().and_then(|(key, _)| keys::due_target(key)).map(|(due, _)| LeaseMs(due)))
 }

@@ -1,6 +1,6 @@
 //! The commands of lock holders: `Renew`, `Release` and `Publish`. Each command must name the
-//! current holder and fence of the lock. A holder whose lease has expired gets `LOST`, and can't
-//! affect the next holder's lease.
+//! current holder and fencing token of the lock. A holder whose lease has expired gets `LOST`, and
+//! can't affect the next holder's lease.
 
 use super::row::FlightResult;
 use super::transitions::LoadedLock;
@@ -14,16 +14,17 @@ use crate::reply::{Done, Refusal};
 use crate::rows::keys;
 
 /// Extends each lease to its TTL from now. A delayed duplicate of the request can extend a lease,
-/// but never shorten it.
-pub(crate) fn renew(ctx: &mut Context<'_>, id: &TenantId, command: &Renew) -> Outcome {
+/// but never shorten it. The reply lists the leases that were already lost, by their index in the
+/// command.
+pub(crate) fn renew(ctx: &mut Context<'_>, tenant_id: &TenantId, command: &Renew) -> Outcome {
     command.check()?;
 
-    let mut lost_leases = Vec::new();
+    let mut lost_indexes = Vec::new();
     for (index, lease) in (0..).zip(&command.leases) {
-        let mut lock = LoadedLock::load(ctx, id, &lease.lock)?;
+        let mut lock = LoadedLock::load(ctx, tenant_id, &lease.lock)?;
         lock.expire_and_grant_next(ctx)?;
         if !lock.is_held_by(ctx, lease) {
-            lost_leases.push(index);
+            lost_indexes.push(index);
         } else if let Some(current) = &mut lock.row.lease {
             // The lease index keeps the old due time. `ExpireLeases` moves the entry when it finds
             // that the lease was renewed.
@@ -31,12 +32,12 @@ pub(crate) fn renew(ctx: &mut Context<'_>, id: &TenantId, command: &Renew) -> Ou
         }
         lock.store(ctx);
     }
-    Ok(Done::Renewed { lost: lost_leases })
+    Ok(Done::Renewed { lost: lost_indexes })
 }
 
 /// Releases a lock. The same command grants it to the next waiter.
-pub(crate) fn release(ctx: &mut Context<'_>, id: &TenantId, command: &Release) -> Outcome {
-    let mut lock = LoadedLock::load(ctx, id, &command.lease.lock)?;
+pub(crate) fn release(ctx: &mut Context<'_>, tenant_id: &TenantId, command: &Release) -> Outcome {
+    let mut lock = LoadedLock::load(ctx, tenant_id, &command.lease.lock)?;
     let is_holder = lock.is_held_by(ctx, &command.lease);
     if is_holder {
         lock.end_lease(ctx);
@@ -47,15 +48,15 @@ pub(crate) fn release(ctx: &mut Context<'_>, id: &TenantId, command: &Release) -
     if is_holder { Ok(Done::Released) } else { Err(Refusal::Lost.into()) }
 }
 
-/// Publishes the result of a single flight for the waiting callers. Also releases the lock if the
-/// command asks for that.
-pub(crate) fn publish(ctx: &mut Context<'_>, id: &TenantId, command: &Publish) -> Outcome {
+/// Publishes the result of the holder's work, so that the waiting callers don't repeat that work
+/// (single flight). Also releases the lock if the command asks for that.
+pub(crate) fn publish(ctx: &mut Context<'_>, tenant_id: &TenantId, command: &Publish) -> Outcome {
     command.check()?;
 
-    let mut lock = LoadedLock::load(ctx, id, &command.lease.lock)?;
+    let mut lock = LoadedLock::load(ctx, tenant_id, &command.lease.lock)?;
     let is_holder = lock.is_held_by(ctx, &command.lease);
     if is_holder {
-        let key = keys::lock_result(id, &command.lease.lock);
+        let key = keys::lock_result(tenant_id, &command.lease.lock);
         let old = ctx.tables.get(&key)?;
         if let Some(old) = &old {
             let old: FlightResult = decode_row(old)?;

@@ -1,5 +1,8 @@
 //! The stored rows of locks, of the callers that wait for them, and of the results that lock
 //! holders publish.
+//!
+//! Deadlines are [`LeaseMs`] values: times on the replicated lease clock, which stops while the
+//! cluster has no leader.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -20,6 +23,7 @@ pub(crate) struct LockRow {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct CurrentLease {
     pub(crate) holder: HolderId,
+    /// The fencing token: the log position of the command that granted the lock.
     pub(crate) fence: Fence,
     pub(crate) ttl: DurationMs,
     pub(crate) expires: LeaseMs,
@@ -30,7 +34,8 @@ pub(crate) struct CurrentLease {
     pub(crate) next_check: LeaseMs,
     /// Id of the request that got the lock.
     pub(crate) request: RequestId,
-    /// Position of the latest attempt of the acquiring request.
+    /// Log position of the latest attempt of the acquiring request. A `Withdraw` of an earlier
+    /// attempt is ignored.
     #[serde(rename = "asked")]
     pub(crate) last_attempt: Position,
 }
@@ -41,7 +46,7 @@ pub(crate) struct Waiter {
     pub(crate) holder: HolderId,
     pub(crate) ttl: DurationMs,
     pub(crate) request: RequestId,
-    /// Position of the latest attempt of the waiter's request.
+    /// Log position of the latest attempt of the waiter's request.
     #[serde(rename = "asked")]
     pub(crate) last_attempt: Position,
     /// When the wait times out. The waiter's entry in the lease index is due at the same time.
@@ -53,6 +58,7 @@ pub(crate) struct Waiter {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct FlightResult {
     pub(crate) fence: Fence,
+    /// The result as the holder supplied it. The state machine doesn't interpret it.
     pub(crate) sealed: Bytes,
     /// When the result expires. Its entry in the lease index is due at the same time.
     pub(crate) expires: LeaseMs,

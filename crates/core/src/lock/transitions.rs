@@ -24,13 +24,14 @@ const WAITER_PAGE_ROWS: usize = 32;
 
 /// A lock that a command is changing. Its row is written once, at the end.
 pub(super) struct LoadedLock<'a> {
-    id: &'a TenantId,
+    tenant_id: &'a TenantId,
     name: &'a LockName,
     key: Vec<u8>,
     stored_bytes: Option<Bytes>,
+    /// The row as it was loaded, to detect whether `row` has changed.
     stored_row: LockRow,
     pub(super) row: LockRow,
-    /// The position of the current command if it has granted the lock, and otherwise `None`.
+    /// The log position of the current command if it has granted the lock, and otherwise `None`.
     granted_at: Option<Position>,
 }
 
@@ -38,16 +39,16 @@ impl<'a> LoadedLock<'a> {
     /// Reads the lock. The caller must call [`LoadedLock::store`] after changes.
     pub(super) fn load(
         ctx: &Context<'_>,
-        id: &'a TenantId,
+        tenant_id: &'a TenantId,
         name: &'a LockName,
     ) -> RowsResult<Self> {
-        let key = keys::lock(id, name);
+        let key = keys::lock(tenant_id, name);
         let stored_bytes = ctx.tables.get(&key)?;
         let row: LockRow = match &stored_bytes {
             Some(bytes) => decode_row(bytes)?,
             None => LockRow::default(),
         };
-        Ok(Self { id, name, key, stored_bytes, stored_row: row.clone(), row, granted_at: None })
+        Ok(Self { tenant_id, name, key, stored_bytes, stored_row: row.clone(), row, granted_at: None })
     }
 
     /// Ends a lease whose time has run out, and grants a free lock to the first waiter.
@@ -75,10 +76,9 @@ impl<'a> LoadedLock<'a> {
         }
     }
 
-    /// Notifies the callers that wait for the lock holder's published result that the lock's state
-    /// has changed.
+    /// Signals that the lock's state has changed, to wake callers that wait for a published result.
     pub(super) fn notify_changed(&self, ctx: &mut Context<'_>) {
-        let tenant = self.id.clone();
+        let tenant = self.tenant_id.clone();
         let lock = self.name.clone();
         ctx.replies.lease(LeaseNotice::Changed { tenant, lock });
     }
@@ -94,9 +94,12 @@ impl<'a> LoadedLock<'a> {
         self.granted_at = Some(ctx.position);
 
         let Waiter { holder, ttl, request, last_attempt, .. } = waiter;
+        // Log positions only increase, so they serve as fencing tokens.
         let mut fence = Fence::from(ctx.position);
         let expires = ctx.lease_now.plus(ttl);
-        // A deliberate bug for tests: clearing the low bits gives nearby grants the same fence.
+        // A deliberate bug that only tests enable. The low `PLACE_BITS` of a log position are the
+        // command's offset in its log entry. Clearing them and four more bits gives all grants
+        // within a block of 16 entries the same fence.
         if Fault::RepeatedFence.is_planted() {
             fence.0 &= !0 << (Position::PLACE_BITS + 4);
         }
@@ -120,7 +123,7 @@ impl<'a> LoadedLock<'a> {
             return Ok(());
         }
 
-        let waiter_key = |position| keys::lock_waiter(self.id, self.name, Position(position));
+        let waiter_key = |position| keys::lock_waiter(self.tenant_id, self.name, Position(position));
         let mut waiters = PagedScan::new((waiter_key(0), waiter_key(u64::MAX)), WAITER_PAGE_ROWS);
         while let Some(page) = waiters.next(ctx.tables)? {
             for (key, bytes) in &page {
@@ -146,7 +149,7 @@ impl<'a> LoadedLock<'a> {
         let waited = true;
         let reply = self.grant(ctx, waiter, waited);
         // Replace the cached `Queued` reply, so that a retry of the request also gets the grant.
-        request::replace_reply(ctx, self.id, request, &reply)?;
+        request::replace_reply(ctx, self.tenant_id, request, &reply)?;
         self.send_reply(ctx, key, reply);
         Ok(())
     }
@@ -167,15 +170,15 @@ impl<'a> LoadedLock<'a> {
 
     /// Sends a reply to the waiter whose row has this key.
     pub(super) fn send_reply(&self, ctx: &mut Context<'_>, key: &[u8], reply: Reply) {
-        // `place` is the position at which the waiter joined the queue, which identifies it.
-        if let Some((_, _, Some(place))) = keys::parse_lock(key) {
-            ctx.replies.lease(LeaseNotice::Settled { place, reply });
+        // A waiter is identified by the log position at which it joined the queue.
+        if let Some((_, _, Some(queued_at))) = keys::parse_lock(key) {
+            ctx.replies.lease(LeaseNotice::Settled { place: queued_at, reply });
         }
     }
 
     /// Adds a waiter at the end of the queue.
     pub(super) fn enqueue(&mut self, ctx: &mut Context<'_>, waiter: &Waiter) -> Reply {
-        let key = keys::lock_waiter(self.id, self.name, ctx.position);
+        let key = keys::lock_waiter(self.tenant_id, self.name, ctx.position);
         schedule(ctx, waiter.deadline, &key);
         ctx.put(key, None, encode(waiter));
         self.row.waiters += 1;

@@ -1,5 +1,5 @@
-//! Reads of locks and single flights. They use the lease time of the last applied entry, so they
-//! may report a lease as held shortly after its expiry, but never report an expiry too early.
+//! Reads of locks and single flights. They use the lease clock as of the last applied log entry, so
+//! they may report a lease as held shortly after its expiry, but never report an expiry too early.
 //!
 //! In a *single flight*, the holder of a lock does some work once, and publishes the result for all
 //! other callers.
@@ -32,8 +32,8 @@ pub fn lock(
     Ok(LockView { held: lease.and_then(|lease| lease.view(meta.lease_clock)), waiters })
 }
 
-/// Returns the state of a single flight: its published result, if that has not expired and its
-/// fence is greater than `after`. Otherwise, reports whether the lock is held.
+/// Returns the state of a single flight: its published result (`Landed`), if that has not expired
+/// and its fencing token is greater than `after`. Otherwise, reports whether the lock is held.
 ///
 /// # Errors
 /// [`Refusal::TenantUnknown`] if the tenant doesn't exist, and [`Error::Failed`] if the rows can't
@@ -59,9 +59,9 @@ pub fn flight(
     Ok(current_lease.map_or(Flight::Grounded, Flight::Flying))
 }
 
-/// Returns the final reply to an `Acquire` that was queued at `queued_at`. A node calls this if it
-/// may have missed the notification that the wait is over. Returns `None` while the request is
-/// still waiting, or if this node has not applied `queued_at` yet.
+/// Returns the final reply to an `Acquire` that was queued at the log position `queued_at`. A node
+/// calls this if it may have missed the notification that the wait is over. Returns `None` while
+/// the request is still waiting, or if this node has not applied `queued_at` yet.
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.

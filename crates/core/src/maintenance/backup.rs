@@ -1,21 +1,21 @@
 //! Decides which data a backup contains, and how a restore changes it.
 //!
-//! A backup contains all rows at one position, except for data with which a restored cluster could
-//! return a secret or grant a lock a second time ([`strip`]): seals of refresh tokens, cached
-//! replies, and all lease data. It also omits the members' certificate names, because the restored
-//! cluster has different nodes.
+//! A backup contains all rows at one log position, except for data with which a restored cluster
+//! could return a secret or grant a lock a second time ([`strip`]): the encrypted refresh tokens
+//! that are kept for retries (seals), cached replies, and all lease data. It also omits the
+//! members' certificate names, because the restored cluster has different nodes.
 //!
 //! A restore creates a new cluster from a backup. That cluster doesn't know which tokens were
 //! revoked or used after the backup, and must not reactivate them. [`restore`] therefore stores a
-//! restore marker in each tenant, with a position above all positions ever issued. The rules check
-//! that marker, with these effects:
+//! restore marker in each tenant, with a position above all positions ever issued. Commands and
+//! reads check that marker, with these effects:
 //!
 //! | what | after a restore |
 //! |---|---|
-//! | families and sessions, and what is created from older ones | revoked, as by a cutoff |
-//! | access tokens | denied, as by that cutoff; watchers receive it |
+//! | families and sessions, and what is created from older ones | revoked |
+//! | access tokens | denied; watchers receive a revocation of the whole tenant |
 //! | records with an expiry, a root or a family | gone, except for tombstones, which still work |
-//! | records of kinds that are consumed, or declared to hold logins | the same |
+//! | records of kinds that are consumed, or declared to hold logins | gone, except for tombstones |
 //! | records without roots, of kinds that are declared to hold no logins | as other records |
 //! | other records | readable; can't be consumed until they are written again |
 //! | `SeenOnce` | `REPLAY` for proofs that may be older, and expire by [`Plan::proofs_until`] |
@@ -23,9 +23,10 @@
 //! | keys of the Redis protocol | gone |
 //! | locks | free; new fences are larger than all earlier ones |
 //!
-//! A kind counts as consumed if the backup contains a tombstone of that kind, or a record with
-//! preconditions. An operator may exempt a tenant from all effects in the table, except the effect
-//! on locks ([`Plan::keep`]).
+//! A *root* is an owner that a record is revoked with, such as a subject or a session. A
+//! *tombstone* is what remains of a consumed record. A kind counts as consumed if the backup
+//! contains a tombstone of that kind, or a record with preconditions. An operator may exempt a
+//! tenant from all effects in the table, except the effect on locks ([`Plan::keep`]).
 //!
 //! Credentials stay valid, because no program could call the new cluster without them. The
 //! [`BackupSummary`] lists them, and the operator can choose to revoke them
@@ -131,8 +132,8 @@ pub(crate) fn unseal(_: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesErr
 
 /// Keeps an expiry index entry only if the backup contains its target row.
 pub(crate) fn keep_if_target_kept(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
-    let target = keys::expiry_target(key).and_then(|target| target.first());
-    let is_omitted = target.is_some_and(|kind| dispatch::is_left_out(*kind));
+    let target_kind = keys::expiry_target(key).and_then(|target| target.first());
+    let is_omitted = target_kind.is_some_and(|kind| dispatch::is_left_out(*kind));
     Ok((!is_omitted).then(|| value.clone()))
 }
 
@@ -147,7 +148,7 @@ pub struct BackupSummary {
     pub rows: u64,
     /// Sum of the rows' digests, wrapping.
     pub digest: u128,
-    /// The level that was in force.
+    /// The feature level of the cluster that was backed up.
     pub level: Level,
     /// API keys, certificate names, client secrets and streams, in the order of their rows.
     pub credentials: Vec<Credential>,
@@ -195,8 +196,8 @@ impl BackupSummary {
 /// The parameters of a restore.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// The offset from which the new cluster computes its positions. It must exceed every log index
-    /// and every such offset that was used before, so that positions keep increasing.
+    /// The offset from which the new cluster computes its log positions. It must exceed every log
+    /// index and every such offset that was used before, so that positions keep increasing.
     pub base: u64,
     /// The log index assigned to the restore.
     pub index: LogIndex,
@@ -317,11 +318,14 @@ pub fn restore(
         changes: Vec::new(),
     };
 
+    // `plan.keep` was checked to be a subset of the tenants, so any difference is a tenant that is
+    // not exempt.
     let revokes_logins = backup_summary.tenants != plan.keep;
     if revokes_logins {
         // The restore will set the field `ends_records` in tenants' rows, which older releases
         // can't decode. Raise the level, so that nodes of those releases can't join the cluster.
         let outcome = level::raise(&mut ctx, Level::KNOWN);
+        // Propagate a storage failure. There is no caller to receive the reply.
         ctx.reply_from_outcome(outcome)?;
         backfill::begin(&mut ctx, level)?;
     }
@@ -333,9 +337,9 @@ pub fn restore(
     let mut tenants = PagedScan::new(keys::all(kind::TENANT), PAGE_ROWS);
     while let Some(page) = tenants.next(ctx.tables)? {
         for (key, row) in &page {
-            let Some(id) = keys::parse_tenant(key) else { continue };
-            mark_restored(&mut ctx, &id, decode_row(row)?, backup_summary, plan)?;
-            tracked::restore(&mut ctx, &id, header.meta.clock)?;
+            let Some(tenant_id) = keys::parse_tenant(key) else { continue };
+            mark_restored(&mut ctx, &tenant_id, decode_row(row)?, backup_summary, plan)?;
+            tracked::restore(&mut ctx, &tenant_id, header.meta.clock)?;
         }
     }
     Ok(meta)
@@ -343,14 +347,14 @@ pub fn restore(
 
 fn mark_restored(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     tenant: TenantRow,
     backup_summary: &BackupSummary,
     plan: &Plan,
 ) -> Result<(), TablesError> {
-    let keeps_logins = plan.keep.contains(id);
+    let keeps_logins = plan.keep.contains(tenant_id);
     // The kinds of records that can be used only once. `None` means all kinds.
-    let one_time = match backup_summary.one_time_kinds.get(id) {
+    let one_time = match backup_summary.one_time_kinds.get(tenant_id) {
         Some(kinds) => kinds.clone().map(Vec::from_iter),
         None => Some(Vec::new()),
     };
@@ -373,12 +377,12 @@ fn mark_restored(
         }
         _ => new_restore,
     };
-    tenant::store(ctx, id, &TenantRow { restored: Some(effective_restore), ..tenant })?;
+    tenant::store(ctx, tenant_id, &TenantRow { restored: Some(effective_restore), ..tenant })?;
 
     if keeps_logins {
         return Ok(());
     }
-    redis::flush::begin_all(ctx, id)?;
+    redis::flush::begin_all(ctx, tenant_id)?;
 
     // Publish the restore as a cutoff of the whole tenant, so that watchers and snapshots of the
     // revocation feed include it.
@@ -389,5 +393,5 @@ fn mark_restored(
         session: None,
         except: Except::default(),
     };
-    feed::write(ctx, id, tokens_expire_at, vec![cutoff])
+    feed::write(ctx, tenant_id, tokens_expire_at, vec![cutoff])
 }

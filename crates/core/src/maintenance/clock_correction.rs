@@ -17,9 +17,10 @@
 //!  B        15:10    16:10                   09:10    10:10
 //! ```
 //!
-//! `dispatch::correct` selects the `correct_*` method for each kind of row. A *new* row is one that
-//! was created after the jump. The `shift*` methods change timestamps in place, and return whether
-//! they did. Their results are combined with `|`, because `||` would skip the second call.
+//! `dispatch::correct` selects the `correct_*` method for each kind of row. Several of them share
+//! one signature, hence their unused parameters. A *new* row is one that was created after the
+//! jump. The `shift*` methods change timestamps in place, and return whether they did. Their
+//! results are combined with `|`, because `||` would skip the second call.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +64,9 @@ pub(crate) struct ClockCorrection {
     /// The amount by which the clock is set back.
     offset: DurationMs,
     /// The current time after the correction.
-    correct_now: UnixMs,
+    corrected_now: UnixMs,
+    /// The cluster's feature level. At older levels, the correction must behave exactly like older
+    /// releases, so that all replicas agree.
     level: Level,
 }
 
@@ -75,16 +78,16 @@ pub(crate) fn set_clock_back(ctx: &mut Context<'_>, command: SetClockBack) -> Ou
     };
 
     // Don't set the clock back by more than it has jumped.
-    let correct_now = command.to.max(jump.time_without_jump(ctx.now));
-    if correct_now >= ctx.now {
+    let corrected_now = command.to.max(jump.time_without_jump(ctx.now));
+    if corrected_now >= ctx.now {
         let problem = "it is not ahead of the time that it is to be set back to";
         return Err(Refusal::invalid("clock", problem).into());
     }
 
-    let offset = ctx.now.since(correct_now);
-    let correction = ClockCorrection { jump, offset, correct_now, level: ctx.level };
+    let offset = ctx.now.since(corrected_now);
+    let correction = ClockCorrection { jump, offset, corrected_now, level: ctx.level };
     correction.correct_rows(ctx)?;
-    ctx.now = correct_now;
+    ctx.now = corrected_now;
 
     // The fields within a Redis key can have expiries of their own.
     for_each_row(ctx, keys::all(kind::REDIS_KEY), |ctx, key, bytes| {
@@ -100,8 +103,9 @@ pub(crate) fn set_clock_back(ctx: &mut Context<'_>, command: SetClockBack) -> Ou
 impl ClockCorrection {
     /// Corrects the timestamps in all rows, and reschedules their entries in the expiry index.
     fn correct_rows(&self, ctx: &mut Context<'_>) -> RowsResult<()> {
-        let mut rescheduled_keys = BTreeSet::new();
-        // First correct all rows except the expiry index, which lies between these two key ranges.
+        let mut keys_to_reschedule = BTreeSet::new();
+        // Keys begin with their row's kind, so a range of kinds is a range of keys. First correct
+        // all rows except the expiry index, which lies between these two key ranges.
         for (from, to) in [(kind::TENANT, kind::EXPIRY), (kind::EXPIRY + 1, u8::MAX)] {
             for_each_row(ctx, (vec![from], vec![to]), |ctx, key, bytes| {
                 if key[0] == kind::RECORD {
@@ -116,14 +120,14 @@ impl ClockCorrection {
                 {
                     ctx.put(key.to_vec(), Some(bytes), row);
                     if moves_expiry_entry {
-                        rescheduled_keys.insert(key.clone());
+                        keys_to_reschedule.insert(key.clone());
                     }
                 }
                 Ok(())
             })?;
         }
 
-        self.correct_expiry_index(ctx, &rescheduled_keys)?;
+        self.correct_expiry_index(ctx, &keys_to_reschedule)?;
 
         // The cached tenants may contain uncorrected timestamps.
         ctx.tenants.clear();
@@ -134,13 +138,13 @@ impl ClockCorrection {
     fn correct_expiry_index(
         &self,
         ctx: &mut Context<'_>,
-        rescheduled_keys: &BTreeSet<Bytes>,
+        keys_to_reschedule: &BTreeSet<Bytes>,
     ) -> RowsResult<()> {
         let due_after_jump = (keys::expiry_from(self.jump.to), vec![kind::EXPIRY + 1]);
         for_each_row(ctx, due_after_jump, |ctx, entry, value| {
             let Some((due_ms, target)) = keys::due_target(entry) else { return Ok(()) };
             let mut due = UnixMs(due_ms);
-            let needs_rescheduling = rescheduled_keys.contains(target)
+            let needs_rescheduling = keys_to_reschedule.contains(target)
                 || self.is_new_untimed_row(target)
                 || clock::must_outlast_jump(self.level, target);
             let has_shifted = self.shift(&mut due);
@@ -172,7 +176,8 @@ impl ClockCorrection {
     /// shifted only if it has already passed, so that setting the clock back doesn't revive expired
     /// data.
     fn shift_expiry(&self, at: &mut UnixMs, is_absolute: bool) -> bool {
-        let has_passed = *at <= self.correct_now.plus(self.offset);
+        let uncorrected_now = self.corrected_now.plus(self.offset);
+        let has_passed = *at <= uncorrected_now;
         if is_absolute && !has_passed {
             return false;
         }
@@ -198,7 +203,7 @@ impl ClockCorrection {
             | kind::REDIS_DROPPED
             | kind::SUBJECT_BACKFILL
             | kind::DELETED_TENANT => true,
-            _ => may_be_chain && keys::parse_chain(key).is_some_and(|(.., at)| self.is_new(at)),
+            _ => may_be_chain && keys::parse_chain(key).is_some_and(|(.., created)| self.is_new(created)),
         }
     }
 
@@ -211,7 +216,7 @@ impl ClockCorrection {
     ) -> CorrectedRow {
         let mut row = FamilyRow::decode(bytes)?;
         *moves_expiry_entry = self.is_new(row.created);
-        let keeps_expiry = self.ends_with_older_root(tables, key, &row)?;
+        let keeps_expiry = self.inherits_pre_jump_expiry(tables, key, &row)?;
         Ok(self.shift_family_times(&mut row, keeps_expiry).then(|| row.encode()))
     }
 
@@ -253,17 +258,17 @@ impl ClockCorrection {
         moves_expiry_entry: &mut bool,
     ) -> CorrectedRow {
         change(bytes, |row: &mut StoredKey| {
-            let is_exact = self.level >= Level::OF_EXACT_CLOCK_CORRECTION;
+            let has_exact_correction = self.level >= Level::OF_EXACT_CLOCK_CORRECTION;
             *moves_expiry_entry =
                 row.end.as_mut().is_some_and(|end| self.correct_key_expiry(end, row.changed));
 
             // For a Redis key with an owner, also reschedule a sweep visit that is too far in the
             // future. If the owner is logged out, the sweep must visit the key while the logout's
             // cutoff still exists.
-            let is_late = row
+            let is_visit_too_late = row
                 .due
-                .is_some_and(|due| due > self.correct_now.plus(redis::OWNED_KEY_SWEEP_INTERVAL));
-            *moves_expiry_entry |= is_exact && is_late && row.owner.is_some();
+                .is_some_and(|due| due > self.corrected_now.plus(redis::OWNED_KEY_SWEEP_INTERVAL));
+            *moves_expiry_entry |= has_exact_correction && is_visit_too_late && row.owner.is_some();
 
             if *moves_expiry_entry {
                 self.shift_optional(row.due.as_mut());
@@ -273,10 +278,10 @@ impl ClockCorrection {
     }
 
     /// Corrects the expiry of a Redis key or field after a clock jump, and returns whether it
-    /// changed. `changed` is the latest position at which the expiry can have been set.
+    /// changed. `changed` is the latest log position at which the expiry can have been set.
     fn correct_key_expiry(&self, end: &mut KeyEnd, changed: Position) -> bool {
-        // `end.set` is the position at which a relative expiry was set. If it is zero, the expiry
-        // is an absolute time from the client's clock.
+        // `end.set` is the log position at which a relative expiry was set. If it is zero, the
+        // expiry is an absolute time from the client's clock.
         let is_absolute =
             self.level >= Level::OF_EXACT_CLOCK_CORRECTION && end.set == Position::default();
         let set_at = if is_absolute { changed } else { end.set };
@@ -317,7 +322,7 @@ impl ClockCorrection {
 
         // No existing access token can be valid for longer than `ACCESS_TTL_MAX` after the
         // corrected current time. Limit `older_tokens_until` to that time.
-        let latest_token_expiry = self.correct_now.plus(limits::ACCESS_TTL_MAX);
+        let latest_token_expiry = self.corrected_now.plus(limits::ACCESS_TTL_MAX);
         if row.older_tokens_until > latest_token_expiry {
             row.older_tokens_until = latest_token_expiry;
             has_changed = true;
@@ -341,7 +346,7 @@ impl ClockCorrection {
 
     /// Returns whether a family inherited its expiry from a session or parent family that was
     /// created before the jump. Such an expiry is correct, and must not be shifted.
-    fn ends_with_older_root(
+    fn inherits_pre_jump_expiry(
         &self,
         tables: &dyn ReadTables,
         key: &[u8],
@@ -362,7 +367,8 @@ impl ClockCorrection {
                 // expiry from a session or family from before the jump.
                 let should_recurse =
                     self.level >= Level::OF_EXACT_CLOCK_CORRECTION && parent.created < row.created;
-                if should_recurse && self.ends_with_older_root(tables, key, &parent)? {
+                // `key` is still the child's key, but only its tenant is used.
+                if should_recurse && self.inherits_pre_jump_expiry(tables, key, &parent)? {
                     return Ok(true);
                 }
             }
@@ -371,7 +377,7 @@ impl ClockCorrection {
         let Some(session_id) = &row.session else { return Ok(false) };
         let session: Option<SessionRow> = read_row(tables, &keys::session(&id, session_id))?;
         Ok(session
-            .is_some_and(|root| !self.is_new(root.created) && root.expires_at == row.expires_at))
+            .is_some_and(|session| !self.is_new(session.created) && session.expires_at == row.expires_at))
     }
 
     fn shift_family_times(&self, row: &mut FamilyRow, keeps_expiry: bool) -> bool {
@@ -457,7 +463,7 @@ impl ClockCorrection {
             self.shift_expiry(end, row.is_end_absolute);
             // Enforce the maximum lifetime, so that the record can't outlive a cutoff that revokes
             // it.
-            *end = self.correct_now.plus(limits::RECORD_LIFETIME_MAX).min(*end);
+            *end = self.corrected_now.plus(limits::RECORD_LIFETIME_MAX).min(*end);
         }
 
         match renewal {

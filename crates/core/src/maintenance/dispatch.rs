@@ -39,16 +39,16 @@ struct UnknownKind;
 
 // Parses a key. `[tenant, text name]` becomes `reader.tenant()?; reader.text("name")?;`.
 macro_rules! key {
-    ([$($what:ident $($name:ident)?),*] $reader:ident) => {{
-        $($reader.$what($(stringify!($name))?)?;)*
+    ([$($field_type:ident $($name:ident)?),*] $reader:ident) => {{
+        $($reader.$field_type($(stringify!($name))?)?;)*
         Some(())
     }};
 }
 
 // Selects a row's decoder: depending on its key (`by`), the type's `own`, or the generic one.
 macro_rules! value {
-    ([by $which:ident] $key:ident $visitor:ident) => {
-        which::$which($key, $visitor)
+    ([by $selector:ident] $key:ident $visitor:ident) => {
+        decoder_by_key::$selector($key, $visitor)
     };
     ([own $type:ty] $key:ident $visitor:ident) => {
         $visitor.visit(<$type>::decode)
@@ -66,11 +66,11 @@ macro_rules! clock {
     ([by $method:ident] $value:tt $correction:ident ($($argument:ident)*)) => {
         $correction.$method($($argument),*)
     };
-    ([moves |$by:ident, $row:ident| $moved:expr] [$type:ty] $correction:ident
+    ([moves |$by:ident, $row:ident| $body:expr] [$type:ty] $correction:ident
         ($tables:ident $key:ident $bytes:ident $moves_expiry_entry:ident)) => {
         change($bytes, |$row: &mut $type| {
             let $by = $correction;
-            $moved
+            $body
         })
     };
 }
@@ -80,20 +80,20 @@ macro_rules! clock {
 macro_rules! is_personal {
     ([nobody] ($($argument:ident)*)) => { Ok(false) };
     ([named $($position:tt)*] ($($argument:ident)*)) => { Ok(true) };
-    ([shown $found:ident] ($($argument:ident)*)) => { personal::$found($($argument),*) };
-    ([by $found:ident $left:ident] ($($argument:ident)*)) => { personal::$found($($argument),*) };
+    ([shown $is_about:ident] ($($argument:ident)*)) => { personal::$is_about($($argument),*) };
+    ([by $is_about:ident $erase:ident] ($($argument:ident)*)) => { personal::$is_about($($argument),*) };
 }
 
 // Decides what an erasure leaves of a row. A `shown` row is exported, but not erased.
-macro_rules! remainder {
+macro_rules! erasure_action {
     ([nobody] $value:tt ($($argument:ident)*)) => { Ok(RowErasureAction::Unchanged) };
-    ([shown $found:ident] $value:tt ($($argument:ident)*)) => { Ok(RowErasureAction::Unchanged) };
-    ([named |$row:ident| $position:expr] [$type:ty] ($ctx:ident $found:ident $cutoff:ident)) => {{
-        let $row: $type = decode_row($found.bytes)?;
+    ([shown $is_about:ident] $value:tt ($($argument:ident)*)) => { Ok(RowErasureAction::Unchanged) };
+    ([named |$row:ident| $position:expr] [$type:ty] ($ctx:ident $candidate:ident $cutoff:ident)) => {{
+        let $row: $type = decode_row($candidate.bytes)?;
         Ok(if $position < $cutoff { RowErasureAction::Remove } else { RowErasureAction::Unchanged })
     }};
-    ([by $found:ident $left:ident] $value:tt ($($argument:ident)*)) => {
-        personal::$left($($argument),*)
+    ([by $is_about:ident $erase:ident] $value:tt ($($argument:ident)*)) => {
+        personal::$erase($($argument),*)
     };
 }
 
@@ -105,12 +105,12 @@ macro_rules! backup_value {
     ([out] $key:ident $value:ident) => {
         Ok(None)
     };
-    ([by $kept:ident] $key:ident $value:ident) => {
-        backup::$kept($key, $value)
+    ([by $handler:ident] $key:ident $value:ident) => {
+        backup::$handler($key, $value)
     };
 }
 
-macro_rules! is_out {
+macro_rules! is_omitted {
     ([out]) => {
         true
     };
@@ -140,13 +140,15 @@ macro_rules! visit_due {
     };
 }
 
+// Receives the whole table from `every_kind!`, and generates one `match` over the row kinds for
+// each task.
 macro_rules! dispatch {
     ($(
-        $(#[$doc:meta])* $number:literal $name:ident $called:ident $fields:tt $value:tt
+        $(#[$doc:meta])* $number:literal $name:ident $display_name:ident $fields:tt $value:tt
             clock $clock:tt person $person:tt backup $backup:tt due $due:tt
     )*) => {
         /// The number and name of each row kind, in key order.
-        pub(super) const KINDS: &[(u8, &str)] = &[$((kind::$name, stringify!($called))),*];
+        pub(super) const KINDS: &[(u8, &str)] = &[$((kind::$name, stringify!($display_name))),*];
 
         /// Parses the fields of a key that follow its kind byte. Returns `None` if the key is
         /// invalid.
@@ -158,7 +160,7 @@ macro_rules! dispatch {
         }
 
         /// Calls `visitor` with the decoder for the row type that `key` implies.
-        pub(super) fn visit_row<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
+        pub(super) fn visit_row<V: RowVisitor>(key: &[u8], visitor: V) -> V::Output {
             match key.first() {
                 $(Some(&kind::$name) => value!($value key visitor),)*
                 _ => visitor.visit(|_| Err::<(), _>(TablesError(Box::new(UnknownKind)))),
@@ -194,15 +196,15 @@ macro_rules! dispatch {
             }
         }
 
-        /// Erases the subject's data from a row that is older than `cutoff`. Returns what must
-        /// become of the row.
+        /// Erases the subject's data from a row that was written before the log position `cutoff`.
+        /// Returns what must become of the row.
         pub(crate) fn erase(
             ctx: &mut Context<'_>,
             row: Candidate<'_>,
             cutoff: Position,
         ) -> RowsResult<RowErasureAction> {
             match row.key[0] {
-                $(kind::$name => remainder!($person $value (ctx row cutoff)),)*
+                $(kind::$name => erasure_action!($person $value (ctx row cutoff)),)*
                 _ => Ok(RowErasureAction::Unchanged),
             }
         }
@@ -218,7 +220,7 @@ macro_rules! dispatch {
         /// Whether backups omit all rows of a kind.
         pub(crate) fn is_left_out(kind: u8) -> bool {
             match kind {
-                $(kind::$name => is_out!($backup),)*
+                $(kind::$name => is_omitted!($backup),)*
                 _ => false,
             }
         }
@@ -245,13 +247,13 @@ macro_rules! dispatch {
 every_kind!(dispatch);
 
 /// Selects the decoder for row kinds that contain several value types, based on the key.
-mod which {
+mod decoder_by_key {
     use super::{RowVisitor, decode_row, identity, keys, oauth_client};
     use crate::family::cap::Roster;
     use crate::family::opaque::Ancestor;
     use crate::signals::tracked::{StatusPlaces, Tracked};
 
-    pub(crate) fn identity<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
+    pub(crate) fn identity<V: RowVisitor>(key: &[u8], visitor: V) -> V::Output {
         if *key == keys::identity_changes() {
             visitor.visit(decode_row::<u64>)
         } else {
@@ -259,7 +261,7 @@ mod which {
         }
     }
 
-    pub(crate) fn oauth_client<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
+    pub(crate) fn oauth_client<V: RowVisitor>(key: &[u8], visitor: V) -> V::Output {
         if *key == keys::oauth_client_count() {
             visitor.visit(decode_row::<u64>)
         } else {
@@ -267,7 +269,7 @@ mod which {
         }
     }
 
-    pub(crate) fn family_index<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
+    pub(crate) fn family_index<V: RowVisitor>(key: &[u8], visitor: V) -> V::Output {
         match keys::parse_family_index(key) {
             Some(keys::index::COUNT) => visitor.visit(decode_row::<u64>),
             Some(keys::index::ROSTER | keys::index::ROSTER_CLIENT) => {
@@ -277,7 +279,7 @@ mod which {
         }
     }
 
-    pub(crate) fn ancestor<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
+    pub(crate) fn ancestor<V: RowVisitor>(key: &[u8], visitor: V) -> V::Output {
         if keys::is_ancestor(key) {
             visitor.visit(decode_row::<Ancestor>)
         } else {
@@ -285,7 +287,7 @@ mod which {
         }
     }
 
-    pub(crate) fn tracked<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
+    pub(crate) fn tracked<V: RowVisitor>(key: &[u8], visitor: V) -> V::Output {
         match keys::tracked_index(key) {
             Some(_) => visitor.visit(decode_row::<Tracked>),
             None => visitor.visit(decode_row::<StatusPlaces>),

@@ -1,8 +1,9 @@
-//! Describes rows for tools that inspect them: the name of each kind, whether a value is readable,
-//! and key and value as JSON.
+//! Describes rows for tools that inspect them: names a row's kind, checks that its value decodes,
+//! and dumps its key and value as JSON.
 //!
-//! A dump never contains secrets. All byte values (digests, seals, keys, values, payloads) are
-//! replaced with their length. Identifiers, times, positions, attributes and reasons are printed.
+//! A dump never contains secrets. All byte values (digests, encrypted tokens, keys, values,
+//! payloads) are replaced with their length. Identifiers, times, log positions, attributes and
+//! reasons are printed.
 
 pub(super) mod key;
 
@@ -44,18 +45,18 @@ pub fn kind_range(kind: &str) -> Option<(Vec<u8>, Vec<u8>)> {
     Some((vec![*kind], vec![kind + 1]))
 }
 
-/// Returns the tenant of a row. For an expiry or lease index entry, returns the tenant of its
-/// target.
+/// Returns the tenant of a row. For an expiry or lease index entry, returns the tenant of the row
+/// that the entry points to.
 #[must_use]
 pub fn owning_tenant(key: &[u8]) -> Option<TenantId> {
-    let target = match key.first() {
+    let row_key = match key.first() {
         Some(&(kind::EXPIRY | kind::LEASE_DUE)) => keys::due_target(key)?.1,
         Some(&kind::OAUTH_CLIENT) => {
             return keys::parse_oauth_client(key).map(|(tenant, _)| tenant);
         }
         _ => key,
     };
-    keys::parse_tenant(target)
+    keys::parse_tenant(row_key)
 }
 
 /// Checks that `value` decodes as the row type that `key` implies.
@@ -66,8 +67,8 @@ pub fn check(key: &[u8], value: &Bytes) -> Result<(), TablesError> {
     struct DecodeCheck<'a>(&'a Bytes);
     impl RowVisitor for DecodeCheck<'_> {
         type Output = Result<(), TablesError>;
-        fn visit<T: Serialize>(self, read: DecodeRow<T>) -> Self::Output {
-            read(self.0).map(drop)
+        fn visit<T: Serialize>(self, decode: DecodeRow<T>) -> Self::Output {
+            decode(self.0).map(drop)
         }
     }
 
@@ -130,8 +131,8 @@ impl Serialize for RowDump<'_> {
         }
         impl<M: serde::ser::SerializeMap> RowVisitor for ValueSerializer<'_, M> {
             type Output = Result<(), M::Error>;
-            fn visit<T: Serialize>(self, read: DecodeRow<T>) -> Self::Output {
-                match read(self.value) {
+            fn visit<T: Serialize>(self, decode: DecodeRow<T>) -> Self::Output {
+                match decode(self.value) {
                     Ok(row) => self.map.serialize_entry("row", &row),
                     Err(error) => self.map.serialize_entry("damaged", &error.to_string()),
                 }

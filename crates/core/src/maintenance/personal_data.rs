@@ -51,7 +51,8 @@ pub use crate::context::subject_index::erased_subject;
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename = "Erased")]
 pub(crate) struct ErasureMark {
-    /// The position of the erasure's cutoff. The sweep removes that cutoff together with this row.
+    /// The log position of the erasure's cutoff. The sweep removes that cutoff together with this
+    /// row.
     pub(crate) cutoff: Position,
     /// When the sweep may remove this row and the cutoff.
     pub(crate) until: UnixMs,
@@ -73,13 +74,13 @@ const INDEX_ENTRIES_COST_BYTES: usize = 8 * 1024;
 /// [`TablesError`] if the rows can't be read.
 pub fn page(
     tables: &dyn ReadTables,
-    id: &TenantId,
+    tenant_id: &TenantId,
     subject: &SubjectId,
     cursor: Option<&SubjectCursor>,
     rows_max: usize,
 ) -> Result<(Vec<SubjectRow>, Option<SubjectCursor>), TablesError> {
     let budget = StepBudget::new(rows_max);
-    let mut scan = SubjectScan::for_export(tables, id, subject, cursor)?;
+    let mut scan = SubjectScan::for_export(tables, tenant_id, subject, cursor)?;
     let mut subject_rows = Vec::new();
     while let Some(row) = scan.next(tables, &budget)? {
         subject_rows.push(row);
@@ -89,19 +90,21 @@ pub fn page(
 
 /// Performs one step of an erasure.
 pub(crate) fn erase(ctx: &mut Context<'_>, command: &EraseSubject) -> Outcome {
+    // Erasure was introduced at the same feature level as OAuth clients.
     if ctx.level < Level::OF_OAUTH_CLIENTS {
         let problem = "not every member can erase subjects yet: upgrade all of them first";
         return Err(Refusal::invalid("subject", problem).into());
     }
 
-    let EraseSubject { tenant: id, subject, place: cursor, .. } = command;
-    let tenant = ctx.tenant(id)?.ok_or(Refusal::TenantUnknown)?;
-    let mark_key = keys::erased(id, subject);
+    let EraseSubject { tenant: tenant_id, subject, place: cursor, .. } = command;
+    let tenant = ctx.tenant(tenant_id)?.ok_or(Refusal::TenantUnknown)?;
+    let mark_key = keys::erased(tenant_id, subject);
 
     if cursor.is_none() {
         begin_erasure(ctx, &tenant, subject)?;
     }
 
+    // Without a mark, the caller's cursor doesn't belong to a current erasure.
     let Some(ErasureMark { cutoff, until, open }) = read_row(ctx.tables, &mark_key)? else {
         let problem = "is of another time: begin anew";
         return Err(Refusal::invalid("page_token", problem).into());
@@ -131,11 +134,12 @@ fn begin_erasure(ctx: &mut Context<'_>, tenant: &Tenant, subject: &SubjectId) ->
     ctx.is_erasure = true;
     let subject_criteria = Criteria { subject: Some(subject.clone()), ..Criteria::default() };
     revocation::revoke_exact(ctx, tenant, subject_criteria)?;
-    restate_suspension(ctx, tenant, subject)?;
+    republish_suspension_state(ctx, tenant, subject)?;
     ctx.is_erasure = false;
 
     let tokens_expire_at = tenant.tokens_expired_at(ctx.now);
     let retention_end = feed::retention_end(ctx.now, tokens_expire_at);
+    // Below this feature level, the mark can't record that the erasure is unfinished.
     let open = ctx.level >= Level::OF_LASTING_REVOCATIONS;
     let erasure_mark = ErasureMark { cutoff: ctx.position, until: retention_end, open };
     // For a new mark, this also schedules the sweep, which calls `visit` at `retention_end`.
@@ -147,14 +151,14 @@ fn begin_erasure(ctx: &mut Context<'_>, tenant: &Tenant, subject: &SubjectId) ->
 /// of erased rows, and the cursor at which to continue.
 fn erase_indexed(
     ctx: &mut Context<'_>,
-    EraseSubject { tenant: id, subject, place: cursor, rows_max }: &EraseSubject,
+    EraseSubject { tenant: tenant_id, subject, place: cursor, rows_max }: &EraseSubject,
     cutoff: Position,
 ) -> Result<(u32, Option<SubjectCursor>), TablesError> {
     let budget = StepBudget::new(*rows_max as usize);
-    let mut scan = SubjectScan::for_erasure(id, subject, cursor.as_ref());
+    let mut scan = SubjectScan::for_erasure(tenant_id, subject, cursor.as_ref());
     let mut erased_count = 0;
     while let Some((key, bytes)) = &scan.next(ctx.tables, &budget)? {
-        let was_erased = erase_row(ctx, Candidate { id, subject, key, bytes }, cutoff)?;
+        let was_erased = erase_row(ctx, Candidate { tenant_id, subject, key, bytes }, cutoff)?;
         if was_erased {
             // Charge the write to the budget. The old row's size is an upper bound, because
             // anonymizing never makes a row larger.
@@ -168,7 +172,7 @@ fn erase_indexed(
 /// During an erasure, emits a new event that reports whether the subject is suspended, and
 /// preserves the suspension. Watchers need this event because the erasure removes the subject's
 /// earlier events from the revocation feed, possibly before the watchers have read them.
-fn restate_suspension(
+fn republish_suspension_state(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     subject: &SubjectId,
@@ -202,16 +206,16 @@ fn restate_suspension(
 /// [`TablesError`] if the rows can't be read.
 pub fn is_suspended(
     tables: &dyn ReadTables,
-    id: &TenantId,
+    tenant_id: &TenantId,
     subject: &SubjectId,
 ) -> Result<bool, TablesError> {
-    suspension::has_row(tables, id, &Suspendable::Subject(subject.clone()))
+    suspension::has_row(tables, tenant_id, &Suspendable::Subject(subject.clone()))
 }
 
 /// A row that may contain data about a subject.
 #[derive(Clone, Copy)]
 pub(crate) struct Candidate<'a> {
-    pub(crate) id: &'a TenantId,
+    pub(crate) tenant_id: &'a TenantId,
     pub(crate) subject: &'a SubjectId,
     pub(crate) key: &'a [u8],
     pub(crate) bytes: &'a Bytes,
@@ -229,7 +233,8 @@ pub(crate) enum RowErasureAction {
     Replace(Vec<u8>),
 }
 
-/// Erases the subject's data from a row that is older than the cutoff. Returns whether it did.
+/// Erases the subject's data from a row that is older than the log position `cutoff`. Returns
+/// whether it did.
 fn erase_row(
     ctx: &mut Context<'_>,
     row: Candidate<'_>,
@@ -252,7 +257,7 @@ fn erase_row(
     Ok(true)
 }
 
-/// An erased subject, and the position of its erasure.
+/// An erased subject, and the log position of its erasure.
 pub type Erasure = ((TenantId, SubjectId), Position);
 
 /// Lists up to `rows_max` erasures that follow the cursor `after`. Only erasures whose marks have
@@ -267,16 +272,16 @@ pub fn list_erasures(
 ) -> Result<Vec<Erasure>, TablesError> {
     let (first, to) = keys::all(kind::ERASED);
     let from =
-        after.map_or(first, |((id, subject), _)| keys::successor(&keys::erased(id, subject)));
+        after.map_or(first, |((tenant_id, subject), _)| keys::successor(&keys::erased(tenant_id, subject)));
     let erasure_rows =
         read_rows::<_, ErasureMark>(tables, (from, to), rows_max, keys::parse_erased)?;
     Ok(erasure_rows.into_iter().map(|(owner, mark)| (owner, mark.cutoff)).collect())
 }
 
 /// Returns the key of the cutoff that starts a subject's erasure.
-fn erasure_cutoff_key(id: &TenantId, subject: &SubjectId) -> Vec<u8> {
+fn erasure_cutoff_key(tenant_id: &TenantId, subject: &SubjectId) -> Vec<u8> {
     let subject_only = [Some(subject.as_str()), None, None, None];
-    keys::cutoff(id, revocation::SUBJECT, subject_only)
+    keys::cutoff(tenant_id, revocation::SUBJECT, subject_only)
 }
 
 /// Decides what the sweep does with an [`ErasureMark`], the row that records an erasure. The row is
@@ -292,8 +297,8 @@ pub(crate) fn visit(
         return Ok(VisitResult::Later(until, None));
     }
 
-    let (id, subject) = keys::parse_erased(key).expect("the sweep passes only erasure keys");
-    let cutoff_key = erasure_cutoff_key(&id, &subject);
+    let (tenant_id, subject) = keys::parse_erased(key).expect("the sweep passes only erasure keys");
+    let cutoff_key = erasure_cutoff_key(&tenant_id, &subject);
     if let Some(row) = ctx.tables.get(&cutoff_key)? {
         let stored_cutoff: Cutoff = decode_row(&row)?;
         if stored_cutoff.position == cutoff && !open {

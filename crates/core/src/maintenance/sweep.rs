@@ -1,4 +1,4 @@
-//! The sweep: garbage collection of rows that no reply depends on any more.
+//! The sweep: garbage collection of expired rows.
 //!
 //! Commands and reads check expiry and retention against the machine's clock themselves. The sweep
 //! removes only data that they already ignore, so its timing changes no reply. The expiry index has
@@ -31,8 +31,8 @@ use crate::{limits, tenant};
 /// # Errors
 /// If the rows can't be read.
 pub fn next_expiry_due(tables: &dyn ReadTables) -> RowsResult<Option<UnixMs>> {
-    let (from, to) = keys::all(kind::EXPIRY);
-    let first = tables.scan(&from, &to, 1)?;
+    let (start_key, end_key) = keys::all(kind::EXPIRY);
+    let first = tables.scan(&start_key, &end_key, 1)?;
     Ok(first.first().and_then(|(key, _)| keys::due_target(key)).map(|(due, _)| UnixMs(due)))
 }
 
@@ -45,12 +45,14 @@ fn visit_row(
     row: &Bytes,
     rows_max: u32,
 ) -> RowsResult<VisitResult> {
+    // The handlers read `ctx.now`, so set it back for the duration of the visit. Rows that name an
+    // erased subject are not kept longer.
     let now = ctx.now;
     if clock::must_outlast_jump(ctx.level, key)
-        && let Some(without_jump) = clock::without_recent_jump(ctx.tables, now)?
+        && let Some(time_without_jump) = clock::without_recent_jump(ctx.tables, now)?
         && !crate::signals::retention::names_erased_subject(ctx.tables, key, row)?
     {
-        ctx.now = without_jump;
+        ctx.now = time_without_jump;
     }
 
     let jump_offset = now.since(ctx.now);
@@ -68,7 +70,8 @@ fn visit_row(
     })
 }
 
-/// Applies `Sweep`: visits due rows until it reaches `rows_max` or the command's budget is spent.
+/// Applies `Sweep`: visits due rows until it reaches `rows_max` or the command's work budget is
+/// exhausted.
 pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
     // Remove nothing shortly after a clock jump, which may have expired rows by mistake.
     if Jump::last(ctx.tables)?.is_some_and(|jump| jump.is_doubted(ctx.now)) {
@@ -76,10 +79,10 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
     }
 
     let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
-    let from = keys::expiry_from(UnixMs(0));
+    let start_key = keys::expiry_from(UnixMs(0));
     let end_key = keys::expiry_from(ctx.now.plus(DurationMs(1)));
     // Read one extra entry to detect whether more rows are due than this command may visit.
-    let mut due_entries = ctx.tables.scan(&from, &end_key, rows_max as usize + 1)?;
+    let mut due_entries = ctx.tables.scan(&start_key, &end_key, rows_max as usize + 1)?;
     let has_more = due_entries.len() > rows_max as usize;
     due_entries.truncate(rows_max as usize);
 
@@ -94,7 +97,8 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
         sweep_entry(ctx, entry, value, rows_max, &mut totals)?;
     }
 
-    // If the budget is spent, the last visit may have stopped early, so request another sweep.
+    // If the work budget is exhausted, the last visit may have stopped early, so request another
+    // sweep.
     Ok(Done::Swept {
         visited: totals.visited,
         reclaimed: totals.reclaimed,

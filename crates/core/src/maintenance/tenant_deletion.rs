@@ -1,9 +1,9 @@
 //! Deletes a tenant with all of its rows.
 //!
 //! The first command revokes everything, and replaces the tenant's own row with a tombstone. From
-//! then on, the tenant is unknown. Its other rows are *leftovers*: no rule may read them, because
-//! their gradual removal makes them inconsistent. Further commands and the sweep remove them in
-//! steps.
+//! then on, the tenant is unknown. Its other rows are *leftovers*: no command may read them,
+//! because their gradual removal makes them inconsistent. Further commands and the sweep remove
+//! them in steps.
 //!
 //! Each step is one command, which removes rows and saves its cursor atomically.
 //!
@@ -39,7 +39,7 @@ const KINDS_REMOVED_FIRST: [u8; 5] =
 const PAGE_ROWS: usize = 16;
 /// The highest MAC key id that a deleted tenant is assumed to have used, if its tombstone doesn't
 /// record that id. Real ids stay far lower, because the number of keys per tenant is limited.
-const FALLBACK_LAST_KID: Kid = Kid(1 << 15);
+const FALLBACK_LAST_KEY_ID: Kid = Kid(1 << 15);
 
 /// Begins a deletion, or continues it.
 pub(crate) fn delete(ctx: &mut Context<'_>, command: &DeleteTenant) -> Outcome {
@@ -62,30 +62,30 @@ pub(crate) fn delete(ctx: &mut Context<'_>, command: &DeleteTenant) -> Outcome {
 /// Creates a tenant, even if a deleted tenant had the same name. The old tenant's revocations and
 /// used one-time proofs are lost, so the new tenant refuses older tokens and proofs, as it would
 /// after a restore.
-pub(crate) fn reuse_name(ctx: &mut Context<'_>, id: &TenantId, command: &CreateTenant) -> Outcome {
-    let key = keys::deleted_tenant(id);
+pub(crate) fn reuse_name(ctx: &mut Context<'_>, tenant_id: &TenantId, command: &CreateTenant) -> Outcome {
+    let key = keys::deleted_tenant(tenant_id);
     let Some(tombstone) = read_row::<DeletedTenant>(ctx.tables, &key)? else {
-        return tenant::create(ctx, id, command);
+        return tenant::create(ctx, tenant_id, command);
     };
 
     command.settings.check()?;
-    // `next` is the deletion's cursor, so the old tenant may still have rows.
+    // `next` is the deletion's cursor. While it is set, the old tenant may still have rows.
     if tombstone.next.is_some() {
         let problem = "is still being deleted: repeat the deletion, which waits for its end";
         return Err(Refusal::invalid("tenant", problem).into());
     }
 
-    let (last_kid, deleted_at) = tombstone.last_state.unwrap_or((FALLBACK_LAST_KID, ctx.now));
+    let (last_kid, deleted_at) = tombstone.last_state.unwrap_or((FALLBACK_LAST_KEY_ID, ctx.now));
     let deleted_at = deleted_at.min(ctx.now);
     // Nodes cache MAC keys by key id, so the new tenant must not reuse the old tenant's ids.
     let kid = last_kid.0.checked_add(1).map(Kid);
     let kid = kid.ok_or_else(|| Refusal::limit("Kid", usize::from(u16::MAX)))?;
-    tenant::insert(ctx, id, command, kid)?;
+    tenant::insert(ctx, tenant_id, command, kid)?;
     ctx.remove(&key)?;
 
     // Make the new tenant refuse all tokens and one-time proofs from the time of the deleted tenant
     // with the same name.
-    let mut new_tenant = Tenant::require(ctx.tables, id)?;
+    let mut new_tenant = Tenant::require(ctx.tables, tenant_id)?;
     new_tenant.row.older_tokens_until = deleted_at.plus(limits::ACCESS_TTL_MAX);
     new_tenant.row.restored = Some(Restored {
         position: ctx.position,
@@ -95,18 +95,20 @@ pub(crate) fn reuse_name(ctx: &mut Context<'_>, id: &TenantId, command: &CreateT
         one_time: Some(Vec::new()),
         ends_records: true,
     });
-    tenant::store(ctx, id, &new_tenant.row)?;
+    tenant::store(ctx, tenant_id, &new_tenant.row)?;
 
+    // Empty criteria match everything in the tenant.
     revocation::revoke_exact(ctx, &new_tenant, Criteria::default())?;
-    tracked::skip_all_earlier(ctx, id)?;
+    // Don't reuse the status list indexes of the old tenant's access tokens.
+    tracked::skip_all_earlier(ctx, tenant_id)?;
     Ok(Done::TenantCreated)
 }
 
 /// Runs the next step of a deletion when the sweep visits the tenant's tombstone. The tombstone
 /// itself is never removed here.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
-    let id = keys::parse_tenant(key).expect("a tombstone's key contains its tenant");
-    Ok(match remove_next_batch(ctx, &id, rows_max.max(1))? {
+    let tenant_id = keys::parse_tenant(key).expect("a tombstone's key contains its tenant");
+    Ok(match remove_next_batch(ctx, &tenant_id, rows_max.max(1))? {
         Some(step) if step.has_more => {
             VisitResult::Bulk { rows: step.visited_count, next: Some(ctx.now) }
         }
@@ -115,26 +117,26 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
 }
 
 fn begin_deletion(ctx: &mut Context<'_>, tenant: &Tenant) -> RowsResult<()> {
-    let id = &tenant.id;
+    let tenant_id = &tenant.id;
     // Empty criteria match everything in the tenant.
     revocation::revoke_exact(ctx, tenant, Criteria::default())?;
     // Write the revocation to the feed now, while the tenant's row still exists.
     feed::record(ctx)?;
-    identity::withdraw_grants_in(ctx, id)?;
+    identity::withdraw_grants_in(ctx, tenant_id)?;
 
     for kind in KINDS_REMOVED_FIRST {
-        let mut pages = PagedScan::new(keys::tenant_range(kind, id), PAGE_ROWS);
+        let mut pages = PagedScan::new(keys::tenant_range(kind, tenant_id), PAGE_ROWS);
         while let Some(page) = pages.next(ctx.tables)? {
             page.iter().for_each(|(key, value)| ctx.delete(key, value));
         }
     }
-    ctx.tenants.remove(id);
+    ctx.tenants.remove(tenant_id);
 
     // The tombstone's cursor, `next`, starts at the empty key. `expiry::write` makes the tombstone
     // due at once, so that the sweep continues the deletion by calling `visit`.
     let last_state = (ctx.level >= Level::OF_REUSED_TENANT_NAMES).then_some((tenant.kid, ctx.now));
     let tombstone = DeletedTenant { position: ctx.position, next: Some(Bytes::new()), last_state };
-    expiry::write(ctx, keys::deleted_tenant(id), &tombstone, ctx.now)
+    expiry::write(ctx, keys::deleted_tenant(tenant_id), &tombstone, ctx.now)
 }
 
 #[derive(Default)]
@@ -148,10 +150,10 @@ struct StepResult {
 /// tombstone.
 fn remove_next_batch(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     rows_max: u32,
 ) -> RowsResult<Option<StepResult>> {
-    let tombstone_key = keys::deleted_tenant(id);
+    let tombstone_key = keys::deleted_tenant(tenant_id);
     let Some(mut tombstone) = read_row::<DeletedTenant>(ctx.tables, &tombstone_key)? else {
         return Ok(None);
     };
@@ -159,7 +161,7 @@ fn remove_next_batch(
     // Keep two rows: the tenant's tombstone, and the entry in the revocation feed that reports the
     // revocation of the whole tenant. Watchers still need that entry, so it is left to expire
     // normally.
-    let retained_keys = [tombstone_key.clone(), keys::feed(id, tombstone.position)];
+    let retained_keys = [tombstone_key.clone(), keys::feed(tenant_id, tombstone.position)];
 
     let mut step = StepResult::default();
     // Always read one page, so that the deletion makes progress. Then continue until the row limit
@@ -170,10 +172,10 @@ fn remove_next_batch(
         }
 
         let page =
-            next_page(ctx, id, from, PAGE_ROWS.min((rows_max - step.visited_count) as usize))?;
+            next_page(ctx, tenant_id, from, PAGE_ROWS.min((rows_max - step.visited_count) as usize))?;
         for (key, value) in &page {
             step.visited_count += 1;
-            if belongs_to(id, key, &retained_keys) {
+            if belongs_to(tenant_id, key, &retained_keys) {
                 step.reclaimed_count += 1;
                 remove(ctx, key, value)?;
             }
@@ -202,7 +204,7 @@ fn remove(ctx: &mut Context<'_>, key: &[u8], value: &Bytes) -> RowsResult<()> {
 /// Returns the next rows that may belong to the tenant, or an empty page at the end.
 fn next_page(
     ctx: &Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     from: &[u8],
     rows_max: usize,
 ) -> RowsResult<Vec<(Bytes, Bytes)>> {
@@ -210,7 +212,7 @@ fn next_page(
         // The keys of these row kinds don't begin with the tenant's id, so the rows of all tenants
         // must be scanned.
         kind::OAUTH_CLIENT | kind::EXPIRY | kind::LEASE_DUE => keys::all(*kind),
-        kind => keys::tenant_range(kind, id),
+        kind => keys::tenant_range(kind, tenant_id),
     });
 
     for (first, end) in ranges.filter(|(_, end)| from < end.as_slice()) {
@@ -224,14 +226,14 @@ fn next_page(
 
 /// Returns whether the row with this key belongs to the tenant, or is an index entry for one of the
 /// tenant's rows. Returns `false` for the keys in `retained`.
-fn belongs_to(id: &TenantId, key: &[u8], retained: &[Vec<u8>]) -> bool {
+fn belongs_to(tenant_id: &TenantId, key: &[u8], retained: &[Vec<u8>]) -> bool {
     let row = match key[0] {
         kind::OAUTH_CLIENT => {
-            return keys::parse_oauth_client(key).is_some_and(|(owner, _)| owner == *id);
+            return keys::parse_oauth_client(key).is_some_and(|(owner, _)| owner == *tenant_id);
         }
         kind::EXPIRY | kind::LEASE_DUE => keys::expiry_target(key).unwrap_or_default(),
         _ => key,
     };
-    keys::parse_tenant(row).as_ref() == Some(id)
+    keys::parse_tenant(row).as_ref() == Some(tenant_id)
         && retained.iter().all(|retained_key| retained_key != row)
 }

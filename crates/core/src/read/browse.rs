@@ -1,4 +1,5 @@
-//! Queries for browsing a tenant: the newest logins and revocations, name search, and locks.
+//! Queries for browsing a tenant: the newest logins and revocations, the search for subjects by
+//! prefix, and locks.
 //!
 //! The queries use only indexes that the state machine maintains anyway. Each call reads a small
 //! number of rows, so that the caller can throttle a long listing.
@@ -29,27 +30,27 @@ pub use revocations::{
 };
 pub use web_sessions::{WebSession, WebSessionStore, web_sessions};
 
-/// Lists logins, the newest first.
+/// Lists logins (refresh token families), the newest first.
 #[derive(Debug)]
 pub struct NewestLogins(ReverseScan);
 
 impl NewestLogins {
-    /// Lists the logins of a subject that were created before the position `before`.
+    /// Lists the logins of a subject that were created before the log position `before`.
     #[must_use]
-    pub fn for_subject(id: &TenantId, subject: &SubjectId, before: Position) -> Self {
-        let index = keys::family_index(id, index::SUBJECT, &[subject.as_str()]);
+    pub fn for_subject(tenant_id: &TenantId, subject: &SubjectId, before: Position) -> Self {
+        let index = keys::family_index(tenant_id, index::SUBJECT, &[subject.as_str()]);
         Self(ReverseScan::new(vec![index], before))
     }
 
-    /// Lists the logins of the given clients that were created before the position `before`.
+    /// Lists the logins of the given clients that were created before the log position `before`.
     #[must_use]
-    pub fn for_clients(id: &TenantId, clients: &[ClientId], before: Position) -> Self {
-        let index = |client: &ClientId| keys::family_index(id, index::CLIENT, &[client.as_str()]);
+    pub fn for_clients(tenant_id: &TenantId, clients: &[ClientId], before: Position) -> Self {
+        let index = |client: &ClientId| keys::family_index(tenant_id, index::CLIENT, &[client.as_str()]);
         Self(ReverseScan::new(clients.iter().map(index).collect(), before))
     }
 
-    /// Returns the next batch of logins, which may be empty. Also returns the position to pass as
-    /// `before` to resume the listing, or `None` at its end.
+    /// Returns the next batch of logins, which may be empty. Also returns the log position to pass
+    /// as `before` to resume the listing, or `None` at its end.
     ///
     /// # Errors
     /// [`Refusal::TenantUnknown`] if the tenant doesn't exist, and [`Error::Failed`] if the rows
@@ -58,12 +59,12 @@ impl NewestLogins {
         &mut self,
         tables: &dyn ReadTables,
         now: UnixMs,
-        id: &TenantId,
+        tenant_id: &TenantId,
     ) -> Result<(Vec<FamilyView>, Option<Position>), Error> {
         let mut logins = Vec::new();
         for ScannedRow { position: created, key, .. } in self.0.step(tables)? {
             let Some((_, family)) = keys::index_target(&key) else { continue };
-            let view = ignore_not_found(super::past_family(tables, now, id, family))?;
+            let view = ignore_not_found(super::past_family(tables, now, tenant_id, family))?;
             // Skip a newer family that has reused the id.
             logins.extend(view.filter(|login| login.created == created));
         }
@@ -71,7 +72,8 @@ impl NewestLogins {
     }
 }
 
-/// Returns up to `rows_max` locks that are held or waited for: shorter names first.
+/// Returns up to `rows_max` locks that are held or waited for, starting after the lock `after`.
+/// Locks are sorted by the length of their names, and then bytewise.
 ///
 /// # Errors
 /// [`Refusal::TenantUnknown`] if the tenant doesn't exist, and [`Error::Failed`] if the rows can't
@@ -79,14 +81,14 @@ impl NewestLogins {
 pub fn locks(
     tables: &dyn ReadTables,
     meta: &Meta,
-    id: &TenantId,
+    tenant_id: &TenantId,
     after: Option<&LockName>,
     rows_max: usize,
 ) -> Result<Vec<(LockName, LockView)>, Error> {
-    Tenant::require(tables, id)?;
+    Tenant::require(tables, tenant_id)?;
 
-    let (first, to) = keys::tenant_range(kind::LOCK, id);
-    let from = after.map_or(first, |after| keys::successor(&keys::lock(id, after)));
+    let (first, to) = keys::tenant_range(kind::LOCK, tenant_id);
+    let from = after.map_or(first, |after| keys::successor(&keys::lock(tenant_id, after)));
     let rows: Vec<(_, LockRow)> = read_rows(tables, (from, to), rows_max, keys::parse_lock)?;
 
     let locks = rows.into_iter().map(|((_, name, _), LockRow { lease, waiters })| {

@@ -1,9 +1,11 @@
 //! Counts the active families and sessions of each tenant and client, outside the apply path.
-//! Login records count as sessions if they have a subject. Others are counted by their kind.
+//! Records that represent logins count as sessions if they have a subject. Those without one are
+//! counted by their record kind.
 //!
 //! The counter queues the key of each row that is written. It later checks each queued family or
 //! session as a read would, and remembers the active logins with their expiry times. For a queued
-//! cutoff, suspension or predicate, it checks all logins that the row may affect.
+//! suspension or bulk revocation (a *cutoff* by ids, or a *predicate* by filter), it checks all
+//! logins that the row may affect.
 //!
 //! Applying a revocation therefore still writes only one row. This module later finds the affected
 //! logins, through the same indexes as the sweep of a predicate. Expiries need no reads, because
@@ -39,14 +41,14 @@ use crate::{limits, session};
 use active_rows::{ActiveRow, ActiveRows};
 pub use records::OwnerlessLogins;
 
-/// The number of OAuth clients without any family that the login counter tolerates. Above this
-/// number, it removes such clients from its `group_indexes` map.
-const IDLE_GROUPS_MAX: usize = 10_000;
+/// The number of empty [`LoginGroup`]s that the counter tolerates. Above this number, it removes
+/// them once they make up more than half of all groups.
+const EMPTY_GROUPS_MAX: usize = 10_000;
 /// The value of a write hint which means that the row's new expiry is unknown, so the counter must
 /// read the row again.
-const NO_EXPIRY_HINT: u32 = 0;
-/// The value of a write hint which means that a record was removed, or is certainly no login.
-const NO_LOGIN_HINT: u32 = 1;
+const HINT_REREAD_ROW: u32 = 0;
+/// The value of a write hint which means that a record was removed, or is certainly not a login.
+const HINT_NOT_A_LOGIN: u32 = 1;
 
 /// The numbers of active families and sessions, by tenant and client.
 #[derive(Default)]
@@ -66,7 +68,7 @@ pub struct LoginCounter {
     /// The families that token exchanges have created. Each pair consists of the hash of the parent
     /// family's row key, and the child family's row key.
     child_families: BTreeSet<(u64, Vec<u8>)>,
-    /// Each known tenant, with the position of its last restore.
+    /// Each known tenant, with the log position of its last restore.
     restore_positions: BTreeMap<TenantId, Option<Position>>,
     /// The keys of the predicates for which a scan was already queued.
     predicates: BTreeSet<Vec<u8>>,
@@ -103,8 +105,8 @@ fn ceil_seconds(at: UnixMs) -> u32 {
 
 impl LoginCounter {
     /// Returns `None` if writing or removing this row can't affect the counts. Otherwise returns
-    /// the hint for [`Self::record_write`]: a rotated family's new expiry in Unix seconds, 0 if
-    /// the row must be read again, or 1 for a record that was removed or is certainly no login.
+    /// the hint for [`Self::record_write`]: a rotated family's new expiry in Unix seconds, 0 if the
+    /// row must be read again, or 1 for a record that was removed or is certainly not a login.
     #[must_use]
     pub fn write_hint(key: &[u8], value: Option<&[u8]>) -> Option<u32> {
         if key.first() == Some(&kind::FAMILY)
@@ -116,7 +118,7 @@ impl LoginCounter {
 
         if key.first() == Some(&kind::RECORD) {
             let may_be_login = value.is_some_and(|row| records::may_be_login(key, row));
-            return Some(if may_be_login { NO_EXPIRY_HINT } else { NO_LOGIN_HINT });
+            return Some(if may_be_login { HINT_REREAD_ROW } else { HINT_NOT_A_LOGIN });
         }
 
         let relevant_kinds = [
@@ -130,13 +132,13 @@ impl LoginCounter {
             kind::PREDICATE,
             kind::TENANT,
         ];
-        key.first().is_some_and(|kind| relevant_kinds.contains(kind)).then_some(NO_EXPIRY_HINT)
+        key.first().is_some_and(|kind| relevant_kinds.contains(kind)).then_some(HINT_REREAD_ROW)
     }
 
     /// Notifies the counter that the row under `key` was written or removed. `hint` comes from
     /// [`Self::write_hint`]. Calls must be in the same order as the writes.
     pub fn record_write(&mut self, key: &[u8], hint: u32) {
-        if hint == NO_LOGIN_HINT && key.first() == Some(&kind::RECORD) {
+        if hint == HINT_NOT_A_LOGIN && key.first() == Some(&kind::RECORD) {
             return self.forget_record(key);
         }
 
@@ -144,7 +146,7 @@ impl LoginCounter {
         // Fast path for rotations: take the family's new expiry from the hint, without reading its
         // row. This is not possible if the family has children from a token exchange, whose expiry
         // depends on the parent's.
-        let is_updated = hint != NO_EXPIRY_HINT
+        let is_updated = hint != HINT_REREAD_ROW
             && self.child_families(key_hash).next().is_none()
             && self.active_rows.update_expiry(key_hash, hint);
         if !is_updated && !self.pending_keys.contains(key) {
@@ -178,9 +180,9 @@ impl LoginCounter {
         Ok(())
     }
 
-    /// Evaluates up to about `rows_max` rows, until the budget is spent. Returns whether the
-    /// backlog is empty. The counts are then exact for `tables`, if every write so far was
-    /// recorded.
+    /// Evaluates up to about `rows_max` rows, until the work budget of `tables` is exhausted.
+    /// Returns whether the backlog is empty. The counts are then exact for `tables`, if every write
+    /// so far was recorded.
     ///
     /// # Errors
     /// [`TablesError`] if the rows can't be read.
@@ -236,16 +238,16 @@ impl LoginCounter {
         }
 
         let totals: Vec<_> = group_counts.iter().map(|rows| rows.total).collect();
-        let idle_group_count = totals.iter().filter(|totals| **totals == 0).count();
-        if idle_group_count > IDLE_GROUPS_MAX.max(totals.len() / 2) {
-            self.prune_idle_groups(&totals);
+        let empty_group_count = totals.iter().filter(|total| **total == 0).count();
+        if empty_group_count > EMPTY_GROUPS_MAX.max(totals.len() / 2) {
+            self.prune_empty_groups(&totals);
         }
         tenants
     }
 
-    /// Stops counting for the OAuth clients that have no family, and renumbers the remaining
+    /// Removes the empty groups, except for each tenant's `Sessions`, and renumbers the remaining
     /// entries of `group_indexes` without gaps.
-    fn prune_idle_groups(&mut self, totals: &[u64]) {
+    fn prune_empty_groups(&mut self, totals: &[u64]) {
         let mut new_indexes = vec![0; totals.len()];
         let mut next_group_index = 0;
         self.group_indexes.retain(|(_, group), index| {
@@ -274,16 +276,16 @@ impl LoginCounter {
         now: UnixMs,
         key: Vec<u8>,
     ) -> RowsResult<()> {
-        // A new level may change the rules for rows that exist already.
+        // A new feature level may change the rules for rows that exist already.
         if key[0] == kind::LEVEL {
             return self.restart(tables);
         }
 
-        let Some(id) = keys::parse_tenant(&key) else { return Ok(()) };
-        let Some(TenantSnapshot(tenant)) = self.tenants.get(tables, &id)? else {
+        let Some(tenant_id) = keys::parse_tenant(&key) else { return Ok(()) };
+        let Some(TenantSnapshot(tenant)) = self.tenants.get(tables, &tenant_id)? else {
             // The tenant doesn't exist. If it was counted before, it has been deleted, so recount
             // from scratch.
-            return if self.restore_positions.contains_key(&id) {
+            return if self.restore_positions.contains_key(&tenant_id) {
                 self.restart(tables)
             } else {
                 Ok(())
@@ -296,18 +298,18 @@ impl LoginCounter {
             kind::RECORD => return self.recount_record(rows, key),
             kind::SESSION => return self.recount_session(rows, &key),
             kind::TENANT => self.recount_tenant(&tenant),
-            kind::PREDICATE => self.recount_predicate(tables, &id, key)?,
+            kind::PREDICATE => self.recount_predicate(tables, &tenant_id, key)?,
             kind::GRANT_CUT => {
                 self.pending_keys.extend(self.grant_records.of_grant(&key).cloned());
                 if let Some((_, grant)) = keys::parse_name(&key) {
-                    let index = keys::family_index(&id, index::GRANT, &[grant]);
-                    self.scans.push_back(PendingScan::new(&id, CandidateSource::Index(index)));
+                    let index = keys::family_index(&tenant_id, index::GRANT, &[grant]);
+                    self.scans.push_back(PendingScan::new(&tenant_id, CandidateSource::Index(index)));
                 }
             }
             _ => {
                 // The row is a cutoff, a required reauthentication or a suspension.
                 if let Some(matching) = criteria_from_key(&key) {
-                    self.queue_scans(&id, &matching);
+                    self.queue_scans(&tenant_id, &matching);
                 }
             }
         }
@@ -316,29 +318,29 @@ impl LoginCounter {
 
     /// Queues scans of all logins of a tenant that is new to this counter, or has been restored.
     fn recount_tenant(&mut self, tenant: &Tenant) {
-        let id = &tenant.id;
+        let tenant_id = &tenant.id;
         let restore_position = tenant.restored.as_ref().map(|restore| restore.position);
-        if self.restore_positions.get(id) == Some(&restore_position) {
+        if self.restore_positions.get(tenant_id) == Some(&restore_position) {
             return;
         }
 
-        let is_new_tenant = self.restore_positions.insert(id.clone(), restore_position).is_none();
+        let is_new_tenant = self.restore_positions.insert(tenant_id.clone(), restore_position).is_none();
         if is_new_tenant {
             // Register the tenant, so that it is reported even without logins. The full scan below
             // also covers its existing predicates.
-            self.group_index(id, LoginGroup::Sessions);
+            self.group_index(tenant_id, LoginGroup::Sessions);
             for predicate in &tenant.active_predicates {
-                self.predicates.insert(keys::predicate(id, predicate.position));
+                self.predicates.insert(keys::predicate(tenant_id, predicate.position));
             }
         }
-        self.queue_scans(id, &Criteria::default());
+        self.queue_scans(tenant_id, &Criteria::default());
     }
 
     /// Queues scans of the logins that the predicate under `key` may match, if it is new.
     fn recount_predicate(
         &mut self,
         tables: &dyn ReadTables,
-        id: &TenantId,
+        tenant_id: &TenantId,
         key: Vec<u8>,
     ) -> RowsResult<()> {
         match read_row::<Predicate>(tables, &key)? {
@@ -347,7 +349,7 @@ impl LoginCounter {
             Some(_) if self.predicates.contains(&key) => {}
             Some(predicate) => {
                 self.predicates.insert(key);
-                self.queue_scans(id, &predicate.matching);
+                self.queue_scans(tenant_id, &predicate.matching);
             }
             // The predicate is finished. Its sweep has rewritten every matching row, and each of
             // those writes is recorded separately.
@@ -360,15 +362,15 @@ impl LoginCounter {
 
     /// Queues scans of all families and sessions with the subject, client, device and session in
     /// `matching`. The scans may cover additional rows.
-    fn queue_scans(&mut self, id: &TenantId, matching: &Criteria) {
-        self.scans.push_back(PendingScan::new(id, CandidateSource::for_families(id, matching)));
-        self.queue_record_scan(id, matching);
+    fn queue_scans(&mut self, tenant_id: &TenantId, matching: &Criteria) {
+        self.scans.push_back(PendingScan::new(tenant_id, CandidateSource::for_families(tenant_id, matching)));
+        self.queue_record_scan(tenant_id, matching);
 
         if let Some(session) = &matching.session {
-            self.pending_keys.insert(keys::session(id, session));
+            self.pending_keys.insert(keys::session(tenant_id, session));
         } else if can_match_sessions(matching) {
-            let source = CandidateSource::for_sessions(id, matching);
-            self.queue_scan(PendingScan { kind: kind::SESSION, ..PendingScan::new(id, source) });
+            let source = CandidateSource::for_sessions(tenant_id, matching);
+            self.queue_scan(PendingScan { kind: kind::SESSION, ..PendingScan::new(tenant_id, source) });
         }
     }
 
@@ -394,19 +396,19 @@ impl LoginCounter {
         mut scan: PendingScan,
         rows_max: usize,
     ) -> RowsResult<usize> {
-        let PendingScan { tenant: id, source, kind, last_scanned_key } = &scan;
-        let (from, to) = source.range(id, *kind, last_scanned_key.as_ref());
+        let PendingScan { tenant: tenant_id, source, kind, last_scanned_key } = &scan;
+        let (from, to) = source.range(tenant_id, *kind, last_scanned_key.as_ref());
         let entries = tables.scan(&from, &to, rows_max)?;
 
         for (key, value) in &entries {
             let key = match *kind {
                 kind::RECORD => records::candidate(source, key, value),
-                kind::SESSION => source.session(key).map(|name| keys::session(id, &name)),
-                _ => source.family(key).map(|(family, _)| keys::family(id, family)),
+                kind::SESSION => source.session(key).map(|name| keys::session(tenant_id, &name)),
+                _ => source.family(key).map(|(family, _)| keys::family(tenant_id, family)),
             };
             match key {
                 // The work budget is exhausted, so queue the row for a later call.
-                Some(key) if tables.is_spent() => self.record_write(&key, NO_EXPIRY_HINT),
+                Some(key) if tables.is_spent() => self.record_write(&key, HINT_REREAD_ROW),
                 Some(key) => self.recount_row(tables, now, key)?,
                 None => {}
             }
@@ -513,15 +515,15 @@ fn criteria_from_key(key: &[u8]) -> Option<Criteria> {
 }
 
 /// Returns whether a login is neither revoked nor suspended. `revoked` may also describe the mere
-/// expiry of one of the login's roots, which this function ignores.
+/// expiry of the login's session or parent family, which this function ignores.
 fn is_unblocked(revoked: Option<&RevokedBy>) -> bool {
     revoked.is_none_or(RevokedBy::is_expiry)
 }
 
 /// Returns when a family expires: the earliest expiry of the family, its session and its parent.
 fn ends_at(rows: TenantRows<'_>, row: &FamilyRow) -> RowsResult<UnixMs> {
-    // A session or parent that was created after the family has only reused the id of the real
-    // root.
+    // The session and the parent are the family's *roots* here. One that was created after the
+    // family has only reused the id of the real root.
     let is_valid_root = |created: Position, revoked: &Option<RevokedBy>| {
         created <= row.created && is_unblocked(revoked.as_ref())
     };

@@ -1,4 +1,8 @@
-//! Counts what a revocation matches, in short steps: families and sessions, records, Redis keys.
+//! Counts the rows that a bulk revocation matches, in short steps: first token families and
+//! sessions, then records, then Redis keys.
+//!
+//! Criteria are *exact* if they contain only the ids of a subject, client, device or session. Any
+//! other filter, such as an IP address range, makes them a *predicate*.
 
 use crate::codec::decode_row;
 use crate::command::{Criteria, RevokeWhere};
@@ -34,7 +38,7 @@ pub struct MatchCounter {
     /// The running count; `None` until families and sessions have been counted.
     count: Option<MatchCount>,
     /// A stack of the row kinds that remain to be counted. The last element is the current kind.
-    kinds: Vec<u8>,
+    remaining_kinds: Vec<u8>,
     progress: RowKindScanProgress,
 }
 
@@ -56,7 +60,7 @@ impl MatchCounter {
         // client, device or session.
         let can_match_redis_keys =
             criteria.client.is_none() && criteria.device.is_none() && criteria.session.is_none();
-        let kinds = if criteria.is_exact() && can_match_redis_keys {
+        let remaining_kinds = if criteria.is_exact() && can_match_redis_keys {
             vec![kind::REDIS_KEY, kind::RECORD]
         } else {
             vec![kind::RECORD]
@@ -64,7 +68,7 @@ impl MatchCounter {
 
         let login_counter = LoginMatchCounter::new(criteria.clone(), scope);
         let progress = RowKindScanProgress::default();
-        Self { criteria, all_users: false, login_counter, count: None, kinds, progress }
+        Self { criteria, all_users: false, login_counter, count: None, remaining_kinds, progress }
     }
 
     /// Creates a counter for the rows that this revocation would end now.
@@ -97,13 +101,13 @@ impl MatchCounter {
         // Then count the records and Redis keys.
         let loaded_tenant = Tenant::require(tables, tenant)?;
         for _ in 0..rows_max.div_ceil(PAGE_ROWS).max(1) {
-            let Some(&kind) = self.kinds.last() else { break };
+            let Some(&kind) = self.remaining_kinds.last() else { break };
             let is_complete = self.count_page(loaded_tenant.rows(tables, now), kind, &mut count)?;
             let RowKindScanProgress { rows, bytes, .. } = self.progress;
             if is_complete || rows > limits::COUNT_EXACT_MAX || bytes > KIND_BYTES_MAX {
                 // `others_exact` reports whether all records and Redis keys were counted.
                 count.others_exact &= is_complete;
-                self.kinds.pop();
+                self.remaining_kinds.pop();
                 self.progress = RowKindScanProgress::default();
             }
             if tables.is_spent() {
@@ -117,7 +121,7 @@ impl MatchCounter {
 
     /// Returns the count once all row kinds have been counted.
     fn final_count(&self) -> Option<MatchCount> {
-        if self.kinds.is_empty() { self.count } else { None }
+        if self.remaining_kinds.is_empty() { self.count } else { None }
     }
 
     /// Adds the matches in the next page of a row kind to `count`. Returns whether this was the
@@ -202,18 +206,19 @@ impl MatchCounter {
     fn matches_redis_key(&self, rows: TenantRows<'_>, key: &[u8], row: &[u8]) -> RowsResult<bool> {
         let head = redis::KeyHead::decode(rows.tables, row)?;
         let Some(owner) = &head.owner else { return Ok(false) };
-        let by_predicate = None;
-        Ok(self.matches_roots(rows, &owner.roots(), by_predicate, head.end.map(|end| end.at))?
+        let predicate_revocation = None;
+        Ok(self.matches_roots(rows, &owner.roots(), predicate_revocation, head.end.map(|end| end.at))?
             && !redis::flush::is_flushed(rows.tables, key, &head)?)
     }
 
-    /// Returns whether a row with these roots counts: the criteria match it, and this revocation,
-    /// rather than an earlier revocation or an expiry, is what ends it.
+    /// Returns whether a row with these roots (its subject, client and so on) counts: the criteria
+    /// match it, and this revocation, rather than an earlier revocation or an expiry, is what ends
+    /// it.
     fn matches_roots(
         &self,
         rows: TenantRows<'_>,
         roots: &Roots<'_>,
-        by_predicate: Option<RevokedBy>,
+        predicate_revocation: Option<RevokedBy>,
         expires_at: Option<UnixMs>,
     ) -> RowsResult<bool> {
         // Both arrays list subject, client, device and session. The row must have each name that
@@ -224,12 +229,13 @@ impl MatchCounter {
             return Ok(false);
         }
 
-        let permanent_revocation = roots::earliest(roots::revoked_by(rows, roots)?, by_predicate)
-            .filter(|permanent_revocation| permanent_revocation.is_permanent());
+        let permanent_revocation = roots::earliest(roots::revoked_by(rows, roots)?, predicate_revocation)
+            .filter(|revocation| revocation.is_permanent());
         let ends_at = expires_at.unwrap_or(UnixMs(u64::MAX));
+        let is_active = permanent_revocation.is_none() && rows.now < ends_at;
         Ok(self.login_counter.applies_to(
             roots,
-            permanent_revocation.is_none() && rows.now < ends_at,
+            is_active,
             permanent_revocation.as_ref(),
             ends_at,
         ))

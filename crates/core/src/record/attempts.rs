@@ -1,6 +1,6 @@
-//! Rate limits against the guessing of record keys. If a kind has such limits, each lookup must
-//! identify the *guesser*, such as a session or an IP address, and failed lookups (*misses*) are
-//! counted.
+//! Rate limits against the guessing of record keys. If a record kind has such limits, each lookup
+//! must identify the *guesser*, such as a session or an IP address, and failed lookups (*misses*)
+//! are counted.
 //!
 //! Every such lookup is a command in the log, even if it finds the record. If lookups were reads, a
 //! thousand of them could run before the first miss was counted. A counting window begins with its
@@ -45,8 +45,8 @@ pub(crate) fn check_limits<'a>(
     guesser: Option<&'a KeyDigest>,
 ) -> Result<Option<AdmittedLookup<'a>>, Error> {
     let TenantRows { tables, now, .. } = rows;
-    let id = rows.id();
-    let Some(limits) = kind::settings(tables, id, kind)?.attempts else { return Ok(None) };
+    let tenant_id = rows.id();
+    let Some(limits) = kind::settings(tables, tenant_id, kind)?.attempts else { return Ok(None) };
     let Some(guesser) = guesser else {
         let problem = "missing: this kind counts misses; name the session or address that asks";
         return Err(Refusal::invalid("guesser", problem).into());
@@ -54,16 +54,16 @@ pub(crate) fn check_limits<'a>(
 
     // Check the guesser's counter and the tenant's counter (scope `None`). If both are at their
     // limit, report the longer delay.
-    let mut delay = None;
+    let mut longest_delay = None;
     let scopes = [(Some(guesser), limits.misses_per_guesser), (None, limits.misses_per_tenant)];
-    for (scope, max) in scopes {
-        let misses: Option<Misses> = read_row(tables, &keys::record::attempts(id, kind, scope))?;
-        if let Some(misses) = misses.filter(|window| now < window.ends_at && window.count >= max) {
-            delay = delay.max(Some(misses.ends_at.since(now)));
+    for (scope, misses_max) in scopes {
+        let misses: Option<Misses> = read_row(tables, &keys::record::attempts(tenant_id, kind, scope))?;
+        if let Some(misses) = misses.filter(|window| now < window.ends_at && window.count >= misses_max) {
+            longest_delay = longest_delay.max(Some(misses.ends_at.since(now)));
         }
     }
 
-    match delay {
+    match longest_delay {
         Some(retry_after) => Err(Refusal::AttemptsExceeded { retry_after }.into()),
         None => Ok(Some(AdmittedLookup { limits, guesser })),
     }
@@ -72,14 +72,14 @@ pub(crate) fn check_limits<'a>(
 /// Counts a failed lookup against the guesser and the tenant.
 pub(crate) fn record_miss(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     kind: &RecordKind,
     admitted_lookup: Option<AdmittedLookup<'_>>,
 ) -> RowsResult<()> {
     let Some(AdmittedLookup { limits, guesser }) = admitted_lookup else { return Ok(()) };
     // The scope `None` selects the tenant's counter.
     for scope in [Some(guesser), None] {
-        let key = keys::record::attempts(id, kind, scope);
+        let key = keys::record::attempts(tenant_id, kind, scope);
         let earlier_misses: Option<Misses> = read_row(ctx.tables, &key)?;
         let misses = match earlier_misses.filter(|misses| ctx.now < misses.ends_at) {
             Some(misses) => Misses { count: misses.count.saturating_add(1), ..misses },
@@ -92,12 +92,12 @@ pub(crate) fn record_miss(
 
 /// Returns whether a row or index entry still exists for the requested key, even if its record has
 /// expired or been revoked.
-fn record_existed(ctx: &Context<'_>, id: &TenantId, command: &LookUpRecord) -> RowsResult<bool> {
+fn record_existed(ctx: &Context<'_>, tenant_id: &TenantId, command: &LookUpRecord) -> RowsResult<bool> {
     let kind = &command.kind;
     match &command.by {
-        RecordName::Key(key) => Ok(ctx.tables.get(&keys::record(id, kind, key))?.is_some()),
+        RecordName::Key(key) => Ok(ctx.tables.get(&keys::record(tenant_id, kind, key))?.is_some()),
         RecordName::Index(index) => {
-            let (from, to) = keys::range(keys::record::index_prefix(id, kind, index));
+            let (from, to) = keys::range(keys::record::index_prefix(tenant_id, kind, index));
             Ok(!ctx.tables.scan(&from, &to, 1)?.is_empty())
         }
     }
@@ -114,6 +114,8 @@ fn first_by_index(
 ) -> Result<Option<RecordView>, Error> {
     let rows_max = 1;
     let mut page_cursor = None;
+    // A page may be empty if all records in it are hidden. Give up after about `NEWEST_RECORDS_MAX`
+    // index entries.
     for _ in 0..limits::NEWEST_RECORDS_MAX.div_ceil(limits::FIND_ROWS_MAX) {
         let page = view::page(
             ctx.tenant_rows(tenant),

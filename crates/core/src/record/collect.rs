@@ -1,4 +1,6 @@
 //! `CollectExpired`: deletes records that were kept after their expiry, a limited number at a time.
+//! A record kind can be configured to keep its expired records readable until the application sends
+//! this command.
 
 use super::{RecordPath, RecordRow};
 use crate::codec::decode_row;
@@ -15,11 +17,11 @@ use crate::tenant::Tenant;
 /// Applies `CollectExpired`. The reply counts only the removed records that readers could still
 /// see.
 pub(crate) fn collect(ctx: &mut Context<'_>, tenant: &Tenant, command: &CollectExpired) -> Outcome {
-    let id = &tenant.id;
+    let tenant_id = &tenant.id;
     let rows_max = command.rows_max.clamp(1, limits::COLLECT_ROWS_MAX) as usize;
 
-    // Like the sweep, skip records that only appear expired because of a recent forward jump of the
-    // clock, which may still be undone.
+    // Like the automatic garbage collection, skip records that only appear expired because of a
+    // recent forward jump of the clock, which may still be undone.
     let now = if ctx.level >= Level::OF_DOUBTED_JUMPS {
         clock::certain_time(ctx.tables, ctx.now)?
     } else {
@@ -29,10 +31,10 @@ pub(crate) fn collect(ctx: &mut Context<'_>, tenant: &Tenant, command: &CollectE
     let expired_before = command.before.min(now.plus(DurationMs(1)));
 
     let kind = &command.kind;
-    let from = keys::record::collectable_from(id, kind, UnixMs(0));
-    let end_key = keys::record::collectable_from(id, kind, expired_before);
+    let start_key = keys::record::collectable_from(tenant_id, kind, UnixMs(0));
+    let end_key = keys::record::collectable_from(tenant_id, kind, expired_before);
     // Read one extra entry to detect whether more records remain.
-    let mut expired_entries = ctx.tables.scan(&from, &end_key, rows_max + 1)?;
+    let mut expired_entries = ctx.tables.scan(&start_key, &end_key, rows_max + 1)?;
     let mut has_more = expired_entries.len() > rows_max;
     expired_entries.truncate(rows_max);
 
@@ -53,7 +55,7 @@ pub(crate) fn collect(ctx: &mut Context<'_>, tenant: &Tenant, command: &CollectE
         let bytes = &loaded.bytes;
         let row: RecordRow = decode_row(bytes)?;
         let new_row = None;
-        super::write(ctx, RecordPath { id, kind, key: &key }, Some((bytes, &row)), new_row)?;
+        super::write(ctx, RecordPath { id: tenant_id, kind, key: &key }, Some((bytes, &row)), new_row)?;
     }
     Ok(Done::Collected { count, more: has_more })
 }

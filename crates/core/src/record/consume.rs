@@ -1,20 +1,20 @@
-//! `Consume`: returns a record's value exactly once.
+//! `Consume`: returns a record's value exactly once. The typical record is an OAuth authorization
+//! code, so this file also calls it a *code*.
 //!
 //! A consumed record leaves a *tombstone*: a row that remembers the consumption, and the family of
 //! refresh tokens that was issued for it.
 //!
-//! | # | case | reply | state |
+//! | # | case | reply | effect |
 //! |---|---|---|---|
-//! | 1 | no such record, or deleted | `NOT_FOUND` | a miss, in kinds that count them |
-//! | 2 | the preconditions don't match | `PRECONDITION_FAILED` | likewise |
+//! | 1 | no such record, or deleted | `NOT_FOUND` | counts as a failed lookup |
+//! | 2 | the preconditions don't match | `PRECONDITION_FAILED` | counts as a failed lookup |
 //! | 3 | consumed before | `ALREADY{at, family}` | event; revokes that family on request |
 //! | 4 | past its expiry | `EXPIRED` | none |
 //! | 5 | otherwise | `FIRST{value}` | a tombstone |
 //!
 //! Case 2 is checked before any case that reveals whether the record was used. A different client
-//! can therefore neither consume a code nor learn anything about it. Tombstones are evaluated
-//! without their roots, so a replayed code revokes the tokens issued for it even if its session has
-//! ended.
+//! can therefore neither consume a code nor learn anything about it. Revocations don't affect a
+//! tombstone, so a replayed code revokes the tokens issued for it even if its session has ended.
 //!
 //! Consuming moves the value from the row into the cached reply of the successful request. The
 //! value is then stored only once, and disappears when that reply expires. A caller that must later
@@ -57,7 +57,7 @@ pub(crate) fn check_code(
     tenant: &Tenant,
     command: &Consume,
 ) -> Result<LoadedRecord, Error> {
-    let id = &tenant.id;
+    let tenant_id = &tenant.id;
     let rows = ctx.tenant_rows(tenant);
     let admitted_lookup = attempts::check_limits(rows, &command.kind, command.guesser.as_ref())?;
     let loaded = super::load(rows, &command.kind, &command.key)?;
@@ -66,7 +66,7 @@ pub(crate) fn check_code(
     let candidate =
         loaded.filter(|record| record.unspent_row().is_some() || record.tombstone().is_some());
     let Some(loaded) = candidate else {
-        attempts::record_miss(ctx, id, &command.kind, admitted_lookup)?;
+        attempts::record_miss(ctx, tenant_id, &command.kind, admitted_lookup)?;
         return Err(Refusal::NotFound.into());
     };
 
@@ -74,14 +74,14 @@ pub(crate) fn check_code(
     // a PKCE verifier for a code that was issued without a challenge indicates a downgrade attack
     // (RFC 9700 §4.8.2).
     if loaded.row.preconditions != command.preconditions {
-        attempts::record_miss(ctx, id, &command.kind, admitted_lookup)?;
+        attempts::record_miss(ctx, tenant_id, &command.kind, admitted_lookup)?;
         return Err(Refusal::PreconditionFailed.into());
     }
 
     // Case 3: the record was already consumed.
     if let Some(at) = loaded.row.consumed_at {
         let family = loaded.row.family;
-        ctx.event(id, family, EventKind::RecordReplayed { kind: command.kind.clone() });
+        ctx.event(tenant_id, family, EventKind::RecordReplayed { kind: command.kind.clone() });
         if command.revoke_on_replay
             && let Some(family) = family
         {
@@ -112,13 +112,13 @@ fn revoke_issued_tokens(
     let rows = outliving::revocable_rows(ctx, tenant)?;
     let Some(mut loaded) = family::load(rows, family)? else {
         // No family exists, so deny the access tokens that carry its id. Older releases don't, so
-        // this depends on the level.
+        // this depends on the cluster's feature level.
         let can_deny = ctx.level >= Level::OF_GRANTS;
         return if can_deny { denial::deny_family(ctx, tenant, family) } else { Ok(()) };
     };
 
-    // `loaded.revoked` includes revocations of the family's roots. `loaded.row.own_revocation` is
-    // only set once the family's own row has been marked as revoked.
+    // `loaded.revoked` includes revocations of the family's subject, session and so on.
+    // `loaded.row.own_revocation` is only set once the family's own row has been marked as revoked.
     let is_revoked = loaded.revoked.as_ref().is_some_and(RevokedBy::is_permanent);
     let needs_revocation =
         !is_revoked || family::revoke::needs_revocation(rows, ctx.level, family, &loaded)?;
@@ -137,7 +137,7 @@ fn revoke_issued_tokens(
 /// a tombstone that stores `family`, so that a replay can revoke that family.
 pub(crate) fn spend(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     command: &Consume,
     loaded: LoadedRecord,
     family: Option<FamilyId>,
@@ -157,7 +157,7 @@ pub(crate) fn spend(
     row.version = row.version.saturating_add(1);
     row.family = family.or(row.family);
 
-    let path = RecordPath { id, kind: &command.kind, key: &command.key };
+    let path = RecordPath { id: tenant_id, kind: &command.kind, key: &command.key };
     super::write(ctx, path, Some((&bytes, &old)), Some(&row))?;
     history::emit_end(ctx, path, &old);
 

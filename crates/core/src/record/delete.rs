@@ -1,8 +1,8 @@
 //! `DeleteRecord` deletes one record. `DeleteRecords` deletes all records with a given index key.
 //!
 //! Such a bulk deletion writes a single row, called a *cut*. Reads immediately treat all records
-//! that already had the index key as deleted. The sweep later removes those records through the
-//! index, and then removes the cut, so cuts don't accumulate.
+//! that already had the index key as deleted. The sweep (garbage collection) later removes those
+//! records through the index, and then removes the cut, so cuts don't accumulate.
 //!
 //! ```text
 //!  position 10  put A with index key K
@@ -24,7 +24,7 @@ use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::Tenant;
 
-/// A bulk deletion of the records that had an index key before `position`.
+/// A bulk deletion of the records that had an index key before the log position `position`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RecordCut {
     pub(crate) position: Position,
@@ -36,12 +36,12 @@ pub(crate) struct RecordCut {
 /// only if the record had the index key before it.
 pub(crate) fn is_bulk_deleted(
     tables: &dyn ReadTables,
-    id: &TenantId,
+    tenant_id: &TenantId,
     kind: &RecordKind,
     index: &[IndexKey],
 ) -> RowsResult<bool> {
     for key in index {
-        if let Some(cut) = tables.get(&keys::record_cut(id, kind, &key.digest))?
+        if let Some(cut) = tables.get(&keys::record_cut(tenant_id, kind, &key.digest))?
             && key.since < decode_row::<RecordCut>(&cut)?.position
         {
             return Ok(true);
@@ -64,6 +64,7 @@ pub(crate) fn delete(ctx: &mut Context<'_>, tenant: &Tenant, command: &DeleteRec
     Refusal::check_version(command.version, row.version)?;
     let path = RecordPath { id: &tenant.id, kind: &command.kind, key: &command.key };
     super::write(ctx, path, Some((&loaded.bytes, row)), tombstone(row).as_ref())?;
+    // The caller sets `reused_from` if it deletes the record because it has detected a token theft.
     match &command.reused_from {
         Some(origin) => theft::report(ctx, path, row, origin)?,
         None => history::emit_end(ctx, path, row),
@@ -86,14 +87,14 @@ fn delete_if_hidden_by_jump(
     tenant: &Tenant,
     DeleteRecord { kind, key, version, .. }: &DeleteRecord,
 ) -> RowsResult<()> {
-    let earliest = clock::earliest_time(ctx)?;
-    if earliest >= ctx.now {
+    let time_without_jump = clock::earliest_time(ctx)?;
+    if time_without_jump >= ctx.now {
         return Ok(());
     }
 
-    let rows_without_jump = tenant.rows(ctx.tables, earliest);
+    let rows_without_jump = tenant.rows(ctx.tables, time_without_jump);
     let Some(loaded) = super::load(rows_without_jump, kind, key)? else { return Ok(()) };
-    let Some(row) = loaded.existing_row(earliest) else { return Ok(()) };
+    let Some(row) = loaded.existing_row(time_without_jump) else { return Ok(()) };
     if version.is_none_or(|version| version == row.version) {
         let path = RecordPath { id: &tenant.id, kind, key };
         super::write(ctx, path, Some((&loaded.bytes, row)), tombstone(row).as_ref())?;
@@ -102,7 +103,7 @@ fn delete_if_hidden_by_jump(
 }
 
 /// Returns the tombstone that a consumed record leaves when deleted, or `None` if it was not
-/// consumed.
+/// consumed. The tombstone prevents a second consumption.
 pub(crate) fn tombstone(row: &RecordRow) -> Option<RecordRow> {
     row.consumed_at?;
     let value = Bytes::new();
@@ -114,10 +115,10 @@ pub(crate) fn tombstone(row: &RecordRow) -> Option<RecordRow> {
 /// records.
 pub(crate) fn delete_by_index(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     command: &DeleteRecords,
 ) -> Outcome {
-    let key = keys::record_cut(id, &command.kind, &command.index);
+    let key = keys::record_cut(tenant_id, &command.kind, &command.index);
     let old: Option<RecordCut> = read_row(ctx.tables, &key)?;
     assert!(old.is_none_or(|old| old.position < ctx.position), "the stored cut must be older");
 

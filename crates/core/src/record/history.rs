@@ -1,4 +1,5 @@
-//! Emits the events of login records for the history of logins. It writes no rows.
+//! Emits sign-in and sign-out events to the login history, for records that represent logins. This
+//! module writes no rows.
 //!
 //! An event names a family and an OAuth client. For a record, a hash of its row key stands for the
 //! family, and its kind stands for a missing client. The record's own key never enters the history.
@@ -24,12 +25,13 @@ pub(super) fn emit_put(
     old: Option<&RecordRow>,
     new: &RecordRow,
 ) {
-    if old.and_then(|old| marked_owner(path, old)) == marked_owner(path, new) {
+    if old.and_then(|old| login_subject(path, old)) == login_subject(path, new) {
         return;
     }
 
-    // A put without a mark may come from an older adapter, and continue the login. Adapters end a
-    // login with an empty value.
+    // Older framework adapters don't mark their records as logins, so a put without `login` may
+    // just continue the same login. It ends the login only if its value is empty, which is how
+    // adapters log out.
     if let Some(old) = old
         && (new.login.is_some() || new.value.is_empty())
     {
@@ -37,16 +39,17 @@ pub(super) fn emit_put(
     }
 
     let is_new_owner = old.is_none_or(|old| old.roots.subject != new.roots.subject);
-    if is_new_owner && let Some(subject) = marked_owner(path, new) {
+    if is_new_owner && let Some(subject) = login_subject(path, new) {
         let ends_at = new.absolute_expiry.or(new.expires_at).unwrap_or_default();
         let event = new_event(ctx, path, new, LoginEventKind::SignedIn(ends_at));
         ctx.replies.login(path.id, subject, event);
     }
 }
 
-/// Emits the event that the application has ended a record, if the record is a login.
+/// Emits a revocation event for a record that the application has deleted, consumed or replaced, if
+/// the record is a login.
 pub(super) fn emit_end(ctx: &mut Context<'_>, path: RecordPath<'_>, row: &RecordRow) {
-    if let Some(subject) = marked_owner(path, row) {
+    if let Some(subject) = login_subject(path, row) {
         let reason = None;
         let revocation = ctx.revocation(RevocationCause::Session, reason);
         let event = new_event(ctx, path, row, LoginEventKind::Revoked(revocation));
@@ -54,7 +57,7 @@ pub(super) fn emit_end(ctx: &mut Context<'_>, path: RecordPath<'_>, row: &Record
     }
 }
 
-/// Builds an event with the record's stored device and address.
+/// Builds an event with the record's stored device and IP address.
 pub(super) fn new_event(
     ctx: &Context<'_>,
     path: RecordPath<'_>,
@@ -77,7 +80,7 @@ pub(super) fn new_event(
 }
 
 /// Returns the record's subject, if the record is a login and `PutRecord` has marked it as one.
-fn marked_owner<'a>(path: RecordPath<'_>, row: &'a RecordRow) -> Option<&'a SubjectId> {
+fn login_subject<'a>(path: RecordPath<'_>, row: &'a RecordRow) -> Option<&'a SubjectId> {
     let is_marked_login =
         row.login.is_some() && owner::classify(path.kind, row) == Some(Ownership::Owned);
     row.roots.subject.as_ref().filter(|_| is_marked_login)

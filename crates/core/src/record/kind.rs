@@ -20,9 +20,10 @@ use crate::tenant::Tenant;
 #[serde(rename = "KindRow")]
 pub(crate) struct KindRow {
     on_expiry: OnExpiry,
+    /// The limits on failed lookups, which protect against the guessing of keys.
     attempts: Option<AttemptLimits>,
     /// The declaration of whether records of this kind count as logins, or `None` if no caller has
-    /// declared that.
+    /// declared that. A logout of all users revokes only the records that are logins.
     pub(super) declaration: Option<LoginDeclaration>,
 }
 
@@ -41,29 +42,31 @@ impl KindRow {
 /// Returns the stored settings of a record kind, or the default settings if none are stored.
 pub(super) fn load(
     tables: &dyn ReadTables,
-    id: &TenantId,
+    tenant_id: &TenantId,
     kind: &RecordKind,
 ) -> RowsResult<KindRow> {
-    Ok(read_row(tables, &keys::record_kind(id, kind))?.unwrap_or_default())
+    Ok(read_row(tables, &keys::record_kind(tenant_id, kind))?.unwrap_or_default())
 }
 
 /// Returns the settings of a kind. They are pinned in memory, so this does no disk I/O.
 pub(crate) fn settings(
     tables: &dyn ReadTables,
-    id: &TenantId,
+    tenant_id: &TenantId,
     kind: &RecordKind,
 ) -> RowsResult<RecordKindSettings> {
-    Ok(load(tables, id, kind)?.settings())
+    Ok(load(tables, tenant_id, kind)?.settings())
 }
 
+/// Applies `SetRecordKind`. Refuses a new kind if the tenant already has settings for
+/// [`limits::RECORD_KINDS_MAX`] kinds.
 pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetRecordKind) -> Outcome {
-    let id = &tenant.id;
+    let tenant_id = &tenant.id;
     command.check()?;
 
-    let key = keys::record_kind(id, &command.kind);
+    let key = keys::record_kind(tenant_id, &command.kind);
     let old: Option<KindRow> = read_row(ctx.tables, &key)?;
     if old.is_none() {
-        let (from, to) = keys::tenant_range(kind::RECORD_KIND, id);
+        let (from, to) = keys::tenant_range(kind::RECORD_KIND, tenant_id);
         let kind_count = ctx.tables.scan(&from, &to, limits::RECORD_KINDS_MAX)?.len();
         if kind_count >= limits::RECORD_KINDS_MAX {
             return Err(Refusal::limit("RECORD_KINDS_MAX", limits::RECORD_KINDS_MAX).into());

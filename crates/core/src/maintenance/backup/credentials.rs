@@ -1,9 +1,9 @@
 //! The credentials in a backup, which let a program call the cluster or receive its events.
 //!
 //! A credential that was revoked after the backup is valid again after a restore, and restores
-//! often follow a breach. So a restore lists all credentials, and can revoke them. Identities,
-//! their roles and the settings of clients and streams stay, so that the operator only has to issue
-//! new secrets.
+//! often follow a breach. So a restore lists all credentials, and can revoke them. Revoking keeps
+//! the identities (the accounts of API callers), their roles, and the settings of OAuth clients and
+//! event streams, so that the operator only has to issue new secrets.
 
 use std::sync::Arc;
 
@@ -59,9 +59,9 @@ pub(super) fn from_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>>
         });
     };
     let no_expiry = None;
-    let has_kind = |kind| key.first() == Some(&kind);
+    let is_row_kind = |kind| key.first() == Some(&kind);
 
-    if has_kind(kind::IDENTITY)
+    if is_row_kind(kind::IDENTITY)
         && let Some(name) = keys::parse_identity(key)
     {
         let StoredIdentity { identity, .. } = decode_row(value)?;
@@ -77,24 +77,24 @@ pub(super) fn from_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>>
                 no_expiry,
             );
         }
-    } else if has_kind(kind::OAUTH_CLIENT)
-        && let Some((tenant, id)) = keys::parse_oauth_client(key)
+    } else if is_row_kind(kind::OAUTH_CLIENT)
+        && let Some((tenant, client_id)) = keys::parse_oauth_client(key)
     {
         let StoredOauthClient { client, .. } = decode_row(value)?;
         for ApiKey { number, ends_at, .. } in client.secrets {
             add_credential(
-                id.as_str(),
+                client_id.as_str(),
                 Some(&tenant),
                 CredentialKind::ClientSecret(number),
                 ends_at,
             );
         }
-    } else if has_kind(kind::STREAM)
+    } else if is_row_kind(kind::STREAM)
         && let Some((tenant, _)) = keys::split_tenant(key)
-        && let Some(id) = keys::parse_stream(key)
+        && let Some(stream_id) = keys::parse_stream(key)
         && decode_row::<StoredStream>(value)?.stream.status != Status::Disabled
     {
-        add_credential(id.as_str(), Some(&tenant), CredentialKind::Stream, no_expiry);
+        add_credential(stream_id.as_str(), Some(&tenant), CredentialKind::Stream, no_expiry);
     }
 
     Ok(credentials)
@@ -122,10 +122,10 @@ pub(super) fn revoke_all(ctx: &mut Context<'_>) -> RowsResult<()> {
 
 fn update_rows<R: Serialize + DeserializeOwned>(
     ctx: &mut Context<'_>,
-    rows: KeyRange,
+    range: KeyRange,
     change: impl Fn(&mut R),
 ) -> RowsResult<()> {
-    let mut pages = PagedScan::new(rows, PAGE_ROWS);
+    let mut pages = PagedScan::new(range, PAGE_ROWS);
     while let Some(page) = pages.next(ctx.tables)? {
         for (key, value) in &page {
             let mut row = decode_row(value)?;

@@ -29,13 +29,14 @@ use crate::tenant::TenantRow;
 pub struct RestorableRecord {
     /// The record's kind.
     pub kind: RecordKind,
-    /// The record's key.
+    /// The digest of the record's key.
     pub key: KeyDigest,
     /// The record's value.
     pub value: Bytes,
     /// Additional keys for finding the record.
     pub index: Vec<KeyDigest>,
-    /// The record's origin. A revocation at a later position applies to the record.
+    /// The oldest log position that the record depends on. A revocation at a later position applies
+    /// to the record.
     pub origin: Position,
 }
 
@@ -50,8 +51,8 @@ impl BackupSummary {
     ///
     /// That restore only hid their records, so the backup still contains them. They must stay
     /// hidden, even if no consumed record is left to show that the kind is one-time.
-    pub(super) fn add_tenant(&mut self, id: TenantId, tenant: TenantRow) {
-        self.tenants.insert(id.clone());
+    pub(super) fn add_tenant(&mut self, tenant_id: TenantId, tenant: TenantRow) {
+        self.tenants.insert(tenant_id.clone());
 
         let Some(earlier_restore) = tenant.restored else { return };
         if earlier_restore.kept {
@@ -61,10 +62,10 @@ impl BackupSummary {
 
         if let Some(kinds) = earlier_restore.one_time {
             for kind in kinds {
-                self.add_one_time(&id, kind);
+                self.add_one_time(&tenant_id, kind);
             }
         } else {
-            self.one_time_kinds.insert(id, ALL_KINDS);
+            self.one_time_kinds.insert(tenant_id, ALL_KINDS);
         }
     }
 
@@ -118,7 +119,7 @@ impl BackupSummary {
     /// Returns the record in a row of the backup, if it belongs to this tenant and is restorable.
     ///
     /// # Errors
-    /// [`TablesError`] if the state machine did not write this row.
+    /// [`TablesError`] if the row can't be decoded.
     pub fn restorable_record(
         &self,
         tenant: &TenantId,

@@ -50,12 +50,16 @@ pub(crate) fn fields(key: &[u8]) -> Fields {
 
 /// Parses a key from left to right. Each parsing method consumes a part of the key and adds it to
 /// `fields`, or returns `None` if the key is invalid.
+///
+/// The table of kinds refers to these methods by name: `[tenant, text name]` calls `tenant()` and
+/// then `text("name")`.
 pub(crate) struct Reader<'k> {
     rest: &'k [u8],
     fields: Fields,
 }
 
 impl Reader<'_> {
+    /// Adds a field. Always returns `Some`, so that a parsing method can end with this call.
     fn push(&mut self, name: &'static str, field: Field) -> Option<()> {
         self.fields.push((name, field));
         Some(())
@@ -92,7 +96,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads a 64-bit number, such as a position or generation. It becomes a string in JSON.
+    /// Reads a 64-bit number, such as a log position or generation. It becomes a string in JSON.
     pub(crate) fn number(&mut self, name: &'static str) -> Option<()> {
         let number = u64::from_be_bytes(self.bytes()?);
         self.push_text(name, number)
@@ -139,6 +143,7 @@ impl Reader<'_> {
         self.push_text("request_id", request)
     }
 
+    /// Reads the id of an audit log's chain.
     pub(crate) fn chain(&mut self) -> Option<()> {
         let chain = ChainId(self.bytes()?);
         self.push_text("chain", chain)
@@ -157,10 +162,13 @@ impl Reader<'_> {
         })
     }
 
+    /// Reads an access token's index in the status list, if the key has one.
     pub(crate) fn place(&mut self) -> Option<()> {
         self.read_unless_empty(|reader| reader.number("index"))
     }
 
+    /// Reads the digest of the caller whose failed lookups are counted. The key of the tenant-wide
+    /// counter has none.
     pub(crate) fn guesser(&mut self) -> Option<()> {
         self.read_unless_empty(|reader| reader.digest("guesser"))
     }
@@ -189,8 +197,9 @@ impl Reader<'_> {
         self.push("name", Field::Redacted(name.len()))
     }
 
+    /// Reads the key of a cutoff: a row that revokes all earlier logins with the given ids.
     pub(crate) fn cutoff(&mut self) -> Option<()> {
-        // The mask has one bit for each root that the key names.
+        // The mask has one bit for each id that follows: subject, client, device or session.
         let mask = self.byte()?;
         for (bit, name) in revocation::BIT_NAMES {
             if mask & bit != 0 {
@@ -228,6 +237,7 @@ impl Reader<'_> {
 
     pub(crate) fn family_index(&mut self) -> Option<()> {
         let (index_name, names): (&str, &[&'static str]) = match self.byte()? {
+            // This row holds the number of the tenant's stored families.
             index::COUNT => return self.push_text("index", "kept"),
             index::SUBJECT => ("subject", &["subject"]),
             index::CLIENT => ("client", &["client"]),
@@ -245,8 +255,8 @@ impl Reader<'_> {
             self.text(name)?;
         }
 
-        // A roster lists all families of a cap in one row. Unlike the other index keys, its key
-        // doesn't end with a family id.
+        // A roster lists all token families that count towards a subject's limit in one row. Unlike
+        // the other index keys, its key doesn't end with a family id.
         if index_name.starts_with("roster") {
             return Some(());
         }

@@ -1,17 +1,16 @@
 //! Adds the rows from before [`Level::OF_SUBJECT_INDEX`] to the [index by
 //! subject](crate::context::subject_index).
 //!
-//! The command that raises the level runs the first step, which is enough for a new cluster. If
-//! rows remain, it stores a cursor in a progress row, and the sweep runs further steps. Erasures
-//! also run steps, because they need the complete index. The last step removes the progress row.
+//! The command that raises the cluster's feature level runs the first step, which is enough for a
+//! new cluster. If rows remain, it stores a cursor in a progress row, and the sweep (the periodic
+//! garbage collection) runs further steps. Erasures also run steps, because they need the complete
+//! index. The last step removes the progress row.
 //!
 //! Each step is one command, which updates the index and the cursor atomically. Rows may safely
 //! change between steps: writes keep the entries of rows before the cursor up to date, and rows
 //! after the cursor will still be visited.
 //!
-//! The *level* is the cluster's feature version. It rises once all members have been upgraded.
-//!
-//! That index lists a row under *name digests*: hashes of the subjects, sessions or families that
+//! The index lists a row under *name digests*: hashes of the subjects, sessions or families that
 //! the row belongs to.
 
 use bytes::Bytes;
@@ -80,6 +79,7 @@ pub(super) fn resume(ctx: &mut Context<'_>, rows_max: u32) -> RowsResult<bool> {
     if has_finished {
         // The index is complete, so delete the row that tracked the progress. Its entry in the
         // expiry index can stay: the entry is already due, so the next sweep removes it.
+        // `old` is still current, because the last step doesn't write the row.
         ctx.delete(&key, &old);
     }
     Ok(true)
@@ -108,6 +108,7 @@ fn run_step(
 ) -> RowsResult<Option<Backfill>> {
     let budget = StepBudget::new(rows_max as usize);
     for kind in INDEXED_KINDS {
+        // Keys begin with their kind, so the cursor is empty for kinds that are already done.
         let mut rows = RowCursor::new(keys::all(kind), Some(&after));
         while let Some((key, value)) = rows.next(&budget.metered(ctx.tables))? {
             index_row(ctx, &budget, kind, &key, &value)?;

@@ -1,6 +1,9 @@
 //! The handlers for personal data that the [table of row kinds](crate::rows::kinds) names. Some
 //! decide whether a row belongs to a subject, and the `erase_*` handlers decide what remains of the
 //! row. All handlers of a group take the same arguments, even if they don't use them.
+//!
+//! `cutoff` is the log position at which the erasure revoked the subject's logins. Rows that were
+//! created from then on are left unchanged.
 
 use bytes::Bytes;
 
@@ -64,7 +67,7 @@ pub(crate) fn erase_roster(
     _: Position,
 ) -> RowsResult<RowErasureAction> {
     let families =
-        keys::family_index(candidate.id, keys::index::SUBJECT, &[candidate.subject.as_str()]);
+        keys::family_index(candidate.tenant_id, keys::index::SUBJECT, &[candidate.subject.as_str()]);
     let after = None;
     let rows_max = 1;
     let has_no_families = index::scan(ctx.tables, &families, after, rows_max)?.is_empty();
@@ -88,7 +91,7 @@ pub(crate) fn erase_family(
         return Ok(RowErasureAction::Unchanged);
     }
 
-    index::remove(ctx, candidate.id, family, &row)?;
+    index::remove(ctx, candidate.tenant_id, family, &row)?;
 
     // Keep the row as a revoked family, but clear every field that could identify the user.
     match &mut row.own_revocation {
@@ -124,7 +127,7 @@ pub(crate) fn erase_session(
     }
 
     if let Some(session) = keys::parse_session(candidate.key) {
-        devices::remove(ctx, candidate.id, &session, &row)?;
+        devices::remove(ctx, candidate.tenant_id, &session, &row)?;
     }
 
     match &mut row.own_revocation {
@@ -144,15 +147,14 @@ pub(crate) fn owns_record(tables: &dyn ReadTables, row: Candidate<'_>) -> RowsRe
     Ok(first_root(tables, row)?.is_some())
 }
 
-/// Returns the digest of the root that links a record to the subject: the subject itself, or else
-/// one of its sessions, or else one of its families. Returns `None` if the record isn't the
-/// subject's.
+/// Returns the digest of the id that links a record to the subject: the subject itself, or else one
+/// of its sessions, or else one of its families. Returns `None` if the record isn't the subject's.
 pub(super) fn first_root(
     tables: &dyn ReadTables,
     row: Candidate<'_>,
 ) -> RowsResult<Option<NameDigest>> {
     let record = decode_row::<RecordRow>(row.bytes)?;
-    let Candidate { id, subject, .. } = row;
+    let Candidate { tenant_id, subject, .. } = row;
     let roots = &record.roots;
     let mut family = record.owning_family();
 
@@ -164,34 +166,34 @@ pub(super) fn first_root(
 
     Ok(if roots.subject.as_ref() == Some(subject) {
         Some(NameDigest::from_subject(subject))
-    } else if has_session(tables, id, subject, roots.session.as_ref())? {
+    } else if is_subjects_session(tables, tenant_id, subject, roots.session.as_ref())? {
         roots.session.as_ref().map(NameDigest::from_session)
-    } else if has_family(tables, id, subject, family)? {
+    } else if is_subjects_family(tables, tenant_id, subject, family)? {
         family.map(NameDigest::from_family)
     } else {
         None
     })
 }
 
-fn has_session(
+fn is_subjects_session(
     tables: &dyn ReadTables,
-    id: &TenantId,
+    tenant_id: &TenantId,
     subject: &SubjectId,
     session: Option<&SessionId>,
 ) -> RowsResult<bool> {
     let Some(session) = session else { return Ok(false) };
-    let row: Option<SessionRow> = read_row(tables, &keys::session(id, session))?;
+    let row: Option<SessionRow> = read_row(tables, &keys::session(tenant_id, session))?;
     Ok(row.is_some_and(|row| row.subject == *subject))
 }
 
-fn has_family(
+fn is_subjects_family(
     tables: &dyn ReadTables,
-    id: &TenantId,
+    tenant_id: &TenantId,
     subject: &SubjectId,
     family: Option<FamilyId>,
 ) -> RowsResult<bool> {
     let Some(family) = family else { return Ok(false) };
-    let Some(row) = tables.get(&keys::family(id, family))? else { return Ok(false) };
+    let Some(row) = tables.get(&keys::family(tenant_id, family))? else { return Ok(false) };
     Ok(FamilyRow::decode(&row)?.subject == *subject)
 }
 
@@ -208,7 +210,7 @@ pub(crate) fn erase_record(
         return Ok(RowErasureAction::Unchanged);
     }
 
-    let path = RecordPath { id: candidate.id, kind: &kind, key: &key_digest };
+    let path = RecordPath { id: candidate.tenant_id, kind: &kind, key: &key_digest };
     let new_row = None;
     record::write(ctx, path, Some((candidate.bytes, &row)), new_row)?;
     Ok(RowErasureAction::AlreadyRemoved)
@@ -267,13 +269,14 @@ pub(crate) fn erase_changes(
 pub(crate) fn is_orphaned_entry(tables: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     let Some(target) = keys::expiry_target(row.key) else { return Ok(false) };
     if !SUBJECT_KEYED_KINDS.contains(&target[0])
-        || keys::parse_tenant(target).as_ref() != Some(row.id)
+        || keys::parse_tenant(target).as_ref() != Some(row.tenant_id)
     {
         return Ok(false);
     }
-    Ok(target == erasure_cutoff_key(row.id, row.subject) || tables.get(target)?.is_none())
+    Ok(target == erasure_cutoff_key(row.tenant_id, row.subject) || tables.get(target)?.is_none())
 }
 
+/// Removes an entry of the expiry index that [`is_orphaned_entry`] has selected.
 pub(crate) fn erase_entry(
     _: &Context<'_>,
     _: Candidate<'_>,
@@ -282,8 +285,8 @@ pub(crate) fn erase_entry(
     Ok(RowErasureAction::Remove)
 }
 
-/// Returns whether this row is a predicate that selects logins by the subject. A predicate's row is
-/// removed a day after its revocation has completed.
+/// Returns whether this row is a predicate (the filter of a bulk revocation) that selects logins by
+/// the subject. A predicate's row is removed a day after its revocation has completed.
 pub(crate) fn owns_predicate(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     Ok(decode_row::<Predicate>(row.bytes)?.matching.subject.as_ref() == Some(row.subject))
 }
@@ -291,6 +294,7 @@ pub(crate) fn owns_predicate(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResu
 /// Whether a tracked access token belongs to the subject. Its row stays until the token expires,
 /// because the claims are needed to keep the token revoked.
 pub(crate) fn owns_token(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
-    let is_count = keys::tracked_index(row.key).is_none();
-    Ok(!is_count && decode_row::<Tracked>(row.bytes)?.claims.subject.as_ref() == Some(row.subject))
+    // The row without a status list index describes the tenant's list, and not a token.
+    let is_bookkeeping_row = keys::tracked_index(row.key).is_none();
+    Ok(!is_bookkeeping_row && decode_row::<Tracked>(row.bytes)?.claims.subject.as_ref() == Some(row.subject))
 }

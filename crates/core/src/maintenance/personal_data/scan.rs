@@ -25,16 +25,16 @@ const FIRST_INDEXED_SOURCE: u8 = 128;
 
 /// A resumable scan over the rows of a subject.
 pub(super) struct SubjectScan<'a> {
-    id: &'a TenantId,
+    tenant_id: &'a TenantId,
     subject: &'a SubjectId,
     is_erasure: bool,
     sources: Vec<RowSource>,
     /// The point at which a later request can resume the scan.
     progress: SubjectCursor,
     /// The unread rows of the key range or index that is being scanned.
-    cursor: Option<RowCursor>,
+    unread_rows: Option<RowCursor>,
     /// The family or session whose records are being scanned, if any.
-    root: Option<PendingFamilyOrSession>,
+    pending_owner: Option<PendingFamilyOrSession>,
 }
 
 /// A family or session whose records are being scanned. The scan returns it only after those
@@ -52,7 +52,7 @@ impl<'a> SubjectScan<'a> {
     /// the index existed is discarded, and the scan restarts. That is safe, because erased rows no
     /// longer match.
     pub(super) fn for_erasure(
-        id: &'a TenantId,
+        tenant_id: &'a TenantId,
         subject: &'a SubjectId,
         progress: Option<&SubjectCursor>,
     ) -> Self {
@@ -61,15 +61,15 @@ impl<'a> SubjectScan<'a> {
             _ => SubjectCursor::from_source(FIRST_INDEXED_SOURCE),
         };
         let is_erasure = true;
-        let sources = sources::with_subject_index(id, subject, is_erasure);
-        Self { id, subject, is_erasure, sources, progress, cursor: None, root: None }
+        let sources = sources::with_subject_index(tenant_id, subject, is_erasure);
+        Self { tenant_id, subject, is_erasure, sources, progress, unread_rows: None, pending_owner: None }
     }
 
     /// Creates the scan for exporting a subject's data. An export that began without the index by
     /// subject never switches to that index, so that it returns no row twice.
     pub(super) fn for_export(
         tables: &dyn ReadTables,
-        id: &'a TenantId,
+        tenant_id: &'a TenantId,
         subject: &'a SubjectId,
         progress: Option<&SubjectCursor>,
     ) -> RowsResult<Self> {
@@ -86,13 +86,13 @@ impl<'a> SubjectScan<'a> {
 
         let is_erasure = false;
         let sources = if progress.source >= FIRST_INDEXED_SOURCE {
-            sources::with_subject_index(id, subject, is_erasure)
+            sources::with_subject_index(tenant_id, subject, is_erasure)
         } else {
             let ranges =
-                sources::without_subject_index(id, subject, is_erasure, level::in_force(tables)?);
+                sources::without_subject_index(tenant_id, subject, is_erasure, level::in_force(tables)?);
             ranges.into_iter().map(RowSource::Rows).collect()
         };
-        Ok(Self { id, subject, is_erasure, sources, progress, cursor: None, root: None })
+        Ok(Self { tenant_id, subject, is_erasure, sources, progress, unread_rows: None, pending_owner: None })
     }
 
     /// Returns the subject's next row, or `None` if the scan is complete or `budget` is exhausted.
@@ -103,8 +103,8 @@ impl<'a> SubjectScan<'a> {
     ) -> RowsResult<Option<SubjectRow>> {
         while self.source().is_some() && budget.try_admit_row(tables) {
             let tables = budget.metered(tables);
-            let subject_row = match self.root.take() {
-                Some(root) => self.visit_record(&tables, root)?,
+            let subject_row = match self.pending_owner.take() {
+                Some(pending_owner) => self.visit_record(&tables, pending_owner)?,
                 None => self.visit_source(&tables)?,
             };
             if subject_row.is_some() {
@@ -135,7 +135,7 @@ impl<'a> SubjectScan<'a> {
             return Ok(None);
         };
 
-        let cursor = self.cursor.get_or_insert_with(|| {
+        let unread_rows = self.unread_rows.get_or_insert_with(|| {
             let range = match source {
                 RowSource::Rows(range) => range.clone(),
                 RowSource::Index(prefix) => keys::range(prefix.clone()),
@@ -143,16 +143,16 @@ impl<'a> SubjectScan<'a> {
             RowCursor::new(range, self.progress.after.as_deref())
         });
 
-        let Some((key, value)) = cursor.next(tables)? else {
+        let Some((key, value)) = unread_rows.next(tables)? else {
             self.progress = SubjectCursor::from_source(self.progress.source + 1);
-            self.cursor = None;
+            self.unread_rows = None;
             return Ok(None);
         };
 
         let subject_row = match source {
             RowSource::Rows(_) => {
                 let index_entry = None;
-                self.filter(tables, index_entry, (key.to_vec(), value))?
+                self.keep_if_about_subject(tables, index_entry, (key.to_vec(), value))?
             }
             RowSource::Index(prefix) => self.load_target(tables, prefix, &key)?,
         };
@@ -160,12 +160,12 @@ impl<'a> SubjectScan<'a> {
         // If the row is a family or session that was found through an index, return its records
         // first, and the row itself afterwards.
         if matches!(source, RowSource::Index(_))
-            && let Some(digest) = subject_row.as_ref().and_then(|(row_key, _)| root_digest(row_key))
+            && let Some(digest) = subject_row.as_ref().and_then(|(row_key, _)| owner_digest(row_key))
             && let Some(row) = subject_row
         {
-            let records_prefix = keys::subject::entries(self.id, digest, kind::RECORD);
-            let root = PendingFamilyOrSession { entry: key, row, records_prefix };
-            return self.visit_record(tables, root);
+            let records_prefix = keys::subject::entries(self.tenant_id, digest, kind::RECORD);
+            let pending_owner = PendingFamilyOrSession { entry: key, row, records_prefix };
+            return self.visit_record(tables, pending_owner);
         }
 
         self.progress.after = Some(key.to_vec());
@@ -177,23 +177,23 @@ impl<'a> SubjectScan<'a> {
     fn visit_record(
         &mut self,
         tables: &dyn ReadTables,
-        root: PendingFamilyOrSession,
+        pending_owner: PendingFamilyOrSession,
     ) -> RowsResult<Option<SubjectRow>> {
-        let (first, to) = keys::range(root.records_prefix.clone());
+        let (first, to) = keys::range(pending_owner.records_prefix.clone());
         // Use the saved cursor only if it points into the records of this family or session. It may
         // belong to another family or session, which has been removed since the previous step.
         let after =
-            self.progress.after_record.take().filter(|key| key.starts_with(&root.records_prefix));
+            self.progress.after_record.take().filter(|key| key.starts_with(&pending_owner.records_prefix));
         let from = after.map_or(first, |after| keys::successor(&after));
 
         let Some((entry, _)) = tables.scan(&from, &to, 1)?.pop() else {
-            self.progress.after = Some(root.entry.to_vec());
-            return Ok(Some(root.row));
+            self.progress.after = Some(pending_owner.entry.to_vec());
+            return Ok(Some(pending_owner.row));
         };
 
-        let subject_row = self.load_target(tables, &root.records_prefix, &entry)?;
+        let subject_row = self.load_target(tables, &pending_owner.records_prefix, &entry)?;
         self.progress.after_record = Some(entry.to_vec());
-        self.root = Some(root);
+        self.pending_owner = Some(pending_owner);
         Ok(subject_row)
     }
 
@@ -206,28 +206,28 @@ impl<'a> SubjectScan<'a> {
     ) -> RowsResult<Option<SubjectRow>> {
         let key = match entry[0] {
             kind::FAMILY_INDEX => {
-                keys::index_target(entry).map(|(_, family)| keys::family(self.id, family))
+                keys::index_target(entry).map(|(_, family)| keys::family(self.tenant_id, family))
             }
             kind::SESSION_INDEX => keys::parse_session_entry(prefix, entry)
-                .map(|session| keys::session(self.id, session)),
+                .map(|session| keys::session(self.tenant_id, session)),
             _ => keys::subject::target(entry, self.subject),
         };
 
         let Some(key) = key else { return Ok(None) };
         let Some(value) = tables.get(&key)? else { return Ok(None) };
-        self.filter(tables, Some(entry), (key, value))
+        self.keep_if_about_subject(tables, Some(entry), (key, value))
     }
 
     /// Returns the row if it contains data of the subject. `entry` is the index entry through which
     /// the scan found the row.
-    fn filter(
+    fn keep_if_about_subject(
         &self,
         tables: &dyn ReadTables,
         entry: Option<&[u8]>,
         subject_row: SubjectRow,
     ) -> RowsResult<Option<SubjectRow>> {
         let (key, bytes) = subject_row;
-        let row = Candidate { id: self.id, subject: self.subject, key: &key, bytes: &bytes };
+        let row = Candidate { tenant_id: self.tenant_id, subject: self.subject, key: &key, bytes: &bytes };
         let belongs_to_subject = match entry {
             // A record may be indexed up to three times: under its subject, its session and its
             // family. To avoid duplicates, an export returns the record only for the first of these
@@ -242,7 +242,7 @@ impl<'a> SubjectScan<'a> {
 
 /// Given the key of a family or session, returns the digest under which the index by subject lists
 /// its records.
-fn root_digest(key: &[u8]) -> Option<NameDigest> {
+fn owner_digest(key: &[u8]) -> Option<NameDigest> {
     match key[0] {
         kind::FAMILY => keys::parse_family(key).map(|(_, family)| NameDigest::from_family(family)),
         kind::SESSION => keys::parse_session(key).as_ref().map(NameDigest::from_session),

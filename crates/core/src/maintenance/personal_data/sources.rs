@@ -17,7 +17,8 @@ pub(super) enum RowSource {
 }
 
 /// The kinds that may contain personal data, in the order in which they are searched. The order
-/// must never change within a level, because a `SubjectCursor` contains the index of a source.
+/// must never change within a feature level, because a `SubjectCursor` contains the index of a
+/// source.
 const SEARCH_ORDER: &[u8] = &[
     kind::FEED,
     // Search records first. A record may be linked to the subject only through a session or family,
@@ -59,7 +60,7 @@ macro_rules! is_covered {
 
 macro_rules! assert_all_covered {
     ($(
-        $(#[$doc:meta])* $number:literal $name:ident $called:ident $key:tt $value:tt
+        $(#[$doc:meta])* $number:literal $name:ident $display_name:ident $key:tt $value:tt
             clock $clock:tt person $person:tt backup $backup:tt due $due:tt
     )*) => {
         $(const _: () = assert!(
@@ -72,12 +73,12 @@ every_kind!(assert_all_covered);
 
 /// Returns the ranges to search without the subject index. They include other subjects' rows.
 pub(super) fn without_subject_index(
-    id: &TenantId,
+    tenant_id: &TenantId,
     subject: &SubjectId,
     is_erasure: bool,
     level: Level,
 ) -> Vec<KeyRange> {
-    let is_searched = |kind: &&u8| match **kind {
+    let is_included = |kind: &&u8| match **kind {
         kind::REDIS_KEY => level >= Level::OF_KEYS,
         // An erasure skips tracked access tokens. Their claims are needed to keep them revoked, and
         // they expire soon anyway.
@@ -86,20 +87,20 @@ pub(super) fn without_subject_index(
         _ => true,
     };
 
-    SEARCH_ORDER.iter().filter(is_searched).flat_map(|kind| ranges(id, subject, *kind)).collect()
+    SEARCH_ORDER.iter().filter(is_included).flat_map(|kind| ranges(tenant_id, subject, *kind)).collect()
 }
 
 /// Returns the indexes and key ranges in which to search for a subject's rows, when the index by
 /// subject is available. The records of a family or session are found through that family or
 /// session.
 pub(super) fn with_subject_index(
-    id: &TenantId,
+    tenant_id: &TenantId,
     subject: &SubjectId,
     is_erasure: bool,
 ) -> Vec<RowSource> {
     let name = subject.as_str();
     let index_source =
-        |kind| RowSource::Index(keys::subject::entries(id, NameDigest::from_subject(name), kind));
+        |kind| RowSource::Index(keys::subject::entries(tenant_id, NameDigest::from_subject(name), kind));
 
     let sources_for_kind = |kind: &u8| match *kind {
         // An erasure changes none of these rows.
@@ -109,11 +110,11 @@ pub(super) fn with_subject_index(
         // the sweep may move an ended family from the first index to the second. A search in the
         // opposite order could miss that family.
         kind::FAMILY => {
-            let family_index = keys::family_index(id, keys::index::SUBJECT, &[name]);
+            let family_index = keys::family_index(tenant_id, keys::index::SUBJECT, &[name]);
             vec![RowSource::Index(family_index), index_source(kind::FAMILY)]
         }
         kind::SESSION => {
-            vec![RowSource::Index(keys::session_index(id, SessionIndex::BySubject, name))]
+            vec![RowSource::Index(keys::session_index(tenant_id, SessionIndex::BySubject, name))]
         }
         kind::FEED
         | kind::RECORD
@@ -123,34 +124,36 @@ pub(super) fn with_subject_index(
         | kind::EXPIRY => vec![index_source(*kind)],
         // The remaining row kinds need no index. Either their keys contain the subject, or they
         // have few rows (`limits::PREDICATES_MAX`).
-        other => ranges(id, subject, other).into_iter().map(RowSource::Rows).collect(),
+        other => ranges(tenant_id, subject, other).into_iter().map(RowSource::Rows).collect(),
     };
 
     SEARCH_ORDER.iter().flat_map(sources_for_kind).collect()
 }
 
 /// Returns the ranges that contain all rows of a kind that may be about a subject.
-fn ranges(id: &TenantId, subject: &SubjectId, kind: u8) -> Vec<KeyRange> {
+fn ranges(tenant_id: &TenantId, subject: &SubjectId, kind: u8) -> Vec<KeyRange> {
     let name = subject.as_str();
     match kind {
-        kind::SESSION_INDEX => vec![range(keys::session_index(id, SessionIndex::BySubject, name))],
-        kind::SUSPENSION => vec![range(keys::suspension(id, suspension::SUBJECT, name))],
-        kind::REAUTHENTICATION => vec![range(keys::reauthentication(id, name))],
+        kind::SESSION_INDEX => vec![range(keys::session_index(tenant_id, SessionIndex::BySubject, name))],
+        kind::SUSPENSION => vec![range(keys::suspension(tenant_id, suspension::SUBJECT, name))],
+        kind::REAUTHENTICATION => vec![range(keys::reauthentication(tenant_id, name))],
         kind::FAMILY_INDEX => {
+            // Only the lists that enforce the subject's limit on families. The other entries are
+            // removed together with their families.
             let rosters = [keys::index::ROSTER, keys::index::ROSTER_CLIENT];
-            rosters.map(|roster| range(keys::family_index(id, roster, &[name]))).into()
+            rosters.map(|roster| range(keys::family_index(tenant_id, roster, &[name]))).into()
         }
         kind::CUTOFF => {
-            // A cutoff's key has a bit mask of the roots that it names. Search under every mask
-            // that includes the subject.
+            // A cutoff's key has a bit mask of the ids that it contains (subject, client, device,
+            // session). Search under every mask that includes the subject.
             let masks = (0..revocation::MASK_COUNT).filter(|mask| mask & revocation::SUBJECT != 0);
             let subject_only = [Some(name), None, None, None];
-            masks.map(|mask| range(keys::cutoff(id, mask, subject_only))).collect()
+            masks.map(|mask| range(keys::cutoff(tenant_id, mask, subject_only))).collect()
         }
         kind::EXPIRY => vec![keys::all(kind::EXPIRY)],
         // For all other row kinds, scan the whole tenant. A kind that the table of row kinds
         // declares as `named` must not get here. Its rows are assumed to belong to the subject
         // without a check, so it needs a match arm with a narrower range.
-        other => vec![keys::tenant_range(other, id)],
+        other => vec![keys::tenant_range(other, tenant_id)],
     }
 }

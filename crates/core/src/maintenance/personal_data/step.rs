@@ -1,4 +1,5 @@
-//! Limits one step of an erasure, an export or the backfill, in rows and in bytes.
+//! Limits one step of a long task by rows and by bytes. The tasks are the erasure and the export of
+//! personal data, and the backfill of the index by subject.
 //!
 //! The limits depend only on the stored data, and not on time, so all replicas stop at the same
 //! row.
@@ -27,13 +28,13 @@ impl StepBudget {
     }
 
     /// Charges one row to the step, and returns whether the step may process it. Returns `false` if
-    /// the step has reached its row or byte limit, or the command's budget is spent.
+    /// the step has reached its row or byte limit, or the command's own work budget is exhausted.
     pub(super) fn try_admit_row(&self, tables: &dyn ReadTables) -> bool {
         let rows = self.rows.get();
         self.rows.set(rows + 1);
-        let is_full = rows >= self.rows_max || self.bytes.get() >= limits::SUBJECT_STEP_BYTES;
+        let is_at_limit = rows >= self.rows_max || self.bytes.get() >= limits::SUBJECT_STEP_BYTES;
         let is_first_row = rows == 0;
-        is_first_row || (!is_full && !tables.is_spent())
+        is_first_row || (!is_at_limit && !tables.is_spent())
     }
 
     pub(super) fn count_bytes(&self, bytes: usize) {
@@ -80,15 +81,17 @@ pub(super) struct RowCursor {
 impl RowCursor {
     /// Creates a cursor over a range within one kind, starting after the key `after`.
     pub(super) fn new(range: KeyRange, after: Option<&[u8]>) -> Self {
-        let (begin, to) = range;
-        // Read fewer rows at a time for row kinds whose rows can be large.
-        let page_rows = match begin[0] {
+        let (range_start, range_end) = range;
+        // A key's first byte is its row kind. Read fewer rows at a time for row kinds whose rows
+        // can be large.
+        let page_rows = match range_start[0] {
             kind::FEED | kind::RECORD | kind::REDIS_KEY => 3,
             kind::FAMILY | kind::SESSION => 8,
             _ => 16,
         };
-        let from = after.map(keys::successor).unwrap_or_default().max(begin);
-        Self { pages: PagedScan::new((from, to), page_rows), page: Vec::new().into_iter() }
+        // Resume just after the given key, but never before the start of the range.
+        let from = after.map(keys::successor).unwrap_or_default().max(range_start);
+        Self { pages: PagedScan::new((from, range_end), page_rows), page: Vec::new().into_iter() }
     }
 
     pub(super) fn next(&mut self, tables: &dyn ReadTables) -> RowsResult<Option<(Bytes, Bytes)>> {

@@ -1,5 +1,6 @@
-//! A step of an erasure below [`Level::OF_SUBJECT_INDEX`](crate::level::Level), where there is no
-//! index by subject. It reads the rows of the whole tenant, and the expiry index of all tenants.
+//! One step of erasing a subject's personal data, in a cluster whose feature level is below
+//! [`Level::OF_SUBJECT_INDEX`](crate::level::Level), where there is no index by subject. It reads
+//! the rows of the whole tenant, and the expiry index of all tenants.
 //!
 //! Members that run release 0.2.0 apply the same commands. This code must stop each step at exactly
 //! the same row as that release, or the replicas would diverge.
@@ -16,29 +17,31 @@ use crate::tables::RowsResult;
 /// bytes.
 const STEP_BYTES_MAX: usize = 1 << 20;
 
-/// Erases the subject's data from the next batch of rows in the current key range. Returns the
-/// number of erased rows, and the cursor at which to continue.
+/// Erases the subject's data from the next batch of rows in the current key range, if they are
+/// older than the log position `cutoff`. Returns the number of erased rows, and the cursor at which
+/// to continue.
 pub(super) fn erase(
     ctx: &mut Context<'_>,
-    EraseSubject { tenant: id, subject, place: cursor, rows_max }: &EraseSubject,
+    EraseSubject { tenant: tenant_id, subject, place: cursor, rows_max }: &EraseSubject,
     cutoff: Position,
 ) -> RowsResult<(u32, Option<SubjectCursor>)> {
+    // `source` is an index into the list of key ranges, and `after` is the last key visited in it.
     let SubjectCursor { source, after, .. } = cursor.clone().unwrap_or_default();
     let is_erasure = true;
-    let sources = sources::without_subject_index(id, subject, is_erasure, ctx.level);
-    let Some((begin, to)) = sources.get(usize::from(source)) else { return Ok((0, None)) };
+    let sources = sources::without_subject_index(tenant_id, subject, is_erasure, ctx.level);
+    let Some((range_start, range_end)) = sources.get(usize::from(source)) else { return Ok((0, None)) };
 
     // Resume just after the cursor's key, but never before the start of the range.
-    let from = after.map(|after| keys::successor(&after)).unwrap_or_default().max(begin.clone());
+    let from = after.map(|after| keys::successor(&after)).unwrap_or_default().max(range_start.clone());
     let rows_max = (*rows_max).clamp(1, limits::SWEEP_ROWS_MAX) as usize;
-    let rows = if from < *to { ctx.tables.scan(&from, to, rows_max)? } else { Vec::new() };
+    let rows = if from < *range_end { ctx.tables.scan(&from, range_end, rows_max)? } else { Vec::new() };
 
     let mut subject_rows = Vec::new();
     let mut subject_bytes = 0;
     let is_page_full = rows.len() == rows_max;
     let mut resume_after = if is_page_full { rows.last().map(|(key, _)| key) } else { None };
     for (key, bytes) in &rows {
-        let row = Candidate { id, subject, key, bytes };
+        let row = Candidate { tenant_id, subject, key, bytes };
         if dispatch::is_about(ctx.tables, row)? {
             subject_rows.push(row);
             subject_bytes += bytes.len();

@@ -1,8 +1,9 @@
-//! Finds the distinct names in an index, with one seek per name, however many entries it has.
+//! Finds the distinct *names* (subject or client ids) in an index. It needs one seek per name,
+//! however many entries the name has.
 //!
-//! Names in keys are length-prefixed, so a prefix search seeks separately for each length.
-//!
-//! A *name* is the id of a subject or of a client.
+//! Names in keys are length-prefixed, so a prefix search seeks separately for each length. For
+//! example, a search for `al` that lands on `bob` has passed all matches of length 3, and seeks to
+//! `al` among the names of length 4.
 
 use crate::ids::{ClientId, SubjectId, TenantId};
 use crate::rows::keys::{self, SessionIndex, index};
@@ -12,33 +13,33 @@ use crate::tables::{ReadTables, RowsResult};
 #[derive(Debug)]
 pub struct NameSearch {
     /// The key prefix that all entries of the index share.
-    index: Vec<u8>,
+    index_prefix: Vec<u8>,
     /// The text with which the names must start.
-    prefix: Vec<u8>,
+    name_prefix: Vec<u8>,
     /// The key of the next seek; `None` at the end.
-    from: Option<Vec<u8>>,
+    seek_key: Option<Vec<u8>>,
 }
 
 impl NameSearch {
     /// Returns two subject searches: one in the family index, and one in the session index.
     #[must_use]
-    pub fn for_subjects(id: &TenantId, prefix: &str) -> [Self; 2] {
-        let mut session_index_prefix = keys::session_index(id, SessionIndex::BySubject, "");
+    pub fn for_subjects(tenant_id: &TenantId, name_prefix: &str) -> [Self; 2] {
+        let mut session_index_prefix = keys::session_index(tenant_id, SessionIndex::BySubject, "");
         // The key above ends with the two-byte length of an empty subject. Remove those bytes to
         // get the prefix that all keys of the session index share.
         session_index_prefix.truncate(session_index_prefix.len() - size_of::<u16>());
-        [keys::family_index(id, index::SUBJECT, &[]), session_index_prefix]
-            .map(|index_key| Self::new(index_key, prefix))
+        [keys::family_index(tenant_id, index::SUBJECT, &[]), session_index_prefix]
+            .map(|index_key| Self::new(index_key, name_prefix))
     }
 
-    fn new(index: Vec<u8>, prefix: &str) -> Self {
-        Self { from: Some(index.clone()), index, prefix: prefix.into() }
+    fn new(index_prefix: Vec<u8>, name_prefix: &str) -> Self {
+        Self { seek_key: Some(index_prefix.clone()), index_prefix, name_prefix: name_prefix.into() }
     }
 
     /// Returns whether the search has finished.
     #[must_use]
     pub fn is_done(&self) -> bool {
-        self.from.is_none()
+        self.seek_key.is_none()
     }
 
     /// Performs one seek in the index. Returns the subject found there if it starts with the
@@ -51,28 +52,28 @@ impl NameSearch {
     }
 
     fn seek(&mut self, tables: &dyn ReadTables) -> RowsResult<Option<String>> {
-        let Some(from) = self.from.take() else { return Ok(None) };
-        let (_, index_end) = keys::range(self.index.clone());
-        let rows = tables.scan(&from, &index_end, 1)?;
-        let name = rows.first().and_then(|(key, _)| keys::take_text(&key[self.index.len()..]));
+        let Some(seek_key) = self.seek_key.take() else { return Ok(None) };
+        let (_, index_end) = keys::range(self.index_prefix.clone());
+        let rows = tables.scan(&seek_key, &index_end, 1)?;
+        let name = rows.first().and_then(|(key, _)| keys::take_text(&key[self.index_prefix.len()..]));
         let Some((name, _)) = name else { return Ok(None) };
 
         // Builds the key at which the names of length `len` that start with `text` begin.
-        let key = |len: usize, text| [&self.index[..], &(len as u16).to_be_bytes(), text].concat();
+        let key = |len: usize, text| [&self.index_prefix[..], &(len as u16).to_be_bytes(), text].concat();
         let text = name.as_bytes();
-        let prefix = self.prefix.as_slice();
-        if text.starts_with(prefix) {
+        let name_prefix = self.name_prefix.as_slice();
+        if text.starts_with(name_prefix) {
             // Continue after all entries of this name.
             let (_, name_end) = keys::range(key(text.len(), text));
-            self.from = Some(name_end);
+            self.seek_key = Some(name_end);
             return Ok(Some(name.to_owned()));
         }
 
         // The name doesn't match. Names are sorted by length first. If this name sorts before the
         // search prefix, seek to the prefix among names of the same length. Otherwise no more names
         // of this length can match, so seek among names that are one byte longer.
-        let len = if text > prefix { text.len() + 1 } else { text.len() };
-        self.from = Some(key(len.max(prefix.len()), prefix));
+        let len = if text > name_prefix { text.len() + 1 } else { text.len() };
+        self.seek_key = Some(key(len.max(name_prefix.len()), name_prefix));
         Ok(None)
     }
 }
@@ -81,8 +82,8 @@ impl NameSearch {
 ///
 /// # Errors
 /// If the rows can't be read.
-pub fn clients(tables: &dyn ReadTables, id: &TenantId, limit: usize) -> RowsResult<Vec<ClientId>> {
-    let mut search = NameSearch::new(keys::family_index(id, index::CLIENT, &[]), "");
+pub fn clients(tables: &dyn ReadTables, tenant_id: &TenantId, limit: usize) -> RowsResult<Vec<ClientId>> {
+    let mut search = NameSearch::new(keys::family_index(tenant_id, index::CLIENT, &[]), "");
     let mut client_ids = Vec::new();
     while client_ids.len() < limit && !search.is_done() {
         client_ids.extend(search.seek(tables)?.and_then(|name| ClientId::new(&name).ok()));

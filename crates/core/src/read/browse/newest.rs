@@ -1,4 +1,4 @@
-//! Reads rows backwards by their positions, from a store that scans only forwards.
+//! Reads rows backwards by the log positions in their keys, from a store that scans only forwards.
 //!
 //! Each step scans a window of positions that ends where the last one began. The window grows while
 //! it is nearly empty, and shrinks if it has too many rows.
@@ -11,7 +11,8 @@ use crate::tables::{ReadTables, RowsResult};
 /// The maximum number of rows that one step of a reverse scan returns. A step may return more if
 /// all its rows have the same position.
 const STEP_ROWS_MAX: usize = 16;
-/// The width of the first window: the positions of 16 log entries.
+/// The width of the first window: the positions of 16 log entries. The low `PLACE_BITS` of a
+/// position are the command's offset in its entry.
 const INITIAL_WINDOW_WIDTH: u64 = 16 << Position::PLACE_BITS;
 /// The factor by which the window grows after a step that found no rows.
 const EMPTY_WINDOW_GROWTH: u64 = 16;
@@ -29,6 +30,7 @@ pub(super) struct ScannedRow {
 #[derive(Debug)]
 pub(super) struct ReverseScan {
     prefixes: Vec<Vec<u8>>,
+    /// The exclusive upper bound of the next window. All rows at or above it have been returned.
     before_position: u64,
     window_width: u64,
     /// The lowest position of the most recent scan window that contained too many rows for one
@@ -53,16 +55,16 @@ impl ReverseScan {
 
     /// Returns the next rows, newest first. An empty result doesn't mean that the scan is complete.
     pub(super) fn step(&mut self, tables: &dyn ReadTables) -> RowsResult<Vec<ScannedRow>> {
-        let from = self.before_position.saturating_sub(self.window_width);
+        let window_start = self.before_position.saturating_sub(self.window_width);
         // Limit the number of rows, unless the scan window covers only a single position. Such a
         // window can't be narrowed, so all its rows must be read at once.
-        let rows_max = if self.before_position - from > 1 { STEP_ROWS_MAX + 1 } else { usize::MAX };
+        let rows_max = if self.before_position - window_start > 1 { STEP_ROWS_MAX + 1 } else { usize::MAX };
 
         let mut window_rows = Vec::new();
         for prefix in &self.prefixes {
             let key = |position: u64| [prefix, &position.to_be_bytes()[..]].concat();
             let rows = tables.scan(
-                &key(from),
+                &key(window_start),
                 &key(self.before_position),
                 rows_max - window_rows.len(),
             )?;
@@ -75,13 +77,13 @@ impl ReverseScan {
             // This window of positions contains too many rows for one step. Return nothing, and let
             // the next step scan a window that is half as wide.
             if window_rows.len() == rows_max {
-                self.overflow_start = Some(from);
-                self.window_width = (self.before_position - from) / 2;
+                self.overflow_start = Some(window_start);
+                self.window_width = (self.before_position - window_start) / 2;
                 return Ok(Vec::new());
             }
         }
 
-        self.before_position = from;
+        self.before_position = window_start;
         self.resize_window(window_rows.len());
 
         window_rows.sort_unstable_by(|a, b| b.position.cmp(&a.position).then(b.key.cmp(&a.key)));
@@ -91,7 +93,8 @@ impl ReverseScan {
     /// Chooses the width of the next window, after a step that found `found_count` rows.
     ///
     /// If a recent window had too many rows and none of them has been reached yet, the next step
-    /// scans half of what remains of it. Otherwise the window grows: the fewer rows, the more.
+    /// scans half of what remains of it. Otherwise the width is scaled so that the next step should
+    /// find about [`STEP_ROWS_MAX`] rows.
     fn resize_window(&mut self, found_count: usize) {
         self.overflow_start =
             self.overflow_start.filter(|start| found_count == 0 && *start < self.before_position);

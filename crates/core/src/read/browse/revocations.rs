@@ -16,7 +16,7 @@ use crate::tables::ReadTables;
 use crate::tenant::Tenant;
 
 /// The maximum number of revocations that a listing includes from any single command.
-const CHANGES_MAX: usize = 16;
+const CHANGES_PER_COMMAND_MAX: usize = 16;
 
 /// A revocation or a suspension.
 #[derive(Debug, Clone, PartialEq)]
@@ -44,20 +44,20 @@ impl RevocationOrSuspension {
     }
 }
 
-/// Lists the revocations that the feed still has, the newest first.
+/// Lists the revocations that are still in the revocation feed, the newest first.
 #[derive(Debug)]
 pub struct RevocationListing(ReverseScan);
 
 impl RevocationListing {
-    /// Lists the revocations before the position `before`.
+    /// Lists the revocations before the log position `before`.
     #[must_use]
-    pub fn new(id: &TenantId, before: Position) -> Self {
+    pub fn new(tenant_id: &TenantId, before: Position) -> Self {
         let kinds = [kind::PREDICATE, kind::REVOCATION, kind::FEED];
-        Self(ReverseScan::new(kinds.map(|kind| keys::tenant_range(kind, id).0).into(), before))
+        Self(ReverseScan::new(kinds.map(|kind| keys::tenant_range(kind, tenant_id).0).into(), before))
     }
 
-    /// Returns the next batch of revocations, which may be empty. Also returns the position to pass
-    /// as `before` to resume the listing, or `None` at its end.
+    /// Returns the next batch of revocations, which may be empty. Also returns the log position to
+    /// pass as `before` to resume the listing, or `None` at its end.
     ///
     /// # Errors
     /// [`Refusal::TenantUnknown`] if the tenant doesn't exist, and [`Error::Failed`] if the rows
@@ -66,17 +66,17 @@ impl RevocationListing {
         &mut self,
         tables: &dyn ReadTables,
         now: UnixMs,
-        id: &TenantId,
+        tenant_id: &TenantId,
     ) -> Result<(Vec<RevocationOrSuspension>, Option<Position>), Error> {
         let mut revocations = Vec::new();
         for ScannedRow { position, key, value } in self.0.step(tables)? {
             // A key's first byte is its row kind. The rows that are not from the feed describe
-            // predicates.
+            // predicates: bulk revocations by a filter, running or finished.
             if key[0] != kind::FEED {
                 revocations.extend(load_revocation(
                     tables,
                     now,
-                    id,
+                    tenant_id,
                     position,
                     RevocationCause::Predicate,
                 )?);
@@ -84,23 +84,24 @@ impl RevocationListing {
             }
 
             let FeedRow { at, changes, .. } = decode_row(&value)?;
-            for change in changes.into_iter().take(CHANGES_MAX) {
-                revocations.extend(revocation_from_change(tables, now, id, position, at, change)?);
+            for change in changes.into_iter().take(CHANGES_PER_COMMAND_MAX) {
+                revocations.extend(revocation_from_change(tables, now, tenant_id, position, at, change)?);
             }
         }
         Ok((revocations, self.0.cursor()))
     }
 }
 
-/// Loads the cutoff or predicate that was written at `position`. Returns `None` if it is not found.
+/// Loads the bulk revocation (a cutoff or a predicate) that was written at `position`. Returns
+/// `None` if it is not found.
 fn load_revocation(
     tables: &dyn ReadTables,
     now: UnixMs,
-    id: &TenantId,
+    tenant_id: &TenantId,
     position: Position,
     cause: RevocationCause,
 ) -> Result<Option<RevocationOrSuspension>, Error> {
-    let Some(view) = ignore_not_found(read::revocation(tables, now, id, position))? else {
+    let Some(view) = ignore_not_found(read::revocation(tables, now, tenant_id, position))? else {
         return Ok(None);
     };
     Ok(Some(RevocationOrSuspension {
@@ -114,7 +115,7 @@ fn load_revocation(
 fn revocation_from_change(
     tables: &dyn ReadTables,
     now: UnixMs,
-    id: &TenantId,
+    tenant_id: &TenantId,
     position: Position,
     at: UnixMs,
     change: Change,
@@ -129,16 +130,17 @@ fn revocation_from_change(
     let no_criteria = Criteria::default();
 
     Ok(match change {
+        // The predicate itself is listed instead of each login that it has revoked.
         Change::FamilyRevoked { cause: RevocationCause::Predicate, .. } => None,
         Change::FamilyRevoked { family, .. }
         | Change::Suspended { what: Suspendable::Family(family) } => {
-            let login = ignore_not_found(read::past_family(tables, now, id, family))?;
+            let login = ignore_not_found(read::past_family(tables, now, tenant_id, family))?;
             let Some(login) = login else { return Ok(None) };
             let Some(by) = revoked_at_position(&login.dead) else { return Ok(None) };
             Some(RevocationOrSuspension { by, target: AffectedLogins::Login(Box::new(login)) })
         }
         Change::SessionEnded { session } => {
-            let view = ignore_not_found(read::session(tables, now, id, &session))?;
+            let view = ignore_not_found(read::session(tables, now, tenant_id, &session))?;
             let Some(view) = view else { return Ok(None) };
             let Some(by) = revoked_at_position(&view.dead) else { return Ok(None) };
             let criteria = Criteria {
@@ -150,7 +152,7 @@ fn revocation_from_change(
             Some(RevocationOrSuspension::new(by, criteria))
         }
         Change::Cutoff { .. } => {
-            load_revocation(tables, now, id, position, RevocationCause::Cutoff)?
+            load_revocation(tables, now, tenant_id, position, RevocationCause::Cutoff)?
         }
         Change::Reauthentication { subject } => {
             let criteria = Criteria { subject: Some(subject), ..no_criteria };
@@ -177,15 +179,16 @@ fn revocation_from_change(
 /// [`Error::Failed`] if the rows can't be read.
 pub fn suspensions(
     tables: &dyn ReadTables,
-    id: &TenantId,
+    tenant_id: &TenantId,
     cursor: &[u8],
     rows_max: usize,
 ) -> Result<(Vec<RevocationOrSuspension>, Option<Vec<u8>>), Error> {
-    let (first, to) = keys::tenant_range(kind::SUSPENSION, id);
-    let rows = tables.scan(&[&first, cursor].concat(), &to, rows_max + 1)?;
+    let (key_prefix, to) = keys::tenant_range(kind::SUSPENSION, tenant_id);
+    let rows = tables.scan(&[&key_prefix, cursor].concat(), &to, rows_max + 1)?;
 
     let mut revocations = Vec::new();
     for (key, row) in rows.iter().take(rows_max) {
+        // The criteria stay empty if the whole tenant is suspended.
         let mut criteria = Criteria::default();
         match keys::parse_suspension(key)
             .and_then(|(kind, name)| suspension::parse_target(kind, name))
@@ -202,7 +205,7 @@ pub fn suspensions(
 
     // If the scan found a row beyond this page, that row's key without the tenant's prefix is the
     // cursor of the next page.
-    Ok((revocations, rows.get(rows_max).map(|(key, _)| key[first.len()..].to_vec())))
+    Ok((revocations, rows.get(rows_max).map(|(key, _)| key[key_prefix.len()..].to_vec())))
 }
 
 /// Returns the suspension of a subject or of its tenant.
@@ -213,10 +216,10 @@ pub fn suspensions(
 pub fn subject_suspension(
     tables: &dyn ReadTables,
     now: UnixMs,
-    id: &TenantId,
+    tenant_id: &TenantId,
     subject: &SubjectId,
 ) -> Result<Option<RevokedBy>, Error> {
-    let tenant = Tenant::require(tables, id)?;
+    let tenant = Tenant::require(tables, tenant_id)?;
     let client = None;
     Ok(suspension::suspended_by(tenant.rows(tables, now), Some(subject.as_str()), client)?)
 }

@@ -1,6 +1,6 @@
 //! Lists the records and Redis keys of a subject, in which web frameworks keep their sessions.
 //!
-//! A key's name is often the session's cookie, so neither names nor values leave this file.
+//! A Redis key's name is often the session's cookie, so neither names nor values leave this file.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::{record, redis};
 /// Where a web session is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WebSessionStore {
-    /// In a record.
+    /// The web session is stored in a record.
     Records,
     /// The web session is stored in a key of the Redis protocol.
     Redis,
@@ -47,7 +47,7 @@ pub struct WebSession {
     pub is_auxiliary: bool,
 }
 
-/// Scans up to `rows_max` rows after the first `skipped`. Returns their web sessions, and whether
+/// Scans up to `rows_max` rows after the first `offset`. Returns their web sessions, and whether
 /// more rows follow. Paging uses an offset, because a key cursor would reveal a session's name.
 ///
 /// # Errors
@@ -55,27 +55,27 @@ pub struct WebSession {
 pub fn web_sessions(
     tables: &dyn ReadTables,
     now: UnixMs,
-    (id, subject): (&TenantId, &SubjectId),
+    (tenant_id, subject): (&TenantId, &SubjectId),
     store: WebSessionStore,
-    (skipped, rows_max): (usize, usize),
+    (offset, rows_max): (usize, usize),
 ) -> Result<(Vec<WebSession>, bool), Error> {
-    let tenant = Tenant::require(tables, id)?;
+    let tenant = Tenant::require(tables, tenant_id)?;
     let rows = tenant.rows(tables, now);
 
     let kind = if store == WebSessionStore::Records { kind::RECORD } else { kind::REDIS_KEY };
     let (from, to) =
-        keys::range(keys::subject::entries(id, NameDigest::from_subject(subject), kind));
-    let entries = tables.scan(&from, &to, skipped + rows_max + 1)?;
+        keys::range(keys::subject::entries(tenant_id, NameDigest::from_subject(subject), kind));
+    let entries = tables.scan(&from, &to, offset + rows_max + 1)?;
 
     let mut sessions = Vec::new();
-    for (entry, _) in entries.iter().skip(skipped).take(rows_max) {
+    for (entry, _) in entries.iter().skip(offset).take(rows_max) {
         let Some(key) = keys::subject::target(entry, subject) else { continue };
         let session =
             if kind == kind::RECORD { from_record(rows, &key) } else { from_redis_key(rows, &key) };
         let history_id = record::history::login_id(&key).0;
         sessions.extend(session?.map(|session| WebSession { history_id, ..session }));
     }
-    Ok((sessions, entries.len() > skipped + rows_max))
+    Ok((sessions, entries.len() > offset + rows_max))
 }
 
 fn from_record(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<WebSession>> {
@@ -83,11 +83,13 @@ fn from_record(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<WebSession
     let Some(loaded) = record::load(rows, &kind, &digest)? else { return Ok(None) };
 
     let ended_by = record::revoked_by(rows, &kind, &loaded.row)?;
+    // Ordinary reads hide revoked and suspended records, but this listing includes them.
     let is_blocked_or_visible = ended_by.is_some() || loaded.visible_row(rows.now).is_some();
     let is_listed =
         is_blocked_or_visible && loaded.is_unexpired(rows.now) && loaded.row.consumed_at.is_none();
 
     Ok(is_listed.then(|| WebSession {
+        // A placeholder, which `web_sessions` replaces.
         history_id: [0; 16],
         location: kind.to_string(),
         is_auxiliary: record::owner::classify(&kind, &loaded.row).is_none(),
@@ -102,10 +104,10 @@ fn from_record(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<WebSession
 
 fn from_redis_key(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<WebSession>> {
     let Some(db) = keys::redis::RedisKey::parse(key).map(|key| key.db) else { return Ok(None) };
-    let Some(head) = redis::unexpired_head(rows, db, key)? else { return Ok(None) };
-    let Some(owner) = &head.owner else { return Ok(None) };
+    let Some(key_header) = redis::unexpired_head(rows, db, key)? else { return Ok(None) };
+    let Some(owner) = &key_header.owner else { return Ok(None) };
 
-    let ends_at = head.end.map(|end| end.at);
+    let ends_at = key_header.end.map(|end| end.at);
     let ended_by = roots::revoked_by(rows, &owner.roots())?;
     let location = format!("database {db}");
     Ok(Some(WebSession { location, ends_at, ended_by, ..WebSession::default() }))

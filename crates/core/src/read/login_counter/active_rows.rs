@@ -14,7 +14,7 @@ use hashbrown::hash_table::Entry;
 const SHARD_COUNT: usize = 1_024;
 const RESCAN_INTERVAL_S: u32 = 600;
 /// A bit in the stored hash of a login's row key. It is set if neither a session nor a parent
-/// family limits the login's lifetime.
+/// family limits the login's lifetime. Storing it in the hash keeps an entry at 16 bytes.
 const INDEPENDENT_FLAG: u64 = 1 << 48;
 
 /// A family or session that is neither revoked nor suspended.
@@ -51,12 +51,12 @@ struct HashedRow {
     row: ActiveRow,
 }
 
-/// The login counts as of the Unix second `at_s`, and the upcoming expiries that will reduce those
-/// counts before `until_s`.
+/// The login counts as of the Unix second `as_of_s`, and the upcoming expiries that will reduce
+/// them before `rescan_at_s`.
 #[derive(Default)]
 struct CachedCounts {
-    at_s: u32,
-    until_s: u32,
+    as_of_s: u32,
+    rescan_at_s: u32,
     groups: Vec<GroupCounts>,
     /// The number of logins that are about to expire, keyed by the Unix second of the expiry and by
     /// the number of the counted group.
@@ -65,7 +65,8 @@ struct CachedCounts {
 
 impl ActiveRows {
     /// Stores a login under the hash of its row key, or removes the login if `None` is given.
-    /// Returns the login's previous entry.
+    /// Returns the login's previous entry. `is_independent` allows [`Self::update_expiry`] for this
+    /// login.
     pub(super) fn set(
         &mut self,
         hash: u64,
@@ -114,6 +115,7 @@ impl ActiveRows {
     }
 
     fn entry(&mut self, hash: u64) -> Entry<'_, HashedRow> {
+        // Create the shards on first use.
         self.shards.resize_with(SHARD_COUNT, HashTable::new);
         // Select the shard by the middle bits, because hashbrown uses the lowest and highest bits.
         let table = &mut self.shards[(hash >> 32) as usize % SHARD_COUNT];
@@ -127,7 +129,7 @@ impl ActiveRows {
     /// Returns the login counts of every group at the Unix second `now_s`, indexed by the group's
     /// number. `groups` is the number of groups.
     pub(super) fn count(&mut self, now_s: u32, groups: usize) -> &[GroupCounts] {
-        if !(self.cached_counts.at_s..self.cached_counts.until_s).contains(&now_s) {
+        if !(self.cached_counts.as_of_s..self.cached_counts.rescan_at_s).contains(&now_s) {
             self.rebuild_counts(now_s);
         }
 
@@ -142,23 +144,23 @@ impl ActiveRows {
             cached_counts.groups[group as usize].active -= expired_count;
         }
 
-        cached_counts.at_s = now_s;
+        cached_counts.as_of_s = now_s;
         cached_counts.groups.resize(groups, GroupCounts::default());
         &cached_counts.groups
     }
 
     /// Renumbers the groups in which logins are counted: group `n` becomes `numbers[n]`.
-    pub(super) fn renumber_groups(&mut self, numbers: &[u32]) {
+    pub(super) fn renumber_groups(&mut self, new_group_numbers: &[u32]) {
         for HashedRow { row, .. } in self.shards.iter_mut().flatten() {
-            row.group = numbers[row.group as usize];
+            row.group = new_group_numbers[row.group as usize];
         }
-        self.rebuild_counts(self.cached_counts.at_s);
+        self.rebuild_counts(self.cached_counts.as_of_s);
     }
 
-    fn rebuild_counts(&mut self, at_s: u32) {
+    fn rebuild_counts(&mut self, as_of_s: u32) {
         self.cached_counts = CachedCounts {
-            at_s,
-            until_s: at_s.saturating_add(RESCAN_INTERVAL_S),
+            as_of_s,
+            rescan_at_s: as_of_s.saturating_add(RESCAN_INTERVAL_S),
             ..CachedCounts::default()
         };
         for stored in self.shards.iter().flatten() {
@@ -176,9 +178,9 @@ impl CachedCounts {
         }
 
         add(&mut self.groups[group as usize].total);
-        if ends_s > self.at_s {
+        if ends_s > self.as_of_s {
             add(&mut self.groups[group as usize].active);
-            if ends_s < self.until_s {
+            if ends_s < self.rescan_at_s {
                 add(self.expiries.entry((ends_s, group)).or_default());
             }
         }

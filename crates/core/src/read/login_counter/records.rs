@@ -19,13 +19,14 @@ use crate::tenant::TenantRows;
 /// The numbers of active logins without an owner, by tenant and record kind, the largest first.
 pub type OwnerlessLogins = BTreeMap<TenantId, Vec<(RecordKind, u64)>>;
 
-/// Finds the login records of a grant, for which the state has no index.
+/// Finds the login records of a grant, for which the row store has no index. A grant is identified
+/// by the key of its *cutoff*: the row that is written if the grant is revoked.
 #[derive(Default)]
 pub(super) struct GrantRecords {
     /// Pairs of the hashed row key of a grant's cutoff, and the row key of a record.
     by_grant: BTreeSet<(u64, Vec<u8>)>,
     /// Maps the hashed row key of a record to the hashed row key of its grant's cutoff.
-    grants: BTreeMap<u64, u64>,
+    grant_by_record: BTreeMap<u64, u64>,
 }
 
 impl GrantRecords {
@@ -37,12 +38,12 @@ impl GrantRecords {
     }
 
     fn insert(&mut self, cutoff_key: &[u8], record_key: Vec<u8>) {
-        self.grants.insert(hash(&record_key), hash(cutoff_key));
+        self.grant_by_record.insert(hash(&record_key), hash(cutoff_key));
         self.by_grant.insert((hash(cutoff_key), record_key));
     }
 
     fn remove(&mut self, record_key: &[u8]) {
-        if let Some(grant) = self.grants.remove(&hash(record_key)) {
+        if let Some(grant) = self.grant_by_record.remove(&hash(record_key)) {
             self.by_grant.remove(&(grant, record_key.to_vec()));
         }
     }
@@ -79,7 +80,8 @@ impl LoginCounter {
         self.forget_record(&key);
         let Some((_, kind, digest)) = keys::record::parse_record(&key) else { return Ok(()) };
         let loaded = record::load(rows, &kind, &digest)?;
-        // Ignore the expiry here: the counts apply it, also after the clock was set back.
+        // Pass time zero to ignore the expiry. `active_rows` applies it when counting, which stays
+        // correct if the clock is set back.
         let Some(row) = loaded.as_ref().and_then(|loaded| loaded.visible_row(UnixMs(0))) else {
             return Ok(());
         };
@@ -102,27 +104,29 @@ impl LoginCounter {
     }
 
     /// Queues a scan of the login records that the criteria may match.
-    pub(super) fn queue_record_scan(&mut self, id: &TenantId, matching: &Criteria) {
+    pub(super) fn queue_record_scan(&mut self, tenant_id: &TenantId, matching: &Criteria) {
         // A record that belongs to a session is not a login itself.
         if matching.session.is_some() {
             return;
         }
 
+        // Criteria are exact if they consist only of ids. Without a subject, those need a scan of
+        // all records.
         let source = if matching.subject.is_some() || !matching.is_exact() {
-            CandidateSource::for_login_records(id, matching)
+            CandidateSource::for_login_records(tenant_id, matching)
         } else {
             CandidateSource::All
         };
-        self.queue_scan(PendingScan { kind: kind::RECORD, ..PendingScan::new(id, source) });
+        self.queue_scan(PendingScan { kind: kind::RECORD, ..PendingScan::new(tenant_id, source) });
     }
 }
 
-/// Returns `false` if the encoded record under the row key `key` is certainly no login.
+/// Returns `false` if the encoded record under the row key `key` is certainly not a login.
 pub(super) fn may_be_login(key: &[u8], row: &[u8]) -> bool {
     keys::record::parse_record(key).is_some_and(|(_, kind, _)| owner::may_be_login(&kind, row))
 }
 
-/// Returns the row key of the record that a scan has found, unless it is certainly no login.
+/// Returns the row key of the record that a scan has found, unless it is certainly not a login.
 pub(super) fn candidate(source: &CandidateSource, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
     if matches!(source, CandidateSource::All) && !may_be_login(key, value) {
         return None;
