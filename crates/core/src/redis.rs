@@ -11,7 +11,7 @@
 //! Each command is also charged in advance for the elements and patterns that it processes.
 //!
 //! Each key has one row, which contains the whole value or points to the pages of a large
-//! [`collection`]. The row's `changed` field is the position of the key's last change. A guard,
+//! [`collection`]. The row's `changed` field is the log position of its last change. A guard,
 //! which makes a write conditional like `WATCH`, compares that position. Positions are unique, so a
 //! guard can't confuse a key with a later key of the same name.
 //!

@@ -9,6 +9,7 @@ static BUILD_COMMIT: OnceLock<&'static str> = OnceLock::new();
 /// The binary passes the commit in at run time. If this library embedded it, every commit would
 /// recompile all crates that depend on the library.
 pub fn set_build_commit(commit: &'static str) {
+    // Only the first call has an effect.
     let _ = BUILD_COMMIT.set(commit);
 }
 

@@ -125,7 +125,7 @@ impl StoredReply {
 
     /// Returns when the stored reply expires. If it only appears expired because the clock has
     /// jumped forward, returns the extended deadline.
-    fn ends_at(&self, ctx: &Context<'_>) -> RowsResult<UnixMs> {
+    fn expiry_allowing_for_jump(&self, ctx: &Context<'_>) -> RowsResult<UnixMs> {
         let expires_at = self.expires_at();
         if ctx.now < expires_at || ctx.level < Level::OF_DOUBTED_JUMPS {
             return Ok(expires_at);
@@ -139,7 +139,7 @@ impl StoredReply {
 
 /// Tells the sweep whether a stored reply has expired, or when to check it again.
 pub(crate) fn visit(ctx: &Context<'_>, _: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
-    Ok(VisitResult::from_expiry(decode_row::<StoredReply>(bytes)?.ends_at(ctx)?, ctx.now))
+    Ok(VisitResult::from_expiry(decode_row::<StoredReply>(bytes)?.expiry_allowing_for_jump(ctx)?, ctx.now))
 }
 
 /// Returns a digest that is equal for all attempts of a request. It excludes the request's age, and
@@ -170,18 +170,21 @@ pub(crate) enum ReplyLookup {
 }
 
 /// Looks up the reply to an earlier attempt of a request, by its tenant and request id.
+///
+/// This is the lookup for deduplication. Unlike [`stored_reply`] and [`reply_row`], it checks the
+/// reply's expiry, the request's digest, and revocations since the first attempt.
 pub(crate) fn find_reply(
     ctx: &mut Context<'_>,
-    id: &TenantId,
-    request_name: RequestName,
+    tenant_id: &TenantId,
+    attempt: RequestName,
     request_digest: u128,
 ) -> RowsResult<ReplyLookup> {
-    let Some(row) = ctx.tables.get(&keys::reply(id, request_name.id))? else {
+    let Some(row) = ctx.tables.get(&keys::reply(tenant_id, attempt.id))? else {
         return Ok(ReplyLookup::Missing(None));
     };
 
     let stored_reply: StoredReply = decode_row(&row)?;
-    if ctx.now >= stored_reply.ends_at(ctx)? || Fault::ForgottenReply.is_planted() {
+    if ctx.now >= stored_reply.expiry_allowing_for_jump(ctx)? || Fault::ForgottenReply.is_planted() {
         return Ok(ReplyLookup::Missing(Some(row)));
     }
     if stored_reply.request != request_digest {
@@ -189,10 +192,10 @@ pub(crate) fn find_reply(
     }
 
     // A retry must not report success for a login that has been revoked since the first attempt.
-    if let Some(tenant) = ctx.tenant(id)? {
+    if let Some(tenant) = ctx.tenant(tenant_id)? {
         for item in &stored_reply.active_items {
-            if let Some(by) = item.revoked_by(ctx.tenant_rows(&tenant))? {
-                return Ok(ReplyLookup::Reply(ctx.reply(Err(Refusal::Revoked(by)))));
+            if let Some(revocation) = item.revoked_by(ctx.tenant_rows(&tenant))? {
+                return Ok(ReplyLookup::Reply(ctx.reply(Err(Refusal::Revoked(revocation)))));
             }
         }
     }
@@ -222,6 +225,7 @@ pub(crate) fn is_rotation_before_jump(
     }
 
     let rotation_request = RotationRequest { command, request, now: ctx.now };
+    // A dry run: `decide` writes nothing, and only its classification is needed.
     let (_, decision) = rotate::decide(ctx.tenant_rows(tenant), &rotation_request)?;
     Ok(matches!(decision, RotationDecision::Reuse(_)))
 }
@@ -230,28 +234,28 @@ pub(crate) fn is_rotation_before_jump(
 /// that [`find_reply`] found under the same request id, if any.
 pub(crate) fn store_reply(
     ctx: &mut Context<'_>,
-    id: &TenantId,
-    request_name: RequestName,
+    tenant_id: &TenantId,
+    attempt: RequestName,
     request_digest: u128,
     operation: &Operation,
     reply: &Reply,
     old_row: Option<&Bytes>,
 ) -> RowsResult<()> {
-    let active_items = reported_active(ctx, id, operation, reply)?;
+    let active_items = collect_active_items(ctx, tenant_id, operation, reply)?;
     let stored_reply = StoredReply {
         request: request_digest,
         active_items,
         reply: reply.clone(),
         kept_until: UnixMs(0),
     };
-    let key = keys::reply(id, request_name.id);
+    let key = keys::reply(tenant_id, attempt.id);
     expiry::put(ctx, key, old_row, &stored_reply, stored_reply.expires_at())
 }
 
 /// Returns the families, sessions and records that `reply` reports as active.
-fn reported_active(
+fn collect_active_items(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     operation: &Operation,
     reply: &Reply,
 ) -> RowsResult<Vec<ActiveItem>> {
@@ -259,7 +263,7 @@ fn reported_active(
     let (Operation::Transact(command), Done::Transacted(transaction)) = (operation, done) else {
         return Ok(ActiveItem::reported_by(operation, reply).into_iter().collect());
     };
-    let Some(tenant) = ctx.tenant(id)? else { return Ok(Vec::new()) };
+    let Some(tenant) = ctx.tenant(tenant_id)? else { return Ok(Vec::new()) };
     let TransactionRun::Completed(replies) = &transaction.ran else { return Ok(Vec::new()) };
 
     // Which branch ran depends on whether all the transaction's conditions were met.
@@ -278,30 +282,30 @@ fn reported_active(
 /// Returns the encoded row with the stored reply for a request id, even if the reply has expired.
 pub(crate) fn reply_row(
     tables: &dyn ReadTables,
-    id: &TenantId,
-    request: RequestId,
+    tenant_id: &TenantId,
+    request_id: RequestId,
 ) -> RowsResult<Option<Bytes>> {
-    tables.get(&keys::reply(id, request))
+    tables.get(&keys::reply(tenant_id, request_id))
 }
 
-/// Returns the stored reply for a request id, without comparing the request's digest.
+/// Returns the reply as it is stored, even if expired, without the checks of [`find_reply`].
 pub(crate) fn stored_reply(
     tables: &dyn ReadTables,
-    id: &TenantId,
-    request: RequestId,
+    tenant_id: &TenantId,
+    request_id: RequestId,
 ) -> RowsResult<Option<Reply>> {
-    let stored_reply: Option<StoredReply> = read_row(tables, &keys::reply(id, request))?;
+    let stored_reply: Option<StoredReply> = read_row(tables, &keys::reply(tenant_id, request_id))?;
     Ok(stored_reply.map(|row| row.reply))
 }
 
 /// Replaces the stored reply of a waiting `Acquire` once the lock is granted.
 pub(crate) fn replace_reply(
     ctx: &mut Context<'_>,
-    id: &TenantId,
-    request: RequestId,
+    tenant_id: &TenantId,
+    request_id: RequestId,
     reply: &Reply,
 ) -> RowsResult<()> {
-    let key = keys::reply(id, request);
+    let key = keys::reply(tenant_id, request_id);
     let stored_reply: Option<StoredReply> = read_row(ctx.tables, &key)?;
     let Some(stored_reply) = stored_reply else { return Ok(()) };
     ctx.write(key, &StoredReply { reply: reply.clone(), ..stored_reply })

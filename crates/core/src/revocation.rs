@@ -104,7 +104,7 @@ impl Cutoff {
 
     /// Returns whether the cutoff still applies.
     ///
-    /// From [`Level::OF_LASTING_CUTOFFS`] on, it applies as long as its row exists, even beyond
+    /// From feature level [`Level::OF_LASTING_CUTOFFS`], it applies while its row exists, even past
     /// [`CUTOFF_LIFETIME`]. Otherwise a revoked Redis key without an expiry would become valid
     /// again if the sweep were late in removing it.
     fn is_in_force(&self, rows: TenantRows<'_>) -> RowsResult<bool> {
@@ -168,11 +168,11 @@ pub(crate) fn cutoff_mark(
 /// Fails if the underlying store fails.
 pub fn last_logout(
     tables: &dyn ReadTables,
-    id: &ids::TenantId,
+    tenant_id: &ids::TenantId,
     subject: &ids::SubjectId,
 ) -> RowsResult<Option<(Position, UnixMs)>> {
     let subject_only = ids::cutoff_keys(Some(subject), None, None, None);
-    let key = keys::cutoff(id, SUBJECT, subject_only);
+    let key = keys::cutoff(tenant_id, SUBJECT, subject_only);
     let Some(cutoff) = read_row::<Cutoff>(tables, &key)? else { return Ok(None) };
     let has_exceptions = cutoff.spared.to_except() != Except::default();
     if has_exceptions {
@@ -219,8 +219,9 @@ fn revoking_cutoff(
 
     // Tests can enable a deliberate bug here, to prove that they detect it: the cutoff then
     // misses the logins from the 8 log entries before it.
+    let positions_per_log_entry: u64 = 1 << Position::PLACE_BITS;
     let fault_margin =
-        if Fault::LenientCutoff.is_planted() { 8 << Position::PLACE_BITS } else { 0 };
+        if Fault::LenientCutoff.is_planted() { 8 * positions_per_log_entry } else { 0 };
     let is_login_older = login_position.0 + fault_margin < cutoff.position.0;
     if !is_login_older || !cutoff.is_in_force(rows)? || cutoff.spared.spares(roots) {
         return Ok(None);
@@ -237,7 +238,7 @@ pub(crate) fn find_cutoff(
     roots: &Roots<'_>,
 ) -> RowsResult<Option<RevokedBy>> {
     let tenant = rows.tenant;
-    let id = &tenant.id;
+    let tenant_id = &tenant.id;
 
     // `check_cutoff` tests one cutoff row, and keeps the earliest cutoff that revokes the login.
     let mut earliest_cutoff: Option<RevokedBy> = None;
@@ -257,18 +258,20 @@ pub(crate) fn find_cutoff(
     for mask in (0..MASK_COUNT).filter(|mask| has_used_mask(tenant, *mask)) {
         let Some(masked_names) = masked(root_names, mask) else { continue };
         let Some(origin) = roots.origin_for(mask) else { continue };
-        check_cutoff(&keys::cutoff(id, mask, masked_names), origin, RevocationCause::Cutoff)?;
+        check_cutoff(&keys::cutoff(tenant_id, mask, masked_names), origin, RevocationCause::Cutoff)?;
     }
 
     if let Some(grant) = roots.grant {
-        check_cutoff(&keys::grant_cut(id, grant), roots.origin, RevocationCause::Cutoff)?;
+        check_cutoff(&keys::grant_cut(tenant_id, grant), roots.origin, RevocationCause::Cutoff)?;
     }
 
+    // The flag is set once the tenant has used `RequireReauthentication`, and saves a read
+    // otherwise.
     if tenant.reauthentications
         && let Some(subject) = roots.subject
         && let Some(authenticated_at) = roots.authenticated_at
     {
-        let key = keys::reauthentication(id, subject.as_str());
+        let key = keys::reauthentication(tenant_id, subject.as_str());
         check_cutoff(&key, authenticated_at, RevocationCause::Reauthentication)?;
     }
 
@@ -289,20 +292,20 @@ pub(crate) fn find_cutoff_since(
     roots: &Roots<'_>,
     issued_at: UnixMs,
 ) -> RowsResult<Option<RevokedBy>> {
-    let id = rows.id();
+    let tenant_id = rows.id();
     let tenant = rows.tenant;
     let root_names = ids::cutoff_keys(roots.subject, roots.client, roots.device, roots.session);
 
     let mut candidates = Vec::new();
     for mask in (0..MASK_COUNT).filter(|mask| has_used_mask(tenant, *mask)) {
         let Some(masked_names) = masked(root_names, mask) else { continue };
-        candidates.push((keys::cutoff(id, mask, masked_names), RevocationCause::Cutoff));
+        candidates.push((keys::cutoff(tenant_id, mask, masked_names), RevocationCause::Cutoff));
     }
     if let Some(grant) = roots.grant {
-        candidates.push((keys::grant_cut(id, grant), RevocationCause::Cutoff));
+        candidates.push((keys::grant_cut(tenant_id, grant), RevocationCause::Cutoff));
     }
     if let Some(subject) = roots.subject {
-        let key = keys::reauthentication(id, subject.as_str());
+        let key = keys::reauthentication(tenant_id, subject.as_str());
         candidates.push((key, RevocationCause::Reauthentication));
     }
 
@@ -395,7 +398,7 @@ fn write_cutoff(
     command: &RevokeWhere,
     spared: Spared,
 ) -> RowsResult<()> {
-    let id = &tenant.id;
+    let tenant_id = &tenant.id;
     let root_names = command.matching.keys();
     let except = spared.to_except();
     let mask = cutoff_mask(root_names);
@@ -404,19 +407,19 @@ fn write_cutoff(
     // If the tenant has event streams, the feed must list the logins that this cutoff ends. That
     // listing is prepared before the cutoff is written, and finished afterwards.
     let listing = ended::prepare_listing(ctx, tenant, &command.matching, has_exceptions)?;
-    put(ctx, tenant, keys::cutoff(id, mask, root_names), command.reason.as_ref(), spared)?;
+    put(ctx, tenant, keys::cutoff(tenant_id, mask, root_names), command.reason.as_ref(), spared)?;
 
     // Record this cutoff's mask (which kinds of roots it names) in the tenant's row. Checking a
     // login only looks up cutoffs whose masks are recorded there.
     if !has_used_mask(tenant, mask) {
         let cutoff_masks = tenant.cutoff_masks | (1 << mask);
-        tenant::store(ctx, id, &TenantRow { cutoff_masks, ..tenant.row.clone() })?;
+        tenant::store(ctx, tenant_id, &TenantRow { cutoff_masks, ..tenant.row.clone() })?;
     }
 
     let Criteria { subject, client, device, session, .. } = command.matching.clone();
     let no_family = None;
-    ctx.event(id, no_family, EventKind::Cutoff { subject, client, device, session, except });
-    ended::finish_listing(ctx, id, listing)
+    ctx.event(tenant_id, no_family, EventKind::Cutoff { subject, client, device, session, except });
+    ended::finish_listing(ctx, tenant_id, listing)
 }
 
 /// Applies `RequireReauthentication`: immediately revokes the subject's logins whose user
@@ -426,22 +429,22 @@ pub(crate) fn require_reauthentication(
     tenant: &Tenant,
     command: &RequireReauthentication,
 ) -> Outcome {
-    let id = &tenant.id;
+    let tenant_id = &tenant.id;
     command.check()?;
 
-    let key = keys::reauthentication(id, command.subject.as_str());
+    let key = keys::reauthentication(tenant_id, command.subject.as_str());
     let matching = Criteria { subject: Some(command.subject.clone()), ..Criteria::default() };
     let has_exceptions = false;
     let listing = ended::prepare_listing(ctx, tenant, &matching, has_exceptions)?;
     put(ctx, tenant, key, command.reason.as_ref(), Spared::default())?;
 
     if !tenant.reauthentications {
-        tenant::store(ctx, id, &TenantRow { reauthentications: true, ..tenant.row.clone() })?;
+        tenant::store(ctx, tenant_id, &TenantRow { reauthentications: true, ..tenant.row.clone() })?;
     }
 
     let no_family = None;
-    ctx.event(id, no_family, EventKind::Reauthentication { subject: command.subject.clone() });
-    ended::finish_listing(ctx, id, listing)?;
+    ctx.event(tenant_id, no_family, EventKind::Reauthentication { subject: command.subject.clone() });
+    ended::finish_listing(ctx, tenant_id, listing)?;
     // `Cut` is the reply for a cutoff that has been written.
     Ok(Done::Cut)
 }

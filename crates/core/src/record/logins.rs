@@ -17,6 +17,8 @@
 //!                                         and A stays revoked because 10 < whole_tenant
 //! ```
 //!
+//! A record's *roots* are the subject, session, family etc. whose revocation also revokes it.
+//!
 //! The first matching rule classifies a record. A caller can *declare* whether a kind holds logins
 //! (`SetRecordKind`), and *mark* a single record as a login (`PutRecord`).
 //!
@@ -72,8 +74,8 @@ pub(crate) struct TenantCutoffs {
     all_users: Position,
     /// The position of the last revocation of the whole tenant; zero if there was none.
     whole_tenant: Position,
-    /// The position of the second-to-last revocation of the whole tenant. Records that were revoked
-    /// then must not be counted again as matches of the last such revocation, `whole_tenant`.
+    /// The position of the revocation of the whole tenant before `whole_tenant`. Older records are
+    /// attributed to it, so that the later revocation doesn't count them a second time.
     previous: Position,
 }
 
@@ -170,6 +172,7 @@ pub(crate) fn record_cutoff(
             let whole_tenant = old_cutoff.map(|cutoff| cutoff.position).unwrap_or_default();
             TenantCutoffs { all_users: ctx.position, whole_tenant, previous: Position::default() }
         }
+        // Until the first logout of all users, the tenant's cutoff row alone is sufficient.
         None => return Ok(None),
     };
 
@@ -246,13 +249,12 @@ pub(super) fn is_ended_by_restore(
 }
 
 /// Returns a record's roots for a revocation check. The result is marked as exempt from logouts of
-/// all users, unless such a logout came after the position `since` and counted this record as a
-/// login.
+/// all users, unless one came after `logouts_since` and counted this record as a login.
 fn roots_since<'a>(
     rows: TenantRows<'_>,
     kind: &RecordKind,
     row: &'a RecordRow,
-    since: Position,
+    logouts_since: Position,
 ) -> RowsResult<Roots<'a>> {
     let mut roots = row.roots();
     // Older adapters didn't send the position of the authentication. It can't be after the origin.
@@ -270,7 +272,7 @@ fn roots_since<'a>(
     {
         let by_default = is_login_by_default(kind, row);
         let last_logout = declaration(rows, kind)?.last_logout(rows.tenant, by_default);
-        if last_logout <= since {
+        if last_logout <= logouts_since {
             // The record survived the logout, so only revocations of the whole tenant apply. Use
             // the earlier of the last two if it already covered the record.
             let whole_tenant =
@@ -281,6 +283,7 @@ fn roots_since<'a>(
     Ok(roots)
 }
 
+/// Loads the kind's declaration. The default value stands for an undeclared kind.
 fn declaration(rows: TenantRows<'_>, kind: &RecordKind) -> RowsResult<LoginDeclaration> {
     // Don't charge this read to the budget. The row is in memory, and replicas that run older
     // releases, which don't read it, must compute the same cost.
@@ -288,10 +291,12 @@ fn declaration(rows: TenantRows<'_>, kind: &RecordKind) -> RowsResult<LoginDecla
     Ok(row.declaration.unwrap_or_default())
 }
 
+/// Rule 1 of the table in the module documentation.
 fn is_bound_to_login(row: &RecordRow) -> bool {
     row.roots.session.is_some() || row.roots.family.is_some()
 }
 
+/// Rules 3 and 4 of the table in the module documentation.
 fn is_login_by_default(kind: &RecordKind, row: &RecordRow) -> bool {
     let kind = kind.as_str();
     let is_non_login_model = row.roots.subject.is_none()
@@ -311,5 +316,6 @@ fn is_login_by_default(kind: &RecordKind, row: &RecordRow) -> bool {
         || is_non_login_model
         || is_consent
         || is_vault_placeholder;
-    row.login.is_some() || !is_other_data
+    let is_marked_as_login = row.login.is_some();
+    is_marked_as_login || !is_other_data
 }

@@ -14,8 +14,8 @@ use crate::ids::RecordKind;
 const PYTHON_SESSION_KIND: &str = "web/session";
 /// The default kind of the adapter for express-session. Applications may use this name, too.
 const EXPRESS_SESSION_KIND: &str = "session";
-/// The kinds in which only adapters store logins. Up to release 0.3.0, they didn't mark them.
-/// Never change this list, because it decides what a required reauthentication has ended.
+/// The kinds in which Jeton's framework adapters store logins, unmarked up to release 0.3.0. Never
+/// change this list: that would change which records a past `RequireReauthentication` ended.
 const ADAPTER_LOGIN_KINDS: [&str; 4] =
     [PYTHON_SESSION_KIND, "auth-js:session", "oidc:RefreshToken", "oidc:Session"];
 
@@ -44,8 +44,10 @@ pub(crate) fn classify(kind: &RecordKind, row: &RecordRow) -> Option<Ownership> 
     is_login.then_some(if has_owner { Ownership::Owned } else { Ownership::Ownerless })
 }
 
-/// Returns `false` if an encoded record is certainly no login. Doesn't decode the row: a record
-/// with a mark always has the encoding with field counts.
+/// A cheap filter to run before [`classify`]: returns `false` if the record can't be a login.
+///
+/// Only reads the row's first byte, which identifies its encoding. A marked record is always
+/// encoded as [`Form::Counted`].
 pub(crate) fn may_be_login(kind: &RecordKind, encoded_row: &[u8]) -> bool {
     encoded_row.first() == Some(&(Form::Counted as u8)) || has_unmarked_logins(kind)
 }
@@ -54,6 +56,7 @@ pub(super) fn is_adapter_login_kind(kind: &RecordKind) -> bool {
     ADAPTER_LOGIN_KINDS.contains(&kind.as_str())
 }
 
+/// Returns whether a record of this kind can be a login without being marked as one.
 fn has_unmarked_logins(kind: &RecordKind) -> bool {
     is_adapter_login_kind(kind) || kind.as_str() == EXPRESS_SESSION_KIND
 }

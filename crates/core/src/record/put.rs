@@ -27,7 +27,7 @@ use crate::tenant::{Tenant, TenantRows};
 use crate::{limits, session};
 
 pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -> Outcome {
-    let id = &tenant.id;
+    let tenant_id = &tenant.id;
     command.check()?;
     admission::check_authenticated_at(command.authenticated_at, ctx.position)?;
 
@@ -36,7 +36,7 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
 
     let previous_row = loaded.as_ref().and_then(|loaded| loaded.visible_row(ctx.now));
     let keep_after_expiry =
-        kind::settings(ctx.tables, id, &command.kind)?.on_expiry == OnExpiry::Keep;
+        kind::settings(ctx.tables, tenant_id, &command.kind)?.on_expiry == OnExpiry::Keep;
     let ends_at = ends_at(ctx, command.lifetime, command.ends_at)?;
     let mut row = new_row(ctx, previous_row, command, keep_after_expiry, ends_at);
     if let Some(source) = &command.made_from {
@@ -52,7 +52,7 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
     check_not_revoked(ctx.tenant_rows(tenant), &command.kind, &row, loaded.as_ref())?;
 
     let old = loaded.as_ref().map(|loaded| (&loaded.bytes, &loaded.row));
-    let path = RecordPath { id, kind: &command.kind, key: &command.key };
+    let path = RecordPath { id: tenant_id, kind: &command.kind, key: &command.key };
     super::write(ctx, path, old, Some(&row))?;
     history::emit_put(ctx, path, previous_row, &row);
     Ok(Done::RecordPut { version: row.version })
@@ -82,16 +82,17 @@ fn check_not_revoked(
     let tenant = rows.tenant;
     let previous_row = stored.and_then(|stored| stored.visible_row(rows.now));
 
-    // A request that began before a predicate must not write back a login that it has revoked.
-    if let Some(by) = stored.and_then(|stored| stored.row.revoking_predicate(tenant))
-        && row.origin < by.position
+    // If a predicate (a revocation by IP address, for example) has revoked the stored login, a
+    // request that began before that revocation must not write the login back.
+    if let Some(revocation) = stored.and_then(|stored| stored.row.revoking_predicate(tenant))
+        && row.origin < revocation.position
     {
-        return Err(by.refusal().into());
+        return Err(revocation.refusal().into());
     }
 
     let new_roots = logins::new_roots(rows, kind, row, previous_row)?;
-    if let Some(by) = roots::revoked_by(rows, &new_roots)? {
-        return Err(by.refusal().into());
+    if let Some(revocation) = roots::revoked_by(rows, &new_roots)? {
+        return Err(revocation.refusal().into());
     }
 
     // After a restore, also refuse a new record that derives from a code or authentication from
@@ -113,6 +114,8 @@ fn check_replaceable(
     ctx: &Context<'_>,
     command: &PutRecord,
 ) -> Result<(), Refusal> {
+    // With `created`, the caller targets the record that was created at that log position, and not
+    // a later record under the same key.
     if command.created.is_some()
         && !loaded.is_some_and(|record| record.matches_creation(command.created))
     {
@@ -124,8 +127,8 @@ fn check_replaceable(
     {
         return Err(Refusal::Already { at, family: row.family });
     }
-    if let Some(by) = loaded.and_then(|loaded| loaded.active_suspension(ctx.now)) {
-        return Err(Refusal::Suspended(by.clone()));
+    if let Some(suspension) = loaded.and_then(|loaded| loaded.active_suspension(ctx.now)) {
+        return Err(Refusal::Suspended(suspension.clone()));
     }
 
     let Some(row) = loaded.and_then(|loaded| loaded.visible_row(ctx.now)) else {
@@ -183,18 +186,18 @@ fn inherit_from_source(
 ) -> Result<(), Error> {
     // If the source's kind limits failed lookups, accept only a consumed source. Otherwise callers
     // could use this command to guess keys without being counted.
-    let counts_misses = kind::settings(ctx.tables, &tenant.id, &source.kind)?.attempts.is_some();
+    let limits_failed_lookups = kind::settings(ctx.tables, &tenant.id, &source.kind)?.attempts.is_some();
     let loaded = super::load(ctx.tenant_rows(tenant), &source.kind, &source.key)?;
     let is_usable = |record: &LoadedRecord| {
-        record.tombstone().is_some() || !counts_misses && record.is_unexpired(ctx.now)
+        record.tombstone().is_some() || !limits_failed_lookups && record.is_unexpired(ctx.now)
     };
     let source_kind = &source.kind;
     let Some(LoadedRecord { row: source, .. }) = loaded.filter(is_usable) else {
         return Err(Refusal::NotFound.into());
     };
 
-    if let Some(by) = super::revoked_by(ctx.tenant_rows(tenant), source_kind, &source)? {
-        return Err(by.refusal().into());
+    if let Some(revocation) = super::revoked_by(ctx.tenant_rows(tenant), source_kind, &source)? {
+        return Err(revocation.refusal().into());
     }
 
     row.origin = row.origin.min(source.origin);
@@ -204,6 +207,7 @@ fn inherit_from_source(
     Ok(())
 }
 
+/// Builds the row to write. `previous` is the active record that it replaces, if any.
 fn new_row(
     ctx: &Context<'_>,
     previous: Option<&RecordRow>,

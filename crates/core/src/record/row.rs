@@ -52,6 +52,7 @@ pub(crate) struct RecordRow {
     /// The record's origin: a cutoff only revokes the record if the cutoff has a later position.
     /// The origin is never after `created`.
     pub(crate) origin: Position,
+    /// The log position at which the user authenticated, if known.
     pub(crate) authenticated_at: Option<Position>,
     pub(crate) expires_at: Option<UnixMs>,
     /// Whether reads still return the record after it has expired.
@@ -64,6 +65,8 @@ pub(crate) struct RecordRow {
     #[serde(rename = "rooted")]
     pub(crate) last_write: Position,
     /// The family that the record belongs to, or that was created from the record.
+    ///
+    /// Unlike `roots.family`, revoking this family does not revoke the record.
     pub(crate) family: Option<FamilyId>,
     /// The record's preconditions, sorted by name.
     pub(crate) preconditions: Vec<Precondition>,
@@ -102,7 +105,8 @@ pub(crate) struct LoginMark {
     pub(crate) ip: Option<Arc<str>>,
     /// Whether the record is a session in which no user is logged in.
     pub(crate) anonymous: bool,
-    /// The predicate that has revoked the record, once its sweep has visited the record.
+    /// The predicate (a revocation by IP address, for example) that has revoked the record. Only
+    /// set once the predicate's background sweep has reached the record.
     pub(crate) revoked: Option<RevokedBy>,
 }
 
@@ -214,9 +218,9 @@ impl RecordRow {
             let idle_end = now.plus(span);
             self.expires_at =
                 Some(self.absolute_expiry.map_or(idle_end, |limit| idle_end.min(limit)));
-            let is_cut_short = self.expires_at == self.absolute_expiry;
+            let is_capped = self.expires_at == self.absolute_expiry;
             self.renewed_at =
-                (is_cut_short && level >= Level::OF_EXACT_CLOCK_CORRECTION).then_some(now);
+                (is_capped && level >= Level::OF_EXACT_CLOCK_CORRECTION).then_some(now);
         }
     }
 
@@ -275,23 +279,23 @@ impl RecordRow {
     /// Returns the keys of the record's entries in all indexes except the subject index.
     pub(crate) fn entries(
         &self,
-        id: &TenantId,
+        tenant_id: &TenantId,
         kind: &RecordKind,
         key: &KeyDigest,
     ) -> Vec<Vec<u8>> {
         let index = self.index.iter();
         let mut entries: Vec<_> =
-            index.map(|index| keys::record::index_entry(id, kind, &index.digest, key)).collect();
+            index.map(|index| keys::record::index_entry(tenant_id, kind, &index.digest, key)).collect();
 
         if let Some(at) = self.reclaimable_at() {
-            entries.push(keys::expiry(at, &keys::record(id, kind, key)));
+            entries.push(keys::expiry(at, &keys::record(tenant_id, kind, key)));
         }
 
         if let Some(at) = self.expires_at
             && self.keep
             && self.consumed_at.is_none()
         {
-            entries.push(keys::record::collectable_entry(id, kind, at, key));
+            entries.push(keys::record::collectable_entry(tenant_id, kind, at, key));
         }
 
         entries

@@ -35,12 +35,12 @@ pub(crate) fn seen_once(ctx: &mut Context<'_>, tenant: &Tenant, command: &SeenOn
     }
 
     let key = keys::seen(&tenant.id, &command.kind, &command.issuer, &command.key);
-    let old = ctx.tables.get(&key)?;
-    let stored: Option<Seen> = old.as_ref().map(|row| decode_row(row)).transpose()?;
+    let old_bytes = ctx.tables.get(&key)?;
+    let stored: Option<Seen> = old_bytes.as_ref().map(|row| decode_row(row)).transpose()?;
     let stored_expiry = stored.map_or(UnixMs(0), |seen| seen.expires_at);
     if expires_at > stored_expiry {
         // If a replay claims a later expiry, the proof is remembered until then.
-        expiry::put(ctx, key, old.as_ref(), &Seen { expires_at }, expires_at)?;
+        expiry::put(ctx, key, old_bytes.as_ref(), &Seen { expires_at }, expires_at)?;
     }
 
     if ctx.now < stored_expiry || may_predate_restore(tenant, command, ctx.now) {
@@ -63,5 +63,6 @@ fn may_predate_restore(tenant: &Tenant, proof: &SeenOnce, now: UnixMs) -> bool {
     let issued_at = proof.issued_at.filter(|issued_at| *issued_at <= now.plus(PROOF_SKEW));
     let is_issued_after_restore =
         issued_at.is_some_and(|issued_at| issued_at > last_restore.at.plus(PROOF_SKEW));
+    // The restore chose `proofs_until` as the latest expiry of the proofs that it may have lost.
     !is_issued_after_restore && proof.expires_at <= last_restore.proofs_until
 }

@@ -28,22 +28,23 @@ const VICTIM_RETENTION: DurationMs = DurationMs::from_secs(30 * 24 * 60 * 60);
 /// [`TablesError`] if the rows can't be read.
 pub fn theft_victim(
     tables: &dyn ReadTables,
-    id: &TenantId,
+    tenant_id: &TenantId,
     login: FamilyId,
 ) -> Result<Option<SubjectId>, TablesError> {
-    let key = keys::record(id, VICTIM_KIND, &KeyDigest(login.0));
+    let key = keys::record(tenant_id, VICTIM_KIND, &KeyDigest(login.0));
     Ok(read_row::<RecordRow>(tables, &key)?.and_then(|row| row.roots.subject))
 }
 
-/// Describes a reported reuse from `origin`, of a login with this device and address. The cluster
-/// doesn't know the token, so its age and generation are unknown.
+/// Describes a reported token reuse by comparing the presenter (`origin`) with the `device` and
+/// `ip` stored for the login. The cluster never saw the token, so its age and generation are
+/// unknown.
 pub(crate) fn describe(origin: &Origin, device: Option<&DeviceId>, ip: Option<&str>) -> Reuse {
     Reuse {
         class: ReuseClass::Ancestor,
         age: None,
         generation_gap: 0,
-        same_device: origin.device.as_ref().zip(device).map(|(seen, own)| seen == own),
-        same_ip: origin.ip.as_deref().zip(ip).map(|(seen, own)| seen == own),
+        same_device: origin.device.as_ref().zip(device).map(|(presented, stored)| presented == stored),
+        same_ip: origin.ip.as_deref().zip(ip).map(|(presented, stored)| presented == stored),
         revoked: true,
     }
 }
@@ -57,24 +58,26 @@ pub(super) fn report(
 ) -> RowsResult<()> {
     let reason = None;
     let revocation = ctx.revocation(RevocationCause::Reuse, reason);
-    let end = history::new_event(ctx, path, row, LoginEventKind::Revoked(revocation));
-    let reuse = describe(origin, end.device.as_ref(), end.ip.as_deref());
+    let revoked_event = history::new_event(ctx, path, row, LoginEventKind::Revoked(revocation));
+    let reuse = describe(origin, revoked_event.device.as_ref(), revoked_event.ip.as_deref());
     let no_family = None;
     ctx.event(path.id, no_family, EventKind::Reuse(reuse.clone()));
 
     let Some(subject) = &row.roots.subject else { return Ok(()) };
-    store_victim(ctx, path.id, end.family, subject)?;
-    let theft = LoginEvent {
+    store_victim(ctx, path.id, revoked_event.family, subject)?;
+    let reuse_event = LoginEvent {
         device: origin.device.clone(),
         ip: origin.ip.clone(),
         kind: LoginEventKind::Reused(reuse),
-        ..end.clone()
+        ..revoked_event.clone()
     };
-    ctx.replies.login(path.id, subject, theft);
-    ctx.replies.login(path.id, subject, end);
+    ctx.replies.login(path.id, subject, reuse_event);
+    ctx.replies.login(path.id, subject, revoked_event);
     Ok(())
 }
 
+/// Writes the tombstone in which [`theft_victim`] finds `subject`. `login` is the id under which
+/// the login history lists the stolen record. It has the type of a family id, but names no family.
 fn store_victim(
     ctx: &mut Context<'_>,
     id: &TenantId,

@@ -28,14 +28,15 @@ pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRec
     command.check()?;
 
     let loaded = super::load(ctx.tenant_rows(tenant), &command.kind, &command.key)?;
+    // If the caller gave the record's creation position, ignore other records under the same key.
     let loaded = loaded.filter(|loaded| loaded.matches_creation(command.created));
     if let Some(row) = loaded.as_ref().and_then(LoadedRecord::tombstone)
         && let Some(at) = row.consumed_at
     {
         return Err(Refusal::Already { at, family: row.family }.into());
     }
-    if let Some(by) = loaded.as_ref().and_then(|loaded| loaded.active_suspension(ctx.now)) {
-        return Err(Refusal::Suspended(by.clone()).into());
+    if let Some(suspension) = loaded.as_ref().and_then(|loaded| loaded.active_suspension(ctx.now)) {
+        return Err(Refusal::Suspended(suspension.clone()).into());
     }
     let Some(loaded) = loaded.filter(|loaded| loaded.visible_row(ctx.now).is_some()) else {
         return Err(Refusal::NotFound.into());

@@ -1,7 +1,7 @@
 //! Queries for records: by key, the newest with an index key, or a page of those with an index key.
 //!
 //! An *index key* is an additional key, which many records may share. [`crate::read`] calls these
-//! functions for the API's reads. A query stops once its work budget is spent (`is_spent`).
+//! functions for the API's reads. A query stops once its work budget is exhausted.
 
 use super::RecordRow;
 use crate::error::Error;
@@ -65,10 +65,10 @@ pub(crate) fn newest(
     read_record: RecordReader,
 ) -> Result<Option<RecordView>, Error> {
     let (from, to) = keys::range(keys::record::index_prefix(rows.id(), kind, index));
-    let max = limits::NEWEST_RECORDS_MAX;
-    let entries = rows.tables.scan(&from, &to, max + 1)?;
-    if entries.len() > max {
-        return Err(Refusal::limit("NEWEST_RECORDS_MAX", max).into());
+    let records_max = limits::NEWEST_RECORDS_MAX;
+    let entries = rows.tables.scan(&from, &to, records_max + 1)?;
+    if entries.len() > records_max {
+        return Err(Refusal::limit("NEWEST_RECORDS_MAX", records_max).into());
     }
 
     let mut newest: Option<RecordView> = None;
@@ -103,17 +103,17 @@ pub(crate) fn page(
     }
 
     let mut page = RecordPage::default();
-    let mut bytes = 0;
+    let mut value_bytes = 0;
     let mut scanned_count = 0;
-    let mut pages = PagedScan::new((from, to), rows_max.clamp(1, limits::FIND_ROWS_MAX));
-    while let Some(entries) = pages.next(rows.tables)? {
+    let mut index_scan = PagedScan::new((from, to), rows_max.clamp(1, limits::FIND_ROWS_MAX));
+    while let Some(entries) = index_scan.next(rows.tables)? {
         for (entry, _) in &entries {
             let Some(key) = keys::record::indexed_key(entry) else { continue };
             scanned_count += 1;
             if let Some(record) = read_record(rows, kind, &key)? {
-                bytes += record.value.len();
+                value_bytes += record.value.len();
                 // The cursor has not passed this record yet, so the next page begins with it.
-                if bytes > limits::PAGE_BYTES_MAX && !page.records.is_empty() {
+                if value_bytes > limits::PAGE_BYTES_MAX && !page.records.is_empty() {
                     return Ok(page);
                 }
                 page.records.push(record);

@@ -8,6 +8,9 @@ use crate::command::{AnyCommand, EndChange, EndWhen, NewEnd, RedisError};
 use crate::ids::UnixMs;
 use crate::reply::RedisAnswer;
 
+const TTL_NO_KEY: i64 = -2;
+const TTL_NO_EXPIRY: i64 = -1;
+
 /// Returns whether the condition `when` allows the new expiry to replace the old expiry.
 pub(super) fn should_replace_expiry(when: EndWhen, old: Option<UnixMs>, new: UnixMs) -> bool {
     match when {
@@ -21,62 +24,63 @@ pub(super) fn should_replace_expiry(when: EndWhen, old: Option<UnixMs>, new: Uni
 }
 
 impl RunnableCommand for AnyCommand {
-    fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
+    fn run(&self, draft: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
+            // `EXISTS`: a key that is listed twice counts twice.
             Self::Count { names } => {
                 let mut count = 0;
                 for name in names {
-                    count += usize::from(keys.get(name)?.is_some());
+                    count += usize::from(draft.get(name)?.is_some());
                 }
                 RedisAnswer::count(count)
             }
             Self::Delete { names } => {
                 // Validate all names first, so that a refused command deletes nothing.
                 let value_bytes = 0;
-                names.iter().try_for_each(|name| keys.check_sizes(name, value_bytes))?;
+                names.iter().try_for_each(|name| draft.check_sizes(name, value_bytes))?;
                 let mut count = 0;
                 for name in names {
-                    count += usize::from(keys.delete(name)?);
+                    count += usize::from(draft.delete(name)?);
                 }
                 RedisAnswer::count(count)
             }
             Self::Type { name } => {
-                let kind = keys.get(name)?.map_or("none", |key| key.value.kind().name());
+                let kind = draft.get(name)?.map_or("none", |key| key.value.kind().name());
                 RedisAnswer::Word(kind.into())
             }
             Self::TimeLeft { name, in_seconds } => {
-                let now = keys.now;
-                expiry_reply(keys, name, |end| in_reply_unit(end.since(now).0, *in_seconds))?
+                let now = draft.now;
+                expiry_reply(draft, name, |end| in_reply_unit(end.since(now).0, *in_seconds))?
             }
             Self::EndTime { name, in_seconds } => {
-                expiry_reply(keys, name, |end| in_reply_unit(end.0, *in_seconds))?
+                expiry_reply(draft, name, |end| in_reply_unit(end.0, *in_seconds))?
             }
-            Self::SetEnd { name, end, when } => expire(keys, name, *end, *when)?,
+            Self::SetEnd { name, end, when } => expire(draft, name, *end, *when)?,
             Self::Persist { name } => {
-                let has_expiry = keys.get(name)?.is_some_and(|key| key.end.is_some());
+                let has_expiry = draft.get(name)?.is_some_and(|key| key.end.is_some());
                 if !has_expiry {
                     return Ok(false.into());
                 }
-                keys.set_expiry(name, EndChange::Remove)?.into()
+                draft.set_expiry(name, EndChange::Remove)?.into()
             }
-            Self::Rename { from, to, only_new } => rename(keys, from, to, *only_new)?,
+            Self::Rename { from, to, only_new } => rename(draft, from, to, *only_new)?,
             Self::Copy { from, to, replace } => {
                 let should_copy =
-                    keys.get(from)?.is_some() && (*replace || keys.get(to)?.is_none());
-                if should_copy && let Some(key) = keys.copy(from)? {
-                    keys.put(to, key)?;
+                    draft.get(from)?.is_some() && (*replace || draft.get(to)?.is_none());
+                if should_copy && let Some(key) = draft.copy(from)? {
+                    draft.put(to, key)?;
                 }
                 should_copy.into()
             }
             Self::Publish { message, receivers } => {
-                RedisAnswer::count(*receivers as usize + keys.publish(message)?)
+                RedisAnswer::count(*receivers as usize + draft.publish(message)?)
             }
             Self::Adopt { name, since } => {
-                keys.adopt(name, *since)?;
+                draft.adopt(name, *since)?;
                 RedisAnswer::Ok
             }
             Self::Flush { all } => {
-                keys.flush(*all);
+                draft.flush(*all);
                 RedisAnswer::Ok
             }
         })
@@ -84,38 +88,38 @@ impl RunnableCommand for AnyCommand {
 }
 
 /// Runs `EXPIRE` and its variants.
-fn expire(keys: &mut Draft<'_>, name: &Bytes, end: NewEnd, when: EndWhen) -> CommandResult {
+fn expire(draft: &mut Draft<'_>, name: &Bytes, end: NewEnd, when: EndWhen) -> CommandResult {
     // An expiry in the past also deletes a key that only appears missing, because it has expired or
     // its owner is suspended.
-    keys.delete_hidden_if_expiring(name, EndChange::Set(end))?;
-    let Some(key) = keys.get(name)? else { return Ok(false.into()) };
+    draft.delete_hidden_if_expiring(name, EndChange::Set(end))?;
+    let Some(key) = draft.get(name)? else { return Ok(false.into()) };
 
     let old_end = key.end;
     let old_expiry = old_end.map(|end| end.at);
     let change = EndChange::Set(end);
-    let new_expiry = keys.resolve_expiry(change, old_end).map_or(UnixMs(0), |end| end.at);
+    let new_expiry = draft.resolve_expiry(change, old_end).map_or(UnixMs(0), |end| end.at);
     if !should_replace_expiry(when, old_expiry, new_expiry) {
         return Ok(false.into());
     }
-    Ok(keys.set_expiry(name, change)?.into())
+    Ok(draft.set_expiry(name, change)?.into())
 }
 
 /// Runs `RENAME`, or `RENAMENX` if `only_new` is set.
-fn rename(keys: &mut Draft<'_>, from: &Bytes, to: &Bytes, only_new: bool) -> CommandResult {
-    if keys.get(from)?.is_none() {
+fn rename(draft: &mut Draft<'_>, from: &Bytes, to: &Bytes, only_new: bool) -> CommandResult {
+    if draft.get(from)?.is_none() {
         // A suspended session needs a different error. Spring Session ignores "no such key", and
         // would assume that the session's old name is gone.
-        keys.refuse_if_suspended(from)?;
+        draft.refuse_if_suspended(from)?;
         return Err(RedisError::NoSuchKey.into());
     }
-    if keys.get(to)?.is_some() && only_new {
+    if draft.get(to)?.is_some() && only_new {
         return Ok(false.into());
     }
 
     if from != to {
-        let removed_key = keys.take(from)?;
+        let removed_key = draft.take(from)?;
         if let Some(key) = removed_key {
-            keys.put(to, key)?;
+            draft.put(to, key)?;
         }
     }
     Ok(if only_new { true.into() } else { RedisAnswer::Ok })
@@ -124,12 +128,12 @@ fn rename(keys: &mut Draft<'_>, from: &Bytes, to: &Bytes, only_new: bool) -> Com
 /// Builds the reply to commands such as `TTL`: the result of calling `convert` on the key's expiry
 /// time, -2 if the key is missing, or -1 if the key never expires.
 fn expiry_reply(
-    keys: &mut Draft<'_>,
+    draft: &mut Draft<'_>,
     name: &Bytes,
     convert: impl FnOnce(UnixMs) -> u64,
 ) -> CommandResult {
-    let Some(key) = keys.get(name)? else { return Ok(RedisAnswer::Int(-2)) };
-    Ok(RedisAnswer::Int(key.end.map_or(-1, |end| convert(end.at) as i64)))
+    let Some(key) = draft.get(name)? else { return Ok(RedisAnswer::Int(TTL_NO_KEY)) };
+    Ok(RedisAnswer::Int(key.end.map_or(TTL_NO_EXPIRY, |end| convert(end.at) as i64)))
 }
 
 /// Returns the milliseconds unchanged, or rounded to the nearest second, as Redis does.

@@ -25,6 +25,7 @@ pub(crate) fn run(
     request: RequestName,
     command: &RunKeys,
 ) -> Outcome {
+    // The cluster's feature level must support every Redis command in the batch.
     if ctx.level < command.level() {
         let problem = "is new, and not every member knows it yet: upgrade all of them first";
         return Err(Refusal::invalid("operation", problem).into());
@@ -44,7 +45,7 @@ pub(crate) fn run(
 
     let mut work = Work::NONE;
     let plan_result = plan_changes(ctx, rows, command, &mut work);
-    let outcome = match plan_result {
+    let batch_result = match plan_result {
         Ok(PlannedBatch { replies, flushed, changes, notices }) => {
             match flushed {
                 Some(FlushScope::AllDatabases) => flush::begin_all(ctx, &tenant.id)?,
@@ -71,9 +72,9 @@ pub(crate) fn run(
     };
 
     charge_for_draft(ctx.tables, work);
-    match outcome.refused {
+    match batch_result.refused {
         Some(RedisError::TooCostly) => Err(Refusal::too_costly().into()),
-        _ => Ok(Done::KeysRan(Box::new(outcome))),
+        _ => Ok(Done::KeysRan(Box::new(batch_result))),
     }
 }
 
@@ -129,11 +130,12 @@ fn plan_changes(
             if budget.is_spent() {
                 return Err(RedisError::TooCostly.into());
             }
-            // The batch's reads or replies are too large.
+            // The batch's reads or replies are too large. Return no replies, and change nothing.
             return Ok(PlannedBatch::default());
         }
 
         let notices = std::mem::take(&mut draft.notices);
+        // At older feature levels, the log entry lists the owners instead of rules to find them.
         if ctx.level < Level::OF_OWNER_RULES {
             draft.assign_owners(&command.owners);
             let (flushed, keys) = draft.into_changes();

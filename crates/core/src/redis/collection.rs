@@ -8,7 +8,7 @@
 //! | type | `members`, by name | `ordered`, by `order` and then by name |
 //! |---|---|---|
 //! | set | name | – |
-//! | list | value; no name, so it stays where it is put | – |
+//! | list | value only; elements are addressed by index | – |
 //! | sorted set | name, and the score as `number` | the score as `order` |
 //! | hash | name, value and expiry as `number` | the expiry, and its write's position as `number` |
 //!
@@ -67,10 +67,13 @@ pub(super) fn decode_score(order: u64) -> f64 {
     f64::from_bits(if order & SIGN_BIT == 0 { !order } else { order ^ SIGN_BIT })
 }
 
+/// Returns the 32-bit digest by which a paged collection sorts its members.
 fn name_digest(name: &[u8]) -> u64 {
     u64::from(bytes_digest(name) as u32)
 }
 
+/// Returns a member's size for size limits: its strings, plus a fixed overhead per element. A hash
+/// field's value and a sorted set's score each count as a second element.
 fn member_bytes(kind: KeyType, member: &Member) -> usize {
     let elements_per_member = if matches!(kind, KeyType::Hash | KeyType::Sorted) { 2 } else { 1 };
     member.name.len() + member.value.len() + elements_per_member * KEY_ELEMENT_BYTES
@@ -169,10 +172,12 @@ impl Collection {
     }
 
     /// Returns whether the collection can be stored inline in its key's row.
+    ///
+    /// A collection never moves back from pages, and the inline form can't store field expiries.
     pub(super) fn fits_inline(&self) -> bool {
-        let fits_inline =
+        let is_small =
             self.members.len() <= INLINE_MEMBERS_MAX && self.bytes <= INLINE_BYTES_MAX;
-        fits_inline && self.origin.is_none() && self.field_ends.is_none()
+        is_small && self.origin.is_none() && self.field_ends.is_none()
     }
 
     /// Estimates how many bytes are written when the collection is stored. Changes to existing

@@ -17,8 +17,10 @@ type Scores = BTreeMap<Bytes, f64>;
 
 /// A set or sorted set that is an input of a union, intersection or difference.
 struct Operand<'a> {
+    /// The Redis key that holds the set.
     name: &'a Bytes,
     kind: KeyType,
+    /// The factor for this set's scores, from the `WEIGHTS` option.
     weight: f64,
     len: usize,
 }
@@ -47,7 +49,7 @@ fn aggregate_scores(aggregate: Aggregate, left: f64, right: f64) -> f64 {
 /// Computes the union, intersection or difference of unsorted sets. The result has the same type as
 /// for sorted sets, but callers must ignore its scores.
 pub(super) fn combine_sets(
-    keys: &mut Draft<'_>,
+    draft: &mut Draft<'_>,
     names: &[Bytes],
     operation: Combination,
 ) -> Result<Scores, CommandAbort> {
@@ -59,28 +61,28 @@ pub(super) fn combine_sets(
     let mut operands = Vec::new();
     let kind = KeyType::Set;
     for name in names.first().into_iter().chain(other_names) {
-        operands.push(Operand { name, kind, weight: 1.0, len: keys.members(name, kind)?.len()? });
+        operands.push(Operand { name, kind, weight: 1.0, len: draft.members(name, kind)?.len()? });
     }
-    combine(keys, operands, operation, Aggregate::Min)
+    combine(draft, operands, operation, Aggregate::Min)
 }
 
 /// Combines sorted sets, and sets whose members count with a score of 1.
 pub(super) fn combine_sorted_sets(
     combination: &SortedCombination,
-    keys: &mut Draft<'_>,
+    draft: &mut Draft<'_>,
 ) -> Result<Scores, CommandAbort> {
     let mut operands = Vec::new();
     for (name, weight) in &combination.weighted {
-        let is_set = keys.get(name)?.is_some_and(|key| key.value.kind() == KeyType::Set);
+        let is_set = draft.get(name)?.is_some_and(|key| key.value.kind() == KeyType::Set);
         let kind = if is_set { KeyType::Set } else { KeyType::Sorted };
-        let len = keys.members(name, kind)?.len()?;
+        let len = draft.members(name, kind)?.len()?;
         operands.push(Operand { name, kind, weight: *weight, len });
     }
-    combine(keys, operands, combination.how, combination.aggregate)
+    combine(draft, operands, combination.how, combination.aggregate)
 }
 
 fn combine(
-    keys: &mut Draft<'_>,
+    draft: &mut Draft<'_>,
     mut operands: Vec<Operand<'_>>,
     operation: Combination,
     aggregate: Aggregate,
@@ -93,14 +95,14 @@ fn combine(
 
     let mut scores = Scores::new();
     for (index, operand) in operands.iter().enumerate() {
-        let set = keys.members(operand.name, operand.kind)?;
+        let set = draft.members(operand.name, operand.kind)?;
         if index == 0 || operation == Combination::Union {
             // Add all members of this set to the result.
             for member in set.all()? {
                 let entry = scores.entry(member.name.clone());
                 let score = operand.score(member);
                 entry
-                    .and_modify(|old| *old = aggregate_scores(aggregate, *old, score))
+                    .and_modify(|score_so_far| *score_so_far = aggregate_scores(aggregate, *score_so_far, score))
                     .or_insert(score);
             }
         } else if operation == Combination::Difference && operand.len < scores.len() {
@@ -127,13 +129,13 @@ fn filter_by_lookup(
 ) -> Result<Scores, CommandAbort> {
     let mut retained_members = Vec::new();
     let is_intersection = operation == Combination::Intersection;
-    for (name, old) in scores {
+    for (name, score_so_far) in scores {
         match set.get(&name)? {
             Some(member) if is_intersection => {
-                let score = aggregate_scores(aggregate, old, operand.score(member));
+                let score = aggregate_scores(aggregate, score_so_far, operand.score(member));
                 retained_members.push((name, score));
             }
-            None if !is_intersection => retained_members.push((name, old)),
+            None if !is_intersection => retained_members.push((name, score_so_far)),
             _ => {}
         }
     }

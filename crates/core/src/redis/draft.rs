@@ -110,6 +110,7 @@ pub(super) enum FlushScope {
 pub struct Draft<'a> {
     source: Box<dyn KeySource + 'a>,
     pub(super) now: UnixMs,
+    /// The log position of the entry that is being applied, if any.
     pub(super) position: Position,
     cached_keys: BTreeMap<Bytes, CachedKey>,
     /// The widest flush among the commands, if any.
@@ -117,6 +118,7 @@ pub struct Draft<'a> {
     /// Bytes of the values that were read.
     bytes_read: usize,
     budget: Budget,
+    /// The cluster's feature level, which decides which commands and limits apply.
     level: Level,
     /// The notifications to send to subscribers if the changes are written.
     pub(super) notices: Vec<KeyNotice>,
@@ -165,8 +167,8 @@ pub(super) type CommandResult = Result<RedisAnswer, CommandAbort>;
 
 /// A group of Redis commands that can run on a draft.
 pub(super) trait RunnableCommand {
-    /// Runs the command on the draft `keys`, and returns its reply.
-    fn run(&self, keys: &mut Draft<'_>) -> CommandResult;
+    /// Runs the command on the draft and returns its reply.
+    fn run(&self, draft: &mut Draft<'_>) -> CommandResult;
 }
 
 impl From<CommandAbort> for Error {
@@ -215,7 +217,7 @@ impl<'a> Draft<'a> {
         Self { budget: Budget::new(max), ..self }
     }
 
-    /// Makes the draft follow the rules of `level` instead of the newest level.
+    /// Makes the draft follow the rules of the feature level `level` instead of the newest one.
     #[must_use]
     pub fn at_level(self, level: Level) -> Self {
         Self { level, ..self }
@@ -296,16 +298,18 @@ impl<'a> Draft<'a> {
         soft_limit: Work,
     ) -> RowsResult<BatchResult> {
         let mut replies = Vec::with_capacity(commands.len());
-        let mut bytes = 0;
+        let mut reply_bytes = 0;
         for command in commands {
             if self.budget.spent() + self.search_cost.unwrap_or_default() > soft_limit {
                 break;
             }
 
             let reply = self.run(command)?;
-            bytes += reply.estimated_size();
+            reply_bytes += reply.estimated_size();
+            // If the first command alone exceeds the read limit, that error is its reply. A later
+            // command gets no reply instead, because it may succeed in a batch of its own.
             let exceeds_limits = self.budget.is_spent()
-                || bytes > limits::KEY_ANSWER_BYTES_MAX
+                || reply_bytes > limits::KEY_ANSWER_BYTES_MAX
                 || !replies.is_empty() && self.exceeds_limits(&reply);
             if exceeds_limits {
                 return Ok(BatchResult { replies, exceeded_limit: true });
@@ -424,8 +428,8 @@ impl<'a> Draft<'a> {
         let elements = key.value.element_count();
         // If the key belongs to a user, also charge for reading two rows: that user's
         // cutoff and suspension.
-        let roots_cost = Work::rows(if key.owner.is_some() { 2 } else { 0 });
-        self.budget.spend(roots_cost + Work::read(bytes) + Work::built(elements));
+        let owner_check_cost = Work::rows(if key.owner.is_some() { 2 } else { 0 });
+        self.budget.spend(owner_check_cost + Work::read(bytes) + Work::built(elements));
 
         cached.has_expired = key.ends_at().is_some_and(|end| end <= self.now);
         cached.owner = key.owner.clone().map(|owner| (owner, state));
@@ -629,8 +633,8 @@ impl<'a> Draft<'a> {
     }
 
     /// Deletes all keys of the database, or of all databases.
-    pub(super) fn flush(&mut self, all: bool) {
-        if all {
+    pub(super) fn flush(&mut self, all_databases: bool) {
+        if all_databases {
             self.flushed = Some(FlushScope::AllDatabases);
         } else if self.flushed.is_none() {
             self.flushed = Some(FlushScope::Database);
@@ -670,7 +674,7 @@ impl<'a> Draft<'a> {
         owned_paged_keys.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Assigns the given owners to changed keys. Used at levels that predate owner rules.
+    /// Assigns the given owners to changed keys. Used at feature levels that predate owner rules.
     pub(super) fn assign_owners(&mut self, owners: &[(Bytes, SubjectId)]) {
         for (name, subject) in owners {
             let Some(cached) = self.cached_keys.get_mut(name) else { continue };

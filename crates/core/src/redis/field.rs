@@ -23,17 +23,19 @@ const DELETED_REPLY: RedisAnswer = RedisAnswer::Int(2);
 #[derive(Clone, Copy, PartialEq)]
 enum FieldChange {
     Keep,
+    /// Remove the expiry.
     Persist,
+    /// Set this expiry. Also holds the log position of the command that sets it.
     ExpireAt(KeyEnd, Position),
     /// Delete the field, because its new expiry has already passed.
     Delete,
 }
 
 impl FieldChange {
-    fn new(keys: &Draft<'_>, change: EndChange) -> Self {
-        match keys.resolve_expiry(change, None) {
-            Some(end) if end.at <= keys.now => Self::Delete,
-            Some(end) => Self::ExpireAt(end, keys.position),
+    fn new(draft: &Draft<'_>, change: EndChange) -> Self {
+        match draft.resolve_expiry(change, None) {
+            Some(end) if end.at <= draft.now => Self::Delete,
+            Some(end) => Self::ExpireAt(end, draft.position),
             None if change == EndChange::Keep => Self::Keep,
             None => Self::Persist,
         }
@@ -45,36 +47,36 @@ impl FieldChange {
         match self {
             Self::Keep => hash.put(field),
             Self::Persist => hash.put(Member { number: 0, ..field }),
-            Self::ExpireAt(end, set) => hash.put_field((field.name, field.value), end, set),
+            Self::ExpireAt(end, write_position) => hash.put_field((field.name, field.value), end, write_position),
             Self::Delete => hash.remove(&field.name),
         }
     }
 
     /// Applies the change to `fields` of the hash `name`, and returns one reply per field. For an
     /// existing field, `decide` returns whether to change it and what to reply. A missing field
-    /// gets the reply `absent`.
+    /// gets the reply `missing_reply`.
     fn apply(
         self,
-        keys: &mut Draft<'_>,
+        draft: &mut Draft<'_>,
         name: &Bytes,
         fields: &[Bytes],
-        absent: &RedisAnswer,
+        missing_reply: &RedisAnswer,
         decide: impl Fn(&Member) -> (bool, RedisAnswer),
     ) -> CommandResult {
         // Return early for a missing key, because `edit` would remove the row of an expired key.
         // Only a command that deletes fields may do that.
-        if self != Self::Delete && keys.get(name)?.is_none() {
-            return reply_for_each(fields, |_| Ok(absent.clone()));
+        if self != Self::Delete && draft.get(name)?.is_none() {
+            return reply_for_each(fields, |_| Ok(missing_reply.clone()));
         }
 
-        keys.edit(name, Hash, [], |hash| {
+        draft.edit(name, Hash, [], |hash| {
             reply_for_each(fields, |field_name| {
                 let Some(field) = hash.get(field_name)?.cloned() else {
                     // Also delete a field that appears missing: it may be expired but still stored.
                     if self == Self::Delete {
                         hash.remove(field_name)?;
                     }
-                    return Ok(absent.clone());
+                    return Ok(missing_reply.clone());
                 };
 
                 let (should_change, reply) = decide(&field);
@@ -111,53 +113,53 @@ fn all_fields_meet(
 }
 
 impl RunnableCommand for FieldCommand {
-    fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
+    fn run(&self, draft: &mut Draft<'_>) -> CommandResult {
         match self {
             Self::Time { name, fields, is_left, in_seconds } => {
                 // `is_left` selects the remaining time (`HTTL`) instead of the Unix time
                 // (`HEXPIRETIME`).
-                let reference_time = if *is_left { keys.now } else { UnixMs(0) };
+                let reference_time = if *is_left { draft.now } else { UnixMs(0) };
                 let millis_per_unit = if *in_seconds { 1_000 } else { 1 };
                 let expiry_reply = |end: UnixMs| {
                     RedisAnswer::Int(end.since(reference_time).0.div_ceil(millis_per_unit) as i64)
                 };
 
-                let hash = keys.members(name, Hash)?;
+                let hash = draft.members(name, Hash)?;
                 reply_for_each(fields, |field| {
                     let Some(member) = hash.get(field)? else { return Ok(NO_FIELD_REPLY) };
                     Ok(field_expiry(member).map_or(NO_EXPIRY_REPLY, expiry_reply))
                 })
             }
             Self::SetEnd { name, fields, end, when } => {
-                let change = FieldChange::new(keys, EndChange::Set(*end));
+                let change = FieldChange::new(draft, EndChange::Set(*end));
                 let (new_expiry, success_reply) = match change {
                     FieldChange::ExpireAt(end, _) => (end.at, true.into()),
-                    _ => (keys.now, DELETED_REPLY),
+                    _ => (draft.now, DELETED_REPLY),
                 };
-                change.apply(keys, name, fields, &NO_FIELD_REPLY, |field| {
+                change.apply(draft, name, fields, &NO_FIELD_REPLY, |field| {
                     let should_set = should_replace_expiry(*when, field_expiry(field), new_expiry);
                     (should_set, if should_set { success_reply.clone() } else { false.into() })
                 })
             }
             Self::Persist { name, fields } => {
-                FieldChange::Persist.apply(keys, name, fields, &NO_FIELD_REPLY, |field| {
+                FieldChange::Persist.apply(draft, name, fields, &NO_FIELD_REPLY, |field| {
                     let has_expiry = field_expiry(field).is_some();
                     let reply = if has_expiry { RedisAnswer::from(true) } else { NO_EXPIRY_REPLY };
                     (has_expiry, reply)
                 })
             }
             Self::Get { name, fields, end } => {
-                FieldChange::new(keys, *end).apply(keys, name, fields, &RedisAnswer::Nil, |field| {
+                FieldChange::new(draft, *end).apply(draft, name, fields, &RedisAnswer::Nil, |field| {
                     let is_unchanged = *end == EndChange::Keep
                         || *end == EndChange::Remove && field_expiry(field).is_none();
                     (!is_unchanged, RedisAnswer::Text(field.value.clone()))
                 })
             }
             Self::Set { name, pairs, when, end } => {
-                keys.delete_hidden_if_expiring(name, *end)?;
-                let change = FieldChange::new(keys, *end);
+                draft.delete_hidden_if_expiring(name, *end)?;
+                let change = FieldChange::new(draft, *end);
                 let added_strings = pairs.iter().flat_map(|(field, value)| [field, value]);
-                keys.edit(name, Hash, added_strings, |hash| {
+                draft.edit(name, Hash, added_strings, |hash| {
                     if !all_fields_meet(*when, hash, pairs)? {
                         return Ok(false.into());
                     }

@@ -1,6 +1,6 @@
 //! `FLUSHDB`: deletes all keys of a database by writing a single row.
 //!
-//! Readers ignore all keys that were last changed before the flush's position. The sweep then
+//! Readers ignore all keys that were last changed before the flush's log position. The sweep then
 //! removes their rows, and finally the flush's own row.
 
 use bytes::Bytes;
@@ -29,8 +29,8 @@ pub(crate) struct Flush {
 
 /// Returns the position of a `FLUSHDB` or `FLUSHALL` whose keys the sweep has not all removed yet,
 /// or zero if there is none. Keys that were last changed before this position count as deleted.
-pub(super) fn position(tables: &dyn ReadTables, id: &TenantId, db: u8) -> RowsResult<Position> {
-    let flush: Option<Flush> = read_row(tables, &keys::redis::flush(id, db))?;
+pub(super) fn position(tables: &dyn ReadTables, tenant_id: &TenantId, db: u8) -> RowsResult<Position> {
+    let flush: Option<Flush> = read_row(tables, &keys::redis::flush(tenant_id, db))?;
     Ok(flush.map_or(Position::default(), |flush| flush.position))
 }
 
@@ -42,40 +42,40 @@ pub(crate) fn is_flushed(tables: &dyn ReadTables, key: &[u8], head: &KeyHead) ->
 }
 
 /// Deletes all keys of a database that are older than this command.
-pub(super) fn begin(ctx: &mut Context<'_>, id: &TenantId, db: u8) -> RowsResult<()> {
-    let (from, to) = keys::range(keys::redis::database(id, db));
+pub(super) fn begin(ctx: &mut Context<'_>, tenant_id: &TenantId, db: u8) -> RowsResult<()> {
+    let (from, to) = keys::range(keys::redis::database(tenant_id, db));
     if ctx.tables.scan(&from, &to, 1)?.is_empty() {
         return Ok(());
     }
 
     let flush = Flush { position: ctx.position, swept: None };
     // For a new row, this also schedules the sweep, which calls `visit` to remove the keys.
-    expiry::write(ctx, keys::redis::flush(id, db), &flush, ctx.now)
+    expiry::write(ctx, keys::redis::flush(tenant_id, db), &flush, ctx.now)
 }
 
 /// Flushes all Redis databases of a tenant. Restoring a backup also calls this, because the backup
 /// may contain sessions that were logged out after it was taken.
-pub(crate) fn begin_all(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> {
-    (0..limits::KEY_DATABASES).try_for_each(|db| begin(ctx, id, db))
+pub(crate) fn begin_all(ctx: &mut Context<'_>, tenant_id: &TenantId) -> RowsResult<()> {
+    (0..limits::KEY_DATABASES).try_for_each(|db| begin(ctx, tenant_id, db))
 }
 
 /// Removes one batch of the rows that a flush has deleted. The sweep calls it with the key of a
 /// [`Flush`] row until the whole database has been scanned.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
-    let (id, db) = keys::redis::parse_flush(key).expect("the key is a flush's row key");
+    let (tenant_id, db) = keys::redis::parse_flush(key).expect("the key is a flush's row key");
     let bytes = ctx.tables.get(key)?.expect("the sweep just read this row");
     let mut flush: Flush = decode_row(&bytes)?;
 
-    let (first, to) = keys::range(keys::redis::database(&id, db));
-    let mut from = flush.swept.as_deref().map_or(first, keys::successor);
+    let (database_start, to) = keys::range(keys::redis::database(&tenant_id, db));
+    let mut from = flush.swept.as_deref().map_or(database_start, keys::successor);
 
     // Each key counts as two rows: its own row and its entry in the expiry index.
     let keys_max = (rows_max as usize / 2).clamp(1, limits::FLUSH_ROWS_MAX);
     let mut rows = 0;
-    let mut remaining = keys_max;
+    let mut keys_left = keys_max;
     loop {
         // Values may be large, so read them in small batches and check the budget after each batch.
-        let batch_size = remaining.min(SWEEP_BATCH_ROWS);
+        let batch_size = keys_left.min(SWEEP_BATCH_ROWS);
         let batch = ctx.tables.scan(&from, &to, batch_size)?;
         for (key, bytes) in &batch {
             if KeyHead::decode(ctx.tables, bytes)?.changed < flush.position {
@@ -93,8 +93,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
         let (last_key, _) = &batch[batch_size - 1];
         from = keys::successor(last_key);
         flush.swept = Some(last_key.clone());
-        remaining -= batch_size;
-        if remaining == 0 || ctx.tables.is_spent() {
+        keys_left -= batch_size;
+        if keys_left == 0 || ctx.tables.is_spent() {
             break;
         }
     }

@@ -16,32 +16,32 @@ use crate::command::{HashCommand, MemberScan, RedisError, integer};
 use crate::reply::RedisAnswer;
 
 impl RunnableCommand for HashCommand {
-    fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
+    fn run(&self, draft: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
-            Self::Get { name, field } => RedisAnswer::text(keys.members(name, Hash)?.value(field)?),
+            Self::Get { name, field } => RedisAnswer::text(draft.members(name, Hash)?.value(field)?),
             Self::GetMany { name, fields } => {
-                let hash = keys.members(name, Hash)?;
+                let hash = draft.members(name, Hash)?;
                 reply_for_each(fields, |field| Ok(RedisAnswer::text(hash.value(field)?)))?
             }
             Self::GetAll { name } => {
-                RedisAnswer::Map(pair_replies(keys.members(name, Hash)?.all()?))
+                RedisAnswer::Map(pair_replies(draft.members(name, Hash)?.all()?))
             }
             Self::Fields { name } => {
-                RedisAnswer::List(name_replies(keys.members(name, Hash)?.all()?))
+                RedisAnswer::List(name_replies(draft.members(name, Hash)?.all()?))
             }
             Self::Values { name } => RedisAnswer::texts(
-                keys.members(name, Hash)?.all()?.iter().map(|field| &field.value),
+                draft.members(name, Hash)?.all()?.iter().map(|field| &field.value),
             ),
-            Self::Has { name, field } => keys.members(name, Hash)?.has(field)?.into(),
-            Self::Count { name } => RedisAnswer::count(keys.members(name, Hash)?.len()?),
+            Self::Has { name, field } => draft.members(name, Hash)?.has(field)?.into(),
+            Self::Count { name } => RedisAnswer::count(draft.members(name, Hash)?.len()?),
             Self::Length { name, field } => {
-                RedisAnswer::count(keys.members(name, Hash)?.value(field)?.map_or(0, Bytes::len))
+                RedisAnswer::count(draft.members(name, Hash)?.value(field)?.map_or(0, Bytes::len))
             }
             Self::Scan { name, pattern } => {
-                Self::ScanFrom(MemberScan::first(name, pattern)).run(keys)?
+                Self::ScanFrom(MemberScan::first(name, pattern)).run(draft)?
             }
             Self::ScanFrom(MemberScan { name, pattern, cursor, with_values }) => {
-                let hash = keys.members(name, Hash)?;
+                let hash = draft.members(name, Hash)?;
                 let (fields, next_cursor) = hash.scan(*cursor, pattern.as_ref())?;
                 if *with_values {
                     scan_reply(
@@ -53,7 +53,7 @@ impl RunnableCommand for HashCommand {
                 }
             }
             Self::Random { name, count, with_values, seed } => {
-                let hash = keys.members(name, Hash)?;
+                let hash = draft.members(name, Hash)?;
                 let random_fields = hash.choose(*seed, count.unwrap_or(1))?;
                 match count {
                     None => name_replies(random_fields).pop().unwrap_or(RedisAnswer::Nil),
@@ -63,7 +63,7 @@ impl RunnableCommand for HashCommand {
             }
             Self::Set { name, pairs, counts } => {
                 let added_strings = pairs.iter().flat_map(|(field, value)| [field, value]);
-                let new_field_count = keys.edit(name, Hash, added_strings, |hash| {
+                let new_field_count = draft.edit(name, Hash, added_strings, |hash| {
                     let mut new_field_count = 0;
                     for pair in pairs {
                         let is_new = hash.put(Member::from_hash_field(pair.clone()))?;
@@ -77,7 +77,7 @@ impl RunnableCommand for HashCommand {
                 if *counts { RedisAnswer::count(new_field_count) } else { RedisAnswer::Ok }
             }
             Self::SetNew { name, field, value } => {
-                keys.edit(name, Hash, [field, value], |hash| {
+                draft.edit(name, Hash, [field, value], |hash| {
                     let new = Member::from_hash_field((field.clone(), value.clone()));
                     if hash.has(field)? {
                         return Ok(false.into());
@@ -86,24 +86,24 @@ impl RunnableCommand for HashCommand {
                 })?
             }
             Self::Delete { name, fields } => {
-                RedisAnswer::count(keys.edit(name, Hash, [], |hash| hash.remove_all(fields))?)
+                RedisAnswer::count(draft.edit(name, Hash, [], |hash| hash.remove_all(fields))?)
             }
             Self::Add { name, field, by } => {
-                let old_text = keys.members(name, Hash)?.value(field)?.cloned();
-                keys.charge(Work::read(old_text.as_ref().map_or(0, Bytes::len)))?;
+                let old_text = draft.members(name, Hash)?.value(field)?.cloned();
+                draft.charge(Work::read(old_text.as_ref().map_or(0, Bytes::len)))?;
 
                 let old = match old_text {
                     Some(text) => integer(&text).ok_or(RedisError::FieldNotInteger)?,
                     None => 0,
                 };
                 let new = old.checked_add(*by).ok_or(RedisError::Overflow)?;
-                set_value(keys, name, field, &new.to_string().into())?;
+                set_value(draft, name, field, &new.to_string().into())?;
                 RedisAnswer::Int(new)
             }
             Self::AddFloat { name, field, by } => {
-                let old = keys.members(name, Hash)?.value(field)?.cloned();
-                let new = add_float(keys, old.as_ref(), *by, RedisError::FieldNotFloat)?;
-                set_value(keys, name, field, &new)?;
+                let old = draft.members(name, Hash)?.value(field)?.cloned();
+                let new = add_float(draft, old.as_ref(), *by, RedisError::FieldNotFloat)?;
+                set_value(draft, name, field, &new)?;
                 RedisAnswer::Text(new)
             }
         })
@@ -112,12 +112,12 @@ impl RunnableCommand for HashCommand {
 
 /// Sets a field's value, and preserves its expiry.
 fn set_value(
-    keys: &mut Draft<'_>,
+    draft: &mut Draft<'_>,
     name: &Bytes,
     field: &Bytes,
     value: &Bytes,
 ) -> Result<bool, CommandAbort> {
-    keys.edit(name, Hash, [field, value], |hash| {
+    draft.edit(name, Hash, [field, value], |hash| {
         let field_expiry_ms = hash.get(field)?.map_or(0, |old| old.number);
         hash.put(Member {
             number: field_expiry_ms,

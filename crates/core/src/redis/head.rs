@@ -19,9 +19,12 @@ use crate::tables::{ReadTables, RowsResult};
 #[serde(rename(deserialize = "StoredKey"))]
 pub(crate) struct KeyHead {
     value: SkippedValue,
+    /// The key's expiry, if it has one.
     pub(crate) end: Option<KeyEnd>,
+    /// The log position of the key's last change.
     pub(crate) changed: Position,
     pub(crate) owner: Option<KeyOwner>,
+    /// The time of the key's entry in the expiry index, at which the sweep visits it.
     pub(crate) due: Option<UnixMs>,
     pub(super) pages: Option<Box<PagesHead>>,
     long_name: Option<Bytes>,
@@ -39,6 +42,7 @@ enum SkippedValue {
     Sorted(Vec<(SkippedBytes, f64)>),
 }
 
+/// Consumes a byte string during decoding, without storing it.
 struct SkippedBytes;
 
 impl<'de> Deserialize<'de> for SkippedBytes {
@@ -74,6 +78,7 @@ impl KeyHead {
         self.long_name.as_deref().unwrap_or(key_suffix)
     }
 
+    /// Returns when the key expires, either by its own expiry or with its last hash field.
     pub(super) fn ends_at(&self) -> Option<UnixMs> {
         ends_at(self.end, self.pages.as_deref())
     }
@@ -82,7 +87,7 @@ impl KeyHead {
         match &self.value {
             SkippedValue::Text(_) => 0,
             SkippedValue::Hash(pairs) => 2 * pairs.len(),
-            SkippedValue::List(all) | SkippedValue::Set(all) => all.len(),
+            SkippedValue::List(elements) | SkippedValue::Set(elements) => elements.len(),
             SkippedValue::Sorted(pairs) => pairs.len(),
         }
     }

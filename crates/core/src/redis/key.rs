@@ -17,7 +17,9 @@ pub(super) struct Key {
     pub(super) value: KeyValue,
     /// The members, if they are stored in pages or a command has unpacked them.
     pub(super) collection: Option<Box<Collection>>,
+    /// The key's expiry, if it has one.
     pub(super) end: Option<KeyEnd>,
+    /// The user whose web session the key holds. Revoking that user removes the key.
     pub(super) owner: Option<KeyOwner>,
 }
 
@@ -75,7 +77,7 @@ impl Key {
     }
 
     /// Prepares the key for writing. Converts its `collection` to a value in the key's own row if
-    /// it fits there, or if `level` doesn't support splitting collections into pages.
+    /// it fits there, or if the feature level `level` predates paged collections.
     pub(super) fn pack(mut self, level: Level) -> Self {
         if let Some(inline_collection) = self
             .collection

@@ -47,9 +47,9 @@ fn push(list: &mut Members<'_>, value: &Bytes, front: bool) -> Result<(), Comman
     list.insert(if front { 0 } else { list.len()? }, value)
 }
 
-fn element_at(list: &Members<'_>, at: i64) -> Result<Option<Bytes>, CommandAbort> {
+fn element_at(list: &Members<'_>, index: i64) -> Result<Option<Bytes>, CommandAbort> {
     let elements_at_index =
-        list.range(resolve_index(at, list.len()?).map_or(0..0, |at| at..at + 1))?;
+        list.range(resolve_index(index, list.len()?).map_or(0..0, |index| index..index + 1))?;
     Ok(elements_at_index.first().map(|element| element.value.clone()))
 }
 
@@ -84,33 +84,33 @@ fn find_indexes(
 }
 
 impl RunnableCommand for ListCommand {
-    fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
+    fn run(&self, draft: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
-            Self::Count { name } => RedisAnswer::count(keys.members(name, List)?.len()?),
+            Self::Count { name } => RedisAnswer::count(draft.members(name, List)?.len()?),
             Self::Get { name, index } => {
-                RedisAnswer::text(element_at(&keys.members(name, List)?, *index)?.as_ref())
+                RedisAnswer::text(element_at(&draft.members(name, List)?, *index)?.as_ref())
             }
             Self::Range { name, from, to } => {
-                let list = keys.members(name, List)?;
+                let list = draft.members(name, List)?;
                 let elements_in_range = list.range(resolve_range(*from, *to, list.len()?))?;
                 RedisAnswer::texts(elements_in_range.iter().map(|element| &element.value))
             }
-            Self::Find { name, value, rank, count, looks_max } => {
-                find_positions(keys, name, value, *rank, *count, *looks_max)?
+            Self::Find { name, value, rank, count, looks_max: compared_max } => {
+                find_positions(draft, name, value, *rank, *count, *compared_max)?
             }
             Self::Push { name, values, front, only_existing } => {
-                keys.edit(name, List, values, |list| {
+                draft.edit(name, List, values, |list| {
                     if !only_existing || list.len()? > 0 {
                         values.iter().try_for_each(|value| push(list, value, *front))?;
                     }
                     list.len().map(RedisAnswer::count)
                 })?
             }
-            Self::Pop { name, count, front } => pop(keys, name, *count, *front)?,
+            Self::Pop { name, count, front } => pop(draft, name, *count, *front)?,
             Self::Move { from, to, from_front, to_front } => {
-                move_element(keys, from, to, *from_front, *to_front)?
+                move_element(draft, from, to, *from_front, *to_front)?
             }
-            Self::Set { name, index: at, value } => keys.edit(name, List, [value], |list| {
+            Self::Set { name, index: at, value } => draft.edit(name, List, [value], |list| {
                 // A length of zero means that the key doesn't exist.
                 let len = list.len()?;
                 if len == 0 {
@@ -122,10 +122,11 @@ impl RunnableCommand for ListCommand {
                 Ok(RedisAnswer::Ok)
             })?,
             Self::Insert { name, before, pivot, value } => {
-                keys.edit(name, List, [value], |list| {
+                draft.edit(name, List, [value], |list| {
                     // Search from the front for the first occurrence of the pivot.
                     let search = ListSearch { matches_max: 1, ..ListSearch::default() };
                     let Some(pivot_index) = find_indexes(list, pivot, search)?.pop() else {
+                        // `LINSERT` replies 0 for a missing key, and -1 for a missing pivot.
                         return Ok(RedisAnswer::Int(if list.len()? == 0 { 0 } else { -1 }));
                     };
                     list.insert(if *before { pivot_index } else { pivot_index + 1 }, value)?;
@@ -133,31 +134,32 @@ impl RunnableCommand for ListCommand {
                 })?
             }
             Self::Remove { name, count, value } => {
-                keys.edit(name, List, [], |list| remove_matches(list, value, *count))?
+                draft.edit(name, List, [], |list| remove_matches(list, value, *count))?
             }
             Self::Trim { name, from, to } => {
-                keys.edit(name, List, [], |list| trim(list, *from, *to))?
+                draft.edit(name, List, [], |list| trim(list, *from, *to))?
             }
         })
     }
 }
 
-/// Runs `LPOS`. `looks_max` is its option `MAXLEN`.
+/// Runs `LPOS`. `rank`, `count` and `compared_max` are its options `RANK`, `COUNT` and `MAXLEN`.
+/// For the last two, 0 means unlimited.
 fn find_positions(
-    keys: &mut Draft<'_>,
+    draft: &mut Draft<'_>,
     name: &Bytes,
     value: &Bytes,
     rank: i64,
     count: Option<u64>,
-    looks_max: u64,
+    compared_max: u64,
 ) -> CommandResult {
     // `LPOS` starts at match number `rank`, and searches backwards if it is negative.
     let matches_to_skip = rank.unsigned_abs().saturating_sub(1);
     let wanted_count = count.unwrap_or(1);
     let matches_max =
         if wanted_count == 0 { 0 } else { matches_to_skip.saturating_add(wanted_count) };
-    let search = ListSearch { reverse: rank < 0, matches_max, compared_max: looks_max };
-    let matching_indexes = find_indexes(&keys.members(name, List)?, value, search)?;
+    let search = ListSearch { reverse: rank < 0, matches_max, compared_max };
+    let matching_indexes = find_indexes(&draft.members(name, List)?, value, search)?;
 
     let mut index_replies =
         matching_indexes.into_iter().skip(matches_to_skip as usize).map(RedisAnswer::count);
@@ -168,13 +170,13 @@ fn find_positions(
 }
 
 /// Runs `LPOP` or `RPOP`. The reply is a list only if the caller has given a count.
-fn pop(keys: &mut Draft<'_>, name: &Bytes, count: Option<u64>, front: bool) -> CommandResult {
-    if keys.get(name)?.is_none() {
+fn pop(draft: &mut Draft<'_>, name: &Bytes, count: Option<u64>, front: bool) -> CommandResult {
+    if draft.get(name)?.is_none() {
         return Ok(if count.is_some() { RedisAnswer::NilList } else { RedisAnswer::Nil });
     }
 
     let pop_count = count.unwrap_or(1) as usize;
-    let popped_elements = keys.edit(name, List, [], |list| pop_elements(list, pop_count, front))?;
+    let popped_elements = draft.edit(name, List, [], |list| pop_elements(list, pop_count, front))?;
     Ok(match count {
         Some(_) => RedisAnswer::texts(&popped_elements),
         None => RedisAnswer::text(popped_elements.first()),
@@ -183,22 +185,22 @@ fn pop(keys: &mut Draft<'_>, name: &Bytes, count: Option<u64>, front: bool) -> C
 
 /// Runs `LMOVE`. Source and destination may be the same list.
 fn move_element(
-    keys: &mut Draft<'_>,
-    from: &Bytes,
-    to: &Bytes,
+    draft: &mut Draft<'_>,
+    source_key: &Bytes,
+    destination_key: &Bytes,
     from_front: bool,
     to_front: bool,
 ) -> CommandResult {
-    let moved_element = element_at(&keys.members(from, List)?, if from_front { 0 } else { -1 })?;
+    let moved_element = element_at(&draft.members(source_key, List)?, if from_front { 0 } else { -1 })?;
     let Some(moved_element) = moved_element else { return Ok(RedisAnswer::Nil) };
 
-    if from != to {
+    if source_key != destination_key {
         // Push first, because it fails if the destination has another type.
-        keys.edit(to, List, [&moved_element], |list| push(list, &moved_element, to_front))?;
+        draft.edit(destination_key, List, [&moved_element], |list| push(list, &moved_element, to_front))?;
     }
-    keys.edit(from, List, [], |list| {
+    draft.edit(source_key, List, [], |list| {
         pop_elements(list, 1, from_front)?;
-        if from == to { push(list, &moved_element, to_front) } else { Ok(()) }
+        if source_key == destination_key { push(list, &moved_element, to_front) } else { Ok(()) }
     })?;
     Ok(RedisAnswer::Text(moved_element))
 }

@@ -8,23 +8,23 @@ use super::draft::{CommandAbort, Draft};
 use crate::budget::Work;
 use crate::command::{RedisError, float};
 
-/// Parses `text` as a float, adds `by`, and returns the formatted sum. `None` counts as 0. The text
-/// may have any length, so parsing it is charged to the budget.
+/// Parses `text` as a float, adds `increment`, and returns the formatted sum. `None` counts as 0.
+/// The text may have any length, so parsing it is charged to the budget.
 pub(super) fn add_float(
-    keys: &Draft<'_>,
+    draft: &Draft<'_>,
     text: Option<&Bytes>,
-    by: f64,
+    increment: f64,
     parse_error: RedisError,
 ) -> Result<Bytes, CommandAbort> {
-    keys.charge(Work::visited(text.map_or(0, Bytes::len)))?;
+    draft.charge(Work::visited(text.map_or(0, Bytes::len)))?;
     let old = match text {
         Some(text) => float(text).ok_or(parse_error)?,
         None => 0.0,
     };
 
     // Charge for each digit, because formatting a number like 1e-300 is slow.
-    keys.charge(Work::built(old.to_string().len() + by.to_string().len()))?;
-    Ok(sum(old, by).ok_or(RedisError::NotFinite)?.into())
+    draft.charge(Work::built(old.to_string().len() + increment.to_string().len()))?;
+    Ok(sum(old, increment).ok_or(RedisError::NotFinite)?.into())
 }
 
 /// Adds two numbers with decimal rounding, so 0.1 + 0.2 is 0.3. Returns `None` if the sum is not
@@ -74,6 +74,8 @@ impl SeededRandom {
 
             let current = swapped_indexes.get(&index).copied().unwrap_or(index);
             let other = index + self.next_below(len - index);
+            // Swap the two slots, and yield what `other` held. A slot without an entry holds its
+            // own index. The slot `index` is never read again, so it needs no update.
             swapped_indexes.insert(other, current).unwrap_or(other)
         })
     }

@@ -24,11 +24,11 @@ pub fn matches(pattern: &[u8], text: &[u8], budget: &Budget) -> bool {
             return true;
         }
 
-        let len = text
+        let matched_element_len = text
             .get(text_offset)
             .and_then(|byte| match_first_element(&pattern[pattern_offset..], *byte, budget));
-        if let Some(len) = len {
-            pattern_offset += len;
+        if let Some(matched_element_len) = matched_element_len {
+            pattern_offset += matched_element_len;
             text_offset += 1;
             continue;
         }

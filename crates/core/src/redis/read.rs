@@ -66,18 +66,18 @@ impl<'a> DatabaseRows<'a> {
 
     fn compute_state(
         &self,
-        changed: Position,
-        end: Option<UnixMs>,
+        last_change: Position,
+        expires_at: Option<UnixMs>,
         owner: Option<&KeyOwner>,
     ) -> RowsResult<KeyState> {
-        if changed < self.last_flush_position || end.is_some_and(|end| self.rows.now >= end) {
+        if last_change < self.last_flush_position || expires_at.is_some_and(|expires_at| self.rows.now >= expires_at) {
             return Ok(KeyState::Expired);
         }
 
         let Some(owner) = owner else { return Ok(KeyState::Exists) };
         Ok(match roots::revoked_by(self.rows, &owner.roots())? {
             None => KeyState::Exists,
-            Some(by) if by.is_permanent() => KeyState::Revoked(by.at),
+            Some(revocation) if revocation.is_permanent() => KeyState::Revoked(revocation.at),
             Some(_) => KeyState::Suspended,
         })
     }
@@ -141,7 +141,7 @@ pub(crate) fn unexpired_head(
 
 /// Runs read-only commands in order, and returns the replies of those that ran. The first command
 /// always runs. Stops early if the replies or values get too large. Unless the batch is atomic
-/// (`whole`), it also stops once its work exceeds [`Work::STEP`].
+/// (`is_atomic`), it also stops once its work exceeds [`Work::STEP`].
 ///
 /// # Errors
 /// Returns [`Refusal::TenantUnknown`], [`Refusal::LimitReached`] if the budget is exceeded, or a
@@ -152,12 +152,12 @@ pub fn run_reads(
     tenant: &TenantId,
     db: u8,
     commands: &[RedisCommand],
-    whole: bool,
+    is_atomic: bool,
 ) -> Result<Vec<RedisAnswer>, Error> {
     let loaded_tenant = Tenant::require(tables, tenant)?;
     let rows = DatabaseRows::open(loaded_tenant.rows(tables, now), db)?;
     let mut replies = Vec::with_capacity(commands.len());
-    let mut bytes = 0;
+    let mut reply_bytes = 0;
 
     // Share one draft, so that a large value that many commands read is decoded once.
     let mut draft = Draft::new(rows, now, Position::default());
@@ -169,16 +169,16 @@ pub fn run_reads(
             break;
         }
 
-        bytes += reply.estimated_size();
+        reply_bytes += reply.estimated_size();
         replies.push(reply);
-        let should_yield = !whole && draft.budget().spent() > Work::STEP;
-        if bytes >= limits::PAGE_BYTES_MAX || should_yield {
+        let should_yield = !is_atomic && draft.budget().spent() > Work::STEP;
+        if reply_bytes >= limits::PAGE_BYTES_MAX || should_yield {
             break;
         }
     }
 
     charge_for_draft(tables, draft.budget().spent());
-    if whole && draft.budget().is_spent() {
+    if is_atomic && draft.budget().is_spent() {
         return Err(Refusal::too_costly().into());
     }
     Ok(replies)
@@ -284,6 +284,8 @@ const HASH_COLLISIONS_MAX: usize = 1_000;
 
 /// Returns a page of keys starting at `cursor`. Reads about `rows_max` rows, so the page may have
 /// fewer keys. A key that exists during the whole scan is returned at least once.
+///
+/// Rows are sorted by a hash of the key name, and `cursor` is the first hash to include.
 ///
 /// # Errors
 /// Fails if the tenant is unknown, or storage fails.

@@ -153,12 +153,13 @@ pub struct StoredKey {
     pub value: KeyValue,
     /// The expiry, or `None` if the key never expires.
     pub end: Option<KeyEnd>,
-    /// Position of the last change.
+    /// The log position of the last change.
     pub changed: Position,
     /// The subject that owns the key.
     pub owner: Option<KeyOwner>,
     /// The time of the key's entry in the expiry index, at which the sweep visits it.
     pub(crate) due: Option<UnixMs>,
+    /// Set if the value is a collection that is stored in separate rows (pages).
     pub(super) pages: Option<Box<PagesHead>>,
     /// The Redis key's full name. It is only set for a long name, of which the row key contains
     /// just a digest.
@@ -174,8 +175,9 @@ pub(super) type PagesId = (Position, u64);
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct PagesHead {
     pub(super) id: PagesId,
-    /// The root page of the `members` tree.
+    /// The root of the tree that finds members by name, or list elements by index.
     pub(super) members: PageLink,
+    /// The root of the tree that sorts members by score, or hash fields by expiry.
     pub(super) ordered: PageLink,
     /// The highest page number allocated so far.
     pub(super) last_page: u64,
@@ -205,8 +207,10 @@ pub(super) struct FieldEnds {
 #[derive(Clone)]
 pub struct PagesOrigin {
     pub(super) name: Bytes,
+    /// The log position of the key's last change when the draft read it.
     pub(super) changed: Position,
     pub(super) id: PagesId,
+    /// The collection's stored size, before the draft's edits.
     pub(super) bytes: usize,
 }
 
@@ -272,7 +276,8 @@ impl KeyOwner {
         NameDigest::from_subject(&self.subject)
     }
 
-    /// Returns the roots of the Redis key. Revoking any of them removes the key.
+    /// Returns the input for a revocation check. A key is checked like a record that belongs only
+    /// to its subject, and that was created and authenticated at `since`.
     pub(crate) fn roots(&self) -> Roots<'_> {
         Roots {
             owner: RootsOwner::Record,

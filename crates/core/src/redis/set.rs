@@ -17,46 +17,48 @@ use crate::command::{Combination, MemberScan, SetCommand};
 use crate::reply::RedisAnswer;
 
 impl RunnableCommand for SetCommand {
-    fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
+    fn run(&self, draft: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
             Self::Members { name } => {
-                RedisAnswer::Set(name_replies(keys.members(name, Set)?.all()?))
+                RedisAnswer::Set(name_replies(draft.members(name, Set)?.all()?))
             }
-            Self::Has { name, member } => keys.members(name, Set)?.has(member)?.into(),
+            Self::Has { name, member } => draft.members(name, Set)?.has(member)?.into(),
             Self::HasMany { name, members } => {
-                let set = keys.members(name, Set)?;
+                let set = draft.members(name, Set)?;
                 reply_for_each(members, |member| Ok(set.has(member)?.into()))?
             }
-            Self::Count { name } => RedisAnswer::count(keys.members(name, Set)?.len()?),
+            Self::Count { name } => RedisAnswer::count(draft.members(name, Set)?.len()?),
+            // A scan without a cursor starts at the beginning.
             Self::Scan { name, pattern } => {
-                Self::ScanFrom(MemberScan::first(name, pattern)).run(keys)?
+                Self::ScanFrom(MemberScan::first(name, pattern)).run(draft)?
             }
             Self::ScanFrom(MemberScan { name, pattern, cursor, .. }) => {
-                let set = keys.members(name, Set)?;
+                let set = draft.members(name, Set)?;
                 let (members, next_cursor) = set.scan(*cursor, pattern.as_ref())?;
                 scan_reply(next_cursor, name_replies(members))
             }
             Self::Random { name, count, seed } => {
                 let mut chosen_members =
-                    name_replies(keys.members(name, Set)?.choose(*seed, count.unwrap_or(1))?);
+                    name_replies(draft.members(name, Set)?.choose(*seed, count.unwrap_or(1))?);
                 match count {
                     None => chosen_members.pop().unwrap_or(RedisAnswer::Nil),
                     Some(_) => RedisAnswer::List(chosen_members),
                 }
             }
             Self::Combine { names, how, into } => {
-                let combined_members = combine_sets(keys, names, *how)?.into_keys();
+                let combined_members = combine_sets(draft, names, *how)?.into_keys();
                 match into {
-                    Some(into) => keys.store(into, KeyValue::Set(combined_members.collect()))?,
+                    Some(into) => draft.store(into, KeyValue::Set(combined_members.collect()))?,
                     None => RedisAnswer::Set(combined_members.map(RedisAnswer::Text).collect()),
                 }
             }
+            // `SINTERCARD`, where `max` is the option `LIMIT`.
             Self::CountCommon { names, max } => {
-                let count = combine_sets(keys, names, Combination::Intersection)?.len();
+                let count = combine_sets(draft, names, Combination::Intersection)?.len();
                 let is_unlimited = *max == 0;
                 RedisAnswer::count(if is_unlimited { count } else { count.min(*max as usize) })
             }
-            Self::Add { name, members } => keys.edit(name, Set, members, |set| {
+            Self::Add { name, members } => draft.edit(name, Set, members, |set| {
                 let mut added_count = 0;
                 for member in members {
                     let is_new = add(set, member)?;
@@ -67,9 +69,9 @@ impl RunnableCommand for SetCommand {
                 Ok(RedisAnswer::count(added_count))
             })?,
             Self::Remove { name, members } => {
-                RedisAnswer::count(keys.edit(name, Set, [], |set| set.remove_all(members))?)
+                RedisAnswer::count(draft.edit(name, Set, [], |set| set.remove_all(members))?)
             }
-            Self::Pop { name, count, seed } => keys.edit(name, Set, [], |set| {
+            Self::Pop { name, count, seed } => draft.edit(name, Set, [], |set| {
                 let pop_count = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
                 let chosen_members = Vec::from_iter(
                     set.choose(*seed, pop_count)?.iter().map(|member| member.name.clone()),
@@ -83,30 +85,30 @@ impl RunnableCommand for SetCommand {
                     ),
                 })
             })?,
-            Self::Move { from, to, member } => move_member(keys, from, to, member)?.into(),
+            Self::Move { from, to, member } => move_member(draft, from, to, member)?.into(),
         })
     }
 }
 
-/// Runs `SMOVE`. Returns whether the set `from` contained the member.
+/// Runs `SMOVE`. Returns whether the set `source_key` contained the member.
 fn move_member(
-    keys: &mut Draft<'_>,
-    from: &Bytes,
-    to: &Bytes,
+    draft: &mut Draft<'_>,
+    source_key: &Bytes,
+    destination_key: &Bytes,
     member: &Bytes,
 ) -> Result<bool, CommandAbort> {
-    if keys.members(from, Set)?.len()? == 0 {
+    if draft.members(source_key, Set)?.len()? == 0 {
         return Ok(false);
     }
 
-    let is_member = keys.members(from, Set)?.has(member)?;
+    let is_member = draft.members(source_key, Set)?.has(member)?;
     // Check the destination's type before moving anything.
-    keys.members(to, Set)?;
-    if is_member && from != to {
+    draft.members(destination_key, Set)?;
+    if is_member && source_key != destination_key {
         // Add the member to the destination before removing it from the source, because
         // only the addition can be refused.
-        keys.edit(to, Set, [member], |set| add(set, member))?;
-        keys.edit(from, Set, [], |set| set.remove(member))?;
+        draft.edit(destination_key, Set, [member], |set| add(set, member))?;
+        draft.edit(source_key, Set, [], |set| set.remove(member))?;
     }
     Ok(is_member)
 }

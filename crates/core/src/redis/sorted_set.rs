@@ -2,6 +2,8 @@
 //! in-memory copy of the keys.
 //!
 //! Members are sorted by score, and then by name. A member's *rank* is its index in that order.
+//! The encoded score is in `Member::number` after a lookup by name, and in `Member::order` after a
+//! lookup by rank.
 //!
 //! [`Draft::members`] reads a missing key as empty. [`Draft::edit`] creates a missing key, and
 //! deletes a key that becomes empty. Its third argument lists the strings that the edit may add,
@@ -189,19 +191,19 @@ fn rank_reply(sorted: &Members<'_>, member: &[u8], reverse: bool) -> CommandResu
 }
 
 impl RunnableCommand for SortedCommand {
-    fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
+    fn run(&self, draft: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
-            Self::Count { name } => RedisAnswer::count(keys.members(name, Sorted)?.len()?),
-            Self::Score { name, member } => score_reply(&keys.members(name, Sorted)?, member)?,
+            Self::Count { name } => RedisAnswer::count(draft.members(name, Sorted)?.len()?),
+            Self::Score { name, member } => score_reply(&draft.members(name, Sorted)?, member)?,
             Self::Scores { name, members } => {
-                let sorted_set = keys.members(name, Sorted)?;
+                let sorted_set = draft.members(name, Sorted)?;
                 reply_for_each(members, |member| score_reply(&sorted_set, member))?
             }
             Self::Rank { name, member, reverse } => {
-                rank_reply(&keys.members(name, Sorted)?, member, *reverse)?
+                rank_reply(&draft.members(name, Sorted)?, member, *reverse)?
             }
             Self::RankAndScore { name, member, reverse } => {
-                let sorted_set = keys.members(name, Sorted)?;
+                let sorted_set = draft.members(name, Sorted)?;
                 match rank_reply(&sorted_set, member, *reverse)? {
                     RedisAnswer::Nil => RedisAnswer::NilList,
                     rank => RedisAnswer::List(vec![rank, score_reply(&sorted_set, member)?]),
@@ -209,20 +211,20 @@ impl RunnableCommand for SortedCommand {
             }
             Self::CountRange { name, span } => {
                 let reverse = false;
-                RedisAnswer::count(select(span, &keys.members(name, Sorted)?, reverse)?.len())
+                RedisAnswer::count(select(span, &draft.members(name, Sorted)?, reverse)?.len())
             }
             Self::Range(SortedRange { name, span, reverse, skip, max, with_scores }) => {
-                let sorted_set = keys.members(name, Sorted)?;
+                let sorted_set = draft.members(name, Sorted)?;
                 let selected = select(span, &sorted_set, *reverse)?;
                 let members =
                     selected.read(&sorted_set, *skip, max.unwrap_or(u64::MAX), *reverse)?;
                 members_reply(members, *with_scores)
             }
             Self::Scan { name, pattern } => {
-                Self::ScanFrom(MemberScan::first(name, pattern)).run(keys)?
+                Self::ScanFrom(MemberScan::first(name, pattern)).run(draft)?
             }
             Self::ScanFrom(MemberScan { name, pattern, cursor, .. }) => {
-                let sorted_set = keys.members(name, Sorted)?;
+                let sorted_set = draft.members(name, Sorted)?;
                 let (mut members, next_cursor) = sorted_set.scan(*cursor, pattern.as_ref())?;
                 members.sort_by_key(|member| member.number);
 
@@ -235,9 +237,9 @@ impl RunnableCommand for SortedCommand {
                 scan_reply(next_cursor, replies)
             }
             Self::Combine(combination) => {
-                let scores = combine_sorted_sets(combination, keys)?;
+                let scores = combine_sorted_sets(combination, draft)?;
                 if let Some(into) = &combination.into {
-                    return keys.store(into, KeyValue::Sorted(scores));
+                    return draft.store(into, KeyValue::Sorted(scores));
                 }
 
                 let mut members = ScoredMembers::from_iter(scores);
@@ -245,25 +247,24 @@ impl RunnableCommand for SortedCommand {
                 members_reply(members, combination.with_scores)
             }
             Self::Add { name, pairs, when, changes: counts_updates } => {
-                add_members(keys, name, pairs, *when, *counts_updates)?
+                add_members(draft, name, pairs, *when, *counts_updates)?
             }
             Self::AddTo { name, member, by, when } => {
-                increment_score(keys, name, member, *by, *when)?
+                increment_score(draft, name, member, *by, *when)?
             }
             Self::Remove { name, members } => {
                 RedisAnswer::count(
-                    keys.edit(name, Sorted, [], |sorted| sorted.remove_all(members))?,
+                    draft.edit(name, Sorted, [], |sorted| sorted.remove_all(members))?,
                 )
             }
-            Self::RemoveRange { name, span } => keys.edit(name, Sorted, [], |sorted| {
+            Self::RemoveRange { name, span } => draft.edit(name, Sorted, [], |sorted| {
                 let reverse = false;
                 select(span, sorted, reverse)?.remove(sorted).map(RedisAnswer::count)
             })?,
-            Self::Pop { name, count, max } => keys.edit(name, Sorted, [], |sorted| {
+            Self::Pop { name, count, max: highest_first } => draft.edit(name, Sorted, [], |sorted| {
                 let all_members = SelectedMembers::Ranks(0..sorted.len()?);
                 let skip = 0;
-                // `max` selects `ZPOPMAX`, which starts at the highest score.
-                let popped_members = all_members.read(sorted, skip, count.unwrap_or(1), *max)?;
+                let popped_members = all_members.read(sorted, skip, count.unwrap_or(1), *highest_first)?;
                 sorted.remove_all(popped_members.iter().map(|(member, _)| member))?;
                 let with_scores = true;
                 Ok(match count {
@@ -279,13 +280,13 @@ impl RunnableCommand for SortedCommand {
 
 /// Runs `ZADD`.
 fn add_members(
-    keys: &mut Draft<'_>,
+    draft: &mut Draft<'_>,
     name: &Bytes,
     pairs: &[(f64, Bytes)],
     when: ScoreWhen,
     counts_updates: bool,
 ) -> CommandResult {
-    keys.edit(name, Sorted, pairs.iter().map(|(_, member)| member), |sorted| {
+    draft.edit(name, Sorted, pairs.iter().map(|(_, member)| member), |sorted| {
         let mut count = 0;
         for (score, member) in pairs {
             let old_score = sorted.score(member)?;
@@ -301,24 +302,24 @@ fn add_members(
 
 /// Runs `ZINCRBY`, or `ZADD` with the option `INCR`.
 fn increment_score(
-    keys: &mut Draft<'_>,
+    draft: &mut Draft<'_>,
     name: &Bytes,
     member: &Bytes,
-    by: f64,
+    increment: f64,
     when: ScoreWhen,
 ) -> CommandResult {
-    keys.edit(name, Sorted, [member], |sorted| {
+    draft.edit(name, Sorted, [member], |sorted| {
         let old_score = sorted.score(member)?;
         // Adding 0.0 turns -0.0 into 0.0.
-        let new = old_score.unwrap_or_default() + by + 0.0;
-        if new.is_nan() {
+        let new_score = old_score.unwrap_or_default() + increment + 0.0;
+        if new_score.is_nan() {
             return Err(RedisError::ScoreNotNumber.into());
         }
-        if !replaces_score(when, old_score, new) {
+        if !replaces_score(when, old_score, new_score) {
             return Ok(RedisAnswer::Nil);
         }
 
-        sorted.put(Member::with_score((member.clone(), new)))?;
-        Ok(RedisAnswer::Float(new))
+        sorted.put(Member::with_score((member.clone(), new_score)))?;
+        Ok(RedisAnswer::Float(new_score))
     })
 }

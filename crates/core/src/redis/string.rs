@@ -14,58 +14,59 @@ use crate::limits;
 use crate::reply::RedisAnswer;
 
 impl RunnableCommand for TextCommand {
-    fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
+    fn run(&self, draft: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
-            Self::Get { name } => RedisAnswer::text(keys.text(name)?),
+            Self::Get { name } => RedisAnswer::text(draft.text(name)?),
             Self::GetMany { names } => {
                 let mut values = Vec::with_capacity(names.len());
                 for name in names {
                     // `MGET` treats a key that is not a string as missing.
-                    let text = keys.get(name)?.and_then(|key| key.value.text());
+                    let text = draft.get(name)?.and_then(|key| key.value.text());
                     values.push(RedisAnswer::text(text));
                 }
                 RedisAnswer::List(values)
             }
-            Self::Length { name } => RedisAnswer::count(keys.text(name)?.map_or(0, Bytes::len)),
+            Self::Length { name } => RedisAnswer::count(draft.text(name)?.map_or(0, Bytes::len)),
             Self::Range { name, from, to } => {
-                let text = keys.text(name)?.cloned().unwrap_or_default();
+                let text = draft.text(name)?.cloned().unwrap_or_default();
                 RedisAnswer::Text(text.slice(resolve_range(*from, *to, text.len())))
             }
-            Self::Set(set) => set.run(keys)?,
-            Self::SetMany { pairs, only_new } => set_many(keys, pairs, *only_new)?,
+            Self::Set(set) => set.run(draft)?,
+            Self::SetMany { pairs, only_new } => set_many(draft, pairs, *only_new)?,
             Self::GetDelete { name } => {
                 // Also delete a key that only appears missing, because it has expired or its owner
                 // is suspended. It could otherwise reappear.
-                keys.delete_hidden(name)?;
-                let text = RedisAnswer::text(keys.text(name)?);
+                draft.delete_hidden(name)?;
+                let text = RedisAnswer::text(draft.text(name)?);
                 if text != RedisAnswer::Nil {
-                    keys.delete(name)?;
+                    draft.delete(name)?;
                 }
                 text
             }
+            // `GETEX`: returns the value and changes the expiry.
             Self::GetSetEnd { name, end } => {
-                let text = RedisAnswer::text(keys.text(name)?);
-                keys.set_expiry(name, *end)?;
+                let text = RedisAnswer::text(draft.text(name)?);
+                draft.set_expiry(name, *end)?;
                 text
             }
             Self::Append { name, value } => {
-                let new = [&read_whole(keys, name)?.unwrap_or_default()[..], value].concat();
-                write_whole(keys, name, new)?
+                let new = [&read_whole(draft, name)?.unwrap_or_default()[..], value].concat();
+                write_whole(draft, name, new)?
             }
-            Self::Overwrite { name, at, value } => set_range(keys, name, *at, value)?,
+            Self::Overwrite { name, at, value } => set_range(draft, name, *at, value)?,
             Self::Add { name, by } => {
-                let old_value = match read_whole(keys, name)? {
+                let old_value = match read_whole(draft, name)? {
                     Some(text) => integer(&text).ok_or(RedisError::NotInteger)?,
                     None => 0,
                 };
                 let new = old_value.checked_add(*by).ok_or(RedisError::Overflow)?;
-                keys.put_value(name, KeyValue::Text(new.to_string().into()))?;
+                draft.put_value(name, KeyValue::Text(new.to_string().into()))?;
                 RedisAnswer::Int(new)
             }
             Self::AddFloat { name, by } => {
-                let old_text = keys.text(name)?.cloned();
-                let new = add_float(keys, old_text.as_ref(), *by, RedisError::NotFloat)?;
-                keys.put_value(name, KeyValue::Text(new.clone()))?;
+                let old_text = draft.text(name)?.cloned();
+                let new = add_float(draft, old_text.as_ref(), *by, RedisError::NotFloat)?;
+                draft.put_value(name, KeyValue::Text(new.clone()))?;
                 RedisAnswer::Text(new)
             }
         })
@@ -73,28 +74,28 @@ impl RunnableCommand for TextCommand {
 }
 
 /// Runs `MSET`, or `MSETNX` if `only_new` is set.
-fn set_many(keys: &mut Draft<'_>, pairs: &[(Bytes, Bytes)], only_new: bool) -> CommandResult {
+fn set_many(draft: &mut Draft<'_>, pairs: &[(Bytes, Bytes)], only_new: bool) -> CommandResult {
     // `MSETNX` sets nothing if any of the keys exists.
     if only_new {
         for (name, _) in pairs {
-            if keys.get(name)?.is_some() {
+            if draft.get(name)?.is_some() {
                 return Ok(false.into());
             }
         }
     }
 
     // Validate all pairs first, so that a refused command changes nothing.
-    pairs.iter().try_for_each(|(name, value)| keys.check_sizes(name, value.len()))?;
+    pairs.iter().try_for_each(|(name, value)| draft.check_sizes(name, value.len()))?;
     for (name, value) in pairs {
         let no_expiry = None;
-        keys.put(name, Key::new(value.clone().into(), no_expiry))?;
+        draft.put(name, Key::new(value.clone().into(), no_expiry))?;
     }
     Ok(if only_new { true.into() } else { RedisAnswer::Ok })
 }
 
 /// Runs `SETRANGE`, which writes `value` at the byte offset `at`.
-fn set_range(keys: &mut Draft<'_>, name: &Bytes, at: u64, value: &Bytes) -> CommandResult {
-    let text = read_whole(keys, name)?.unwrap_or_default();
+fn set_range(draft: &mut Draft<'_>, name: &Bytes, at: u64, value: &Bytes) -> CommandResult {
+    let text = read_whole(draft, name)?.unwrap_or_default();
     if value.is_empty() {
         return Ok(RedisAnswer::count(text.len()));
     }
@@ -110,30 +111,30 @@ fn set_range(keys: &mut Draft<'_>, name: &Bytes, at: u64, value: &Bytes) -> Comm
     let mut new = text.to_vec();
     new.resize(new.len().max(end), 0);
     new[offset..end].copy_from_slice(value);
-    write_whole(keys, name, new)
+    write_whole(draft, name, new)
 }
 
 /// Returns a string value, and charges the budget for reading all of it.
-fn read_whole(keys: &mut Draft<'_>, name: &Bytes) -> Result<Option<Bytes>, CommandAbort> {
-    let text = keys.text(name)?.cloned();
-    keys.charge(Work::read(text.as_ref().map_or(0, Bytes::len)))?;
+fn read_whole(draft: &mut Draft<'_>, name: &Bytes) -> Result<Option<Bytes>, CommandAbort> {
+    let text = draft.text(name)?.cloned();
+    draft.charge(Work::read(text.as_ref().map_or(0, Bytes::len)))?;
     Ok(text)
 }
 
 /// Replaces a string, and replies with its length.
-fn write_whole(keys: &mut Draft<'_>, name: &Bytes, text: Vec<u8>) -> CommandResult {
+fn write_whole(draft: &mut Draft<'_>, name: &Bytes, text: Vec<u8>) -> CommandResult {
     let length = RedisAnswer::count(text.len());
-    keys.put_value(name, KeyValue::Text(text.into()))?;
+    draft.put_value(name, KeyValue::Text(text.into()))?;
     Ok(length)
 }
 
 impl RunnableCommand for SetText {
-    fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
-        let old_key = keys.get(&self.name)?;
+    fn run(&self, draft: &mut Draft<'_>) -> CommandResult {
+        let old_key = draft.get(&self.name)?;
         let exists = old_key.is_some();
         let old_expiry = old_key.and_then(|key| key.end);
         let old_value = match self.answer {
-            SetAnswer::Old => RedisAnswer::text(keys.text(&self.name)?),
+            SetAnswer::Old => RedisAnswer::text(draft.text(&self.name)?),
             _ => RedisAnswer::Nil,
         };
 
@@ -143,12 +144,13 @@ impl RunnableCommand for SetText {
             SetWhen::Present => exists,
         };
         if should_set {
-            let expiry = keys.resolve_expiry(self.end, old_expiry);
-            keys.put(&self.name, Key::new(self.value.clone().into(), expiry))?;
+            let expiry = draft.resolve_expiry(self.end, old_expiry);
+            draft.put(&self.name, Key::new(self.value.clone().into(), expiry))?;
         }
 
         Ok(match self.answer {
             SetAnswer::Done if should_set => RedisAnswer::Ok,
+            // For `Done`, `old_value` is nil: the reply to a `SET` whose condition failed.
             SetAnswer::Done | SetAnswer::Old => old_value,
             SetAnswer::Number => should_set.into(),
         })

@@ -4,7 +4,7 @@
 //! entry; only the sweep does. So a session that each request renews costs one row write per
 //! request.
 //!
-//! A key's `name` is what the Redis client calls it. A `key` of type `&[u8]` is the key of its row,
+//! A key's `name` is what the Redis client calls it. Its `row_key` locates its row in storage,
 //! and its `head` is that row decoded without the value.
 
 use std::collections::BTreeSet;
@@ -35,9 +35,8 @@ use crate::tables::{RowsResult, TablesError};
 /// How late the sweep may visit an expired key. If a key's expiry is shortened by no more than
 /// this, its entry in the expiry index is not moved, which saves writes.
 const EXPIRY_SLACK: DurationMs = DurationMs::from_secs(1);
-/// How late the sweep may visit an expired key at levels without publish/subscribe. This can be
-/// longer than [`EXPIRY_SLACK`], because at those levels no subscriber waits for expiry
-/// notifications.
+/// Replaces [`EXPIRY_SLACK`] at feature levels that predate publish/subscribe. It can be longer,
+/// because no subscriber waits for expiry notifications there.
 const LEGACY_EXPIRY_SLACK: DurationMs = DurationMs::from_secs(60);
 /// The longest interval between sweep visits to a key that has an owner. A revocation is retained
 /// for much longer than this interval, but possibly not until the key expires. The visits remove a
@@ -128,8 +127,8 @@ fn release_old_value(
     drop_pages(ctx, row_key, old_head)
 }
 
-/// Returns the `closes_name` for the tombstone that a session leaves when its key `name` passes
-/// from `old_owner` to `new_owner`.
+/// Returns whether `names=unique` applies to the tombstone that a session leaves when its key
+/// passes from `old_owner` to `new_owner`. That option blocks the key name after a logout.
 fn tombstone_closes_name(
     old_owner: &KeyOwner,
     new_owner: Option<&KeyOwner>,
@@ -155,14 +154,14 @@ fn tombstone_closes_name(
     old_owner.closes_name
 }
 
-fn parse_key(key: &[u8]) -> RedisKey<'_> {
-    RedisKey::parse(key).expect("the row key belongs to a Redis key")
+fn parse_key(row_key: &[u8]) -> RedisKey<'_> {
+    RedisKey::parse(row_key).expect("the row key belongs to a Redis key")
 }
 
 /// Notifies subscribers that a key expired or was revoked. As in Redis, flushed keys are skipped.
-fn notify_removal(ctx: &mut Context<'_>, key: &[u8], head: &KeyHead) -> RowsResult<()> {
-    if !flush::is_flushed(ctx.tables, key, head)? {
-        let RedisKey { tenant, db, name, .. } = parse_key(key);
+fn notify_removal(ctx: &mut Context<'_>, row_key: &[u8], head: &KeyHead) -> RowsResult<()> {
+    if !flush::is_flushed(ctx.tables, row_key, head)? {
+        let RedisKey { tenant, db, name, .. } = parse_key(row_key);
         let has_expired = head.end.is_some_and(|end| end.at <= ctx.now);
         let notice = if has_expired { KeyNotice::Expired } else { KeyNotice::Deleted };
         ctx.replies.key_notice(&tenant, db, notice(Bytes::copy_from_slice(head.name(name))));
@@ -170,25 +169,25 @@ fn notify_removal(ctx: &mut Context<'_>, key: &[u8], head: &KeyHead) -> RowsResu
     Ok(())
 }
 
-fn drop_pages(ctx: &mut Context<'_>, key: &[u8], head: &KeyHead) -> RowsResult<()> {
+fn drop_pages(ctx: &mut Context<'_>, row_key: &[u8], head: &KeyHead) -> RowsResult<()> {
     let Some(pages) = &head.pages else { return Ok(()) };
-    pages::drop_later(ctx, &parse_key(key).tenant, pages.id)
+    pages::drop_later(ctx, &parse_key(row_key).tenant, pages.id)
 }
 
 /// Updates the index by subject, which lists a key under its owner.
 fn change_owner(
     ctx: &mut Context<'_>,
-    key: &[u8],
+    row_key: &[u8],
     old_owner: Option<&KeyOwner>,
-    new: Option<&KeyOwner>,
+    new_owner: Option<&KeyOwner>,
 ) -> RowsResult<()> {
-    if old_owner == new {
+    if old_owner == new_owner {
         return Ok(());
     }
 
     let old_owner_digest = old_owner.map(KeyOwner::name);
-    let new_owner_digest = new.map(KeyOwner::name);
-    subject_index::update(ctx, key, old_owner_digest.as_slice(), new_owner_digest.as_slice())
+    let new_owner_digest = new_owner.map(KeyOwner::name);
+    subject_index::update(ctx, row_key, old_owner_digest.as_slice(), new_owner_digest.as_slice())
 }
 
 /// Returns when the sweep must next visit a key, or `None` if never.
@@ -199,7 +198,7 @@ fn next_visit_at(row: &StoredKey, now: UnixMs) -> Option<UnixMs> {
 
 /// Moves a key's entry in the expiry index to an earlier time, or creates the entry, if the sweep
 /// would otherwise visit the key too late.
-fn schedule_sweep_visit(ctx: &mut Context<'_>, key: &[u8], row: &mut StoredKey) -> RowsResult<()> {
+fn schedule_sweep_visit(ctx: &mut Context<'_>, row_key: &[u8], row: &mut StoredKey) -> RowsResult<()> {
     let slack = if ctx.level >= Level::OF_PUBLISH { EXPIRY_SLACK } else { LEGACY_EXPIRY_SLACK };
     // Don't reschedule a paged hash whose sweep visit is already due. Removing its expired fields
     // can take several visits, and an earlier due time would put this key ahead of the other rows
@@ -217,54 +216,54 @@ fn schedule_sweep_visit(ctx: &mut Context<'_>, key: &[u8], row: &mut StoredKey) 
 
     let old_due = row.due.replace(visit_at);
     if let Some(due) = old_due {
-        ctx.remove(&keys::expiry(due, key))?;
+        ctx.remove(&keys::expiry(due, row_key))?;
     }
-    expiry::schedule(ctx, key, visit_at)
+    expiry::schedule(ctx, row_key, visit_at)
 }
 
 /// Removes a key's row and index entries, and schedules its pages for removal by the sweep.
-pub(super) fn remove(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<()> {
+pub(super) fn remove(ctx: &mut Context<'_>, row_key: &[u8], bytes: &Bytes) -> RowsResult<()> {
     let head = KeyHead::decode(ctx.tables, bytes)?;
-    drop_pages(ctx, key, &head)?;
-    remove_row(ctx, key, bytes, &head)
+    drop_pages(ctx, row_key, &head)?;
+    remove_row(ctx, row_key, bytes, &head)
 }
 
 /// Removes a key as part of its owner's erasure. Its pages are removed immediately, unless the
 /// collection is larger than a session may be. In that case the sweep removes them later.
-pub(crate) fn erase(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<()> {
+pub(crate) fn erase(ctx: &mut Context<'_>, row_key: &[u8], bytes: &Bytes) -> RowsResult<()> {
     let mut head = KeyHead::decode(ctx.tables, bytes)?;
     let mut next_page = 0;
     if let Some(small_pages) =
         head.pages.take_if(|pages| pages.bytes <= limits::KEY_VALUE_BYTES_MAX as u64)
     {
-        while pages::drop_batch(ctx, &parse_key(key).tenant, small_pages.id, &mut next_page)? > 0 {}
+        while pages::drop_batch(ctx, &parse_key(row_key).tenant, small_pages.id, &mut next_page)? > 0 {}
     }
 
-    notify_removal(ctx, key, &head)?;
-    drop_pages(ctx, key, &head)?;
-    remove_row(ctx, key, bytes, &head)
+    notify_removal(ctx, row_key, &head)?;
+    drop_pages(ctx, row_key, &head)?;
+    remove_row(ctx, row_key, bytes, &head)
 }
 
-fn remove_row(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes, head: &KeyHead) -> RowsResult<()> {
+fn remove_row(ctx: &mut Context<'_>, row_key: &[u8], bytes: &Bytes, head: &KeyHead) -> RowsResult<()> {
     let switches_user = false;
-    write_tombstone_if_ended(ctx, key, head, switches_user)?;
+    write_tombstone_if_ended(ctx, row_key, head, switches_user)?;
     if let Some(due) = head.due {
-        ctx.remove(&keys::expiry(due, key))?;
+        ctx.remove(&keys::expiry(due, row_key))?;
     }
     let new_owner = None;
-    change_owner(ctx, key, head.owner.as_ref(), new_owner)?;
-    ctx.delete(key, bytes);
+    change_owner(ctx, row_key, head.owner.as_ref(), new_owner)?;
+    ctx.delete(row_key, bytes);
     Ok(())
 }
 
 /// Handles a key whose entry in the expiry index is due. Tells the sweep to remove the key if it is
 /// expired or revoked. Otherwise removes expired hash fields, and returns the time of the next
 /// visit.
-pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
-    let RedisKey { tenant: id, db, .. } = parse_key(key);
+pub(crate) fn visit(ctx: &mut Context<'_>, row_key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
+    let RedisKey { tenant: tenant_id, db, .. } = parse_key(row_key);
     let mut row: StoredKey = decode_row(bytes)?;
     ctx.tables.spend(Work::built(row.value.element_count()));
-    let Some(tenant) = ctx.tenant(&id)? else { return Ok(VisitResult::Remove) };
+    let Some(tenant) = ctx.tenant(&tenant_id)? else { return Ok(VisitResult::Remove) };
     let state = DatabaseRows::open(ctx.tenant_rows(&tenant), db)?.state(&row)?;
 
     let visit_due_at = match state {
@@ -279,15 +278,15 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
         KeyState::Expired | KeyState::Revoked(_) => {
             let head = KeyHead::decode(ctx.tables, bytes)?;
             let switches_user = false;
-            write_tombstone_if_ended(ctx, key, &head, switches_user)?;
-            notify_removal(ctx, key, &head)?;
-            drop_pages(ctx, key, &head)?;
+            write_tombstone_if_ended(ctx, row_key, &head, switches_user)?;
+            notify_removal(ctx, row_key, &head)?;
+            drop_pages(ctx, row_key, &head)?;
             return Ok(VisitResult::Remove);
         }
         _ if row.first_field_expiry().is_some_and(|end| end <= ctx.now) => {
-            let rows = edit_fields(ctx, key, &mut row, ctx.now, remove_expired_fields)?;
+            let rows = edit_fields(ctx, row_key, &mut row, ctx.now, remove_expired_fields)?;
             row.due = Some(next_visit_at(&row, ctx.now).unwrap_or(NEVER_DUE).max(ctx.now));
-            ctx.put(key.to_vec(), Some(bytes), encode(&row));
+            ctx.put(row_key.to_vec(), Some(bytes), encode(&row));
             return Ok(VisitResult::Bulk { rows, next: row.due });
         }
         KeyState::Exists | KeyState::Suspended => next_visit_at(&row, ctx.now).unwrap_or(NEVER_DUE),
@@ -313,7 +312,7 @@ fn remove_expired_fields(hash: &mut Members<'_>, budget: &Budget) -> Result<u32,
 /// and the position at which it was set, and returns whether it changed the expiry.
 pub(crate) fn correct_field_expiries(
     ctx: &mut Context<'_>,
-    key: &[u8],
+    row_key: &[u8],
     bytes: &Bytes,
     correct: impl Fn(&mut KeyEnd, Position) -> bool,
 ) -> RowsResult<()> {
@@ -321,26 +320,26 @@ pub(crate) fn correct_field_expiries(
     let Some(pages) = head.pages.as_ref().filter(|pages| pages.field_ends.is_some()) else {
         return Ok(());
     };
-    if flush::is_flushed(ctx.tables, key, &head)? {
+    if flush::is_flushed(ctx.tables, row_key, &head)? {
         return Ok(());
     }
 
     let mut row: StoredKey = decode_row(bytes)?;
     // At time 0 no field has expired, so all fields are visible.
-    edit_fields(ctx, key, &mut row, UnixMs(0), |hash, _| {
+    edit_fields(ctx, row_key, &mut row, UnixMs(0), |hash, _| {
         let expiring_fields = hash.ranked(0..pages.ordered.members as usize)?;
         for field in Vec::from_iter(expiring_fields.into_iter().cloned()) {
-            let (mut end, set) = field.field_expiry();
-            let was_corrected = correct(&mut end, set);
+            let (mut end, write_position) = field.field_expiry();
+            let was_corrected = correct(&mut end, write_position);
             if was_corrected && let Some(value) = hash.value(&field.name)?.cloned() {
-                hash.put_field((field.name, value), end, set)?;
+                hash.put_field((field.name, value), end, write_position)?;
             }
         }
         Ok(())
     })?;
 
-    schedule_sweep_visit(ctx, key, &mut row)?;
-    ctx.put(key.to_vec(), Some(bytes), encode(&row));
+    schedule_sweep_visit(ctx, row_key, &mut row)?;
+    ctx.put(row_key.to_vec(), Some(bytes), encode(&row));
     Ok(())
 }
 
@@ -348,13 +347,13 @@ pub(crate) fn correct_field_expiries(
 /// must then write `row`. This is for maintenance, which doesn't use a draft.
 fn edit_fields<A: Default>(
     ctx: &mut Context<'_>,
-    key: &[u8],
+    row_key: &[u8],
     row: &mut StoredKey,
     now: UnixMs,
     edit: impl FnOnce(&mut Members<'_>, &Budget) -> Result<A, CommandAbort>,
 ) -> RowsResult<A> {
-    let RedisKey { tenant: id, db, name, .. } = parse_key(key);
-    let Some(tenant) = ctx.tenant(&id)? else { return Ok(A::default()) };
+    let RedisKey { tenant: tenant_id, db, name, .. } = parse_key(row_key);
+    let Some(tenant) = ctx.tenant(&tenant_id)? else { return Ok(A::default()) };
     let Some(mut hash) = row.collection(name) else { return Ok(A::default()) };
 
     let rows = DatabaseRows::open(ctx.tenant_rows(&tenant), db)?;
@@ -370,7 +369,7 @@ fn edit_fields<A: Default>(
     if is_changed {
         // The index only serves to give new pages an id, and this hash already has one.
         let unused_index = 0;
-        row.pages = Some(pages::write(ctx, &id, hash, unused_index)?);
+        row.pages = Some(pages::write(ctx, &tenant_id, hash, unused_index)?);
         row.changed = ctx.position;
     }
     Ok(result)

@@ -28,12 +28,13 @@ pub(crate) fn tenant(command: &Command) -> Result<&TenantId, Refusal> {
     command.tenant.as_ref().ok_or_else(|| Refusal::invalid("tenant", "missing: name one"))
 }
 
-/// Refuses an authentication position that is in the future.
+/// Refuses an `authenticated_at` that the log has not reached yet. Callers read this log position
+/// when the user authenticates. A future position would let the login escape revocations.
 pub(crate) fn check_authenticated_at(
     authenticated_at: Option<Position>,
     current_position: Position,
 ) -> Result<(), Refusal> {
-    if authenticated_at.is_some_and(|read| read > current_position) {
+    if authenticated_at.is_some_and(|auth_position| auth_position > current_position) {
         let problem = "beyond the present: give the position that was read at authentication";
         return Err(Refusal::invalid("authenticated_at", problem));
     }
@@ -44,9 +45,9 @@ pub(crate) fn check_authenticated_at(
 /// refusal's text is stored in the replicated state, so it must be identical on all nodes.
 pub(crate) fn check_lifetime(
     lifetime: Option<DurationMs>,
-    tenant: &TenantSettings,
+    settings: &TenantSettings,
 ) -> Result<(), Refusal> {
-    if lifetime.is_some_and(|span| span > tenant.family_lifetime_max) {
+    if lifetime.is_some_and(|span| span > settings.family_lifetime_max) {
         let problem = "give 1 ms up to the tenant's family_lifetime_max";
         return Err(Refusal::invalid("lifetime", problem));
     }

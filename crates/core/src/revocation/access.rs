@@ -76,14 +76,15 @@ impl RevocationFacts for TenantRows<'_> {
     }
 
     fn lineage(&self, claims: &Claims<'_>) -> RowsResult<Lineage> {
-        // Look up the token's family, or else its session. A login's expiry doesn't revoke its
-        // access tokens. But an expiry can hide a revocation of the family, so search for one.
+        // A token's lineage is the state of the login that issued it: its family, or else its
+        // session. A login's expiry doesn't revoke its access tokens. But `revoked` only holds the
+        // earliest end, so if that is an expiry, search for a later revocation of the family.
         let (basis, revoked) = if let Some(family) = claims.family {
             let Some(loaded_family) = family::load(*self, family)? else {
                 return Ok(Lineage::Unknown);
             };
             match loaded_family.revoked {
-                Some(by) if by.is_expiry() => match family::find_revocation(*self, family)? {
+                Some(revoked_by) if revoked_by.is_expiry() => match family::find_revocation(*self, family)? {
                     None => return Ok(Lineage::Unknown),
                     revocation => (Basis::Family, revocation),
                 },
@@ -100,8 +101,8 @@ impl RevocationFacts for TenantRows<'_> {
         };
 
         Ok(match &revoked {
-            Some(by) if by.is_expiry() => Lineage::Unknown,
-            Some(by) => Lineage::Revoked(basis, by.into()),
+            Some(revoked_by) if revoked_by.is_expiry() => Lineage::Unknown,
+            Some(revoked_by) => Lineage::Revoked(basis, revoked_by.into()),
             None => Lineage::Active,
         })
     }
@@ -140,12 +141,14 @@ impl RevocationFacts for TenantRows<'_> {
     }
 
     fn reauthentication(&self, subject: &str) -> RowsResult<Option<Mark>> {
+        // Skip the lookup if the tenant has never used `RequireReauthentication`.
         if !self.tenant.reauthentications {
             return Ok(None);
         }
 
         let key = keys::reauthentication(self.id(), subject);
         let cause = RevocationCause::Reauthentication;
+        // Claims only serve to match a cutoff's exceptions, and a reauthentication has none.
         revocation::cutoff_mark(*self, &key, cause, &Claims::default())
     }
 }

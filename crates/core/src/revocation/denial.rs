@@ -22,7 +22,7 @@ use crate::tenant::{Tenant, TenantRows};
 /// A deny-list entry for one access token, or for all access tokens of a family or session.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Denial {
-    /// The position of the command that created or last extended the denial.
+    /// The log position of the command that created or last extended the denial.
     pub(crate) position: Position,
     pub(crate) at: UnixMs,
     /// When the denial can be dropped because the token has expired.
@@ -30,6 +30,7 @@ pub(crate) struct Denial {
 }
 
 impl Denial {
+    /// Converts this denial to the form that access token checks use.
     pub(crate) fn mark(&self, cause: RevocationCause) -> Mark {
         Mark { cause, position: self.position, at: self.at }
     }
@@ -97,6 +98,8 @@ fn confirmed_time(ctx: &Context<'_>) -> RowsResult<UnixMs> {
     Ok(clock::without_recent_jump(ctx.tables, ctx.now)?.unwrap_or(ctx.now))
 }
 
+/// Applies `RevokeAccessToken`. Revoking a token again can extend its denial, but never shortens
+/// it.
 pub(crate) fn revoke_access_token(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -115,7 +118,7 @@ pub(crate) fn revoke_access_token(
     let existing_denial: Option<Denial> =
         old_row.as_ref().map(|row| decode_row(row)).transpose()?;
     let unexpired_denial =
-        existing_denial.filter(|unexpired_denial| ctx.now < unexpired_denial.until);
+        existing_denial.filter(|existing| ctx.now < existing.until);
     if unexpired_denial.as_ref().is_some_and(|existing| until <= existing.until) {
         return Ok(Done::Revoked { already: true });
     }

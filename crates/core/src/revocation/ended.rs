@@ -4,8 +4,8 @@
 //! A cutoff doesn't change the rows of the logins that it revokes, and those rows may be gone by
 //! the time a receiver polls. If the tenant has streams, the revoked logins are therefore listed in
 //! the feed. Normally a background scan, called a [report](super::report), writes that list. This
-//! module writes a list of limited length instead in two cases: at levels without reports, and for
-//! an erasure, which removes the sessions before a report could find them.
+//! module writes a list of limited length instead in two cases: at feature levels without reports,
+//! and for the erasure of a user, which removes the sessions before a report could find them.
 //!
 //! The *feed* is a tenant's ordered list of revocations. A command queues its additions to the feed
 //! in `ctx.changes`. *Views* are the resource servers' local copies of the feed.
@@ -23,22 +23,22 @@ use crate::tenant::{Tenant, TenantRows};
 use crate::{family, limits, session};
 
 /// Returns whether the tenant has any Shared Signals or back-channel logout stream.
-pub(crate) fn has_streams(ctx: &Context<'_>, id: &TenantId) -> RowsResult<bool> {
-    let (from, to) = keys::tenant_range(kind::STREAM, id);
+pub(crate) fn has_streams(ctx: &Context<'_>, tenant_id: &TenantId) -> RowsResult<bool> {
+    let (from, to) = keys::tenant_range(kind::STREAM, tenant_id);
     Ok(ctx.level >= Level::OF_SIGNALS && !ctx.tables.scan(&from, &to, 1)?.is_empty())
 }
 
 /// Adds a marker to the revocation feed, which means that the next change revokes a login that had
 /// already ended. The login had either been revoked before, or had expired together with all its
 /// access tokens. `clients_know` means that the login's OAuth clients need no further logout event.
-pub(crate) fn record_already_ended(ctx: &mut Context<'_>, id: &TenantId, clients_know: bool) {
-    ctx.changes.push((id.clone(), Change::WasOver { clients_know }));
+pub(crate) fn record_already_ended(ctx: &mut Context<'_>, tenant_id: &TenantId, clients_know: bool) {
+    ctx.changes.push((tenant_id.clone(), Change::WasOver { clients_know }));
 }
 
 /// Marks the next change in the feed as meant for views only. Neither stream receivers nor OAuth
 /// clients get another event for it.
-pub(crate) fn record_already_notified(ctx: &mut Context<'_>, id: &TenantId) {
-    ctx.changes.push((id.clone(), Change::WasOver { clients_know: true }));
+pub(crate) fn record_already_notified(ctx: &mut Context<'_>, tenant_id: &TenantId) {
+    ctx.changes.push((tenant_id.clone(), Change::WasOver { clients_know: true }));
 }
 
 /// The method for listing the logins that a cutoff has ended.
@@ -110,9 +110,9 @@ fn list_candidates(
     if has_exceptions {
         let Criteria { subject, client, device, session, .. } = matching.clone();
         let query = FamilyQuery { subject, client, device, session, ..FamilyQuery::default() };
-        let (families, more) = family::list::open_families(rows, &query, max)?;
+        let (families, has_more_families) = family::list::open_families(rows, &query, max)?;
         ended_logins.families = families;
-        ended_logins.more |= more;
+        ended_logins.more |= has_more_families;
     }
 
     Ok(ended_logins)
@@ -121,18 +121,18 @@ fn list_candidates(
 /// Records in the feed which logins the cutoff actually ended.
 pub(super) fn finish_listing(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     listing: Option<EndedLoginListing>,
 ) -> RowsResult<()> {
     let mut ended_logins = match listing {
         None => return Ok(()),
         Some(EndedLoginListing::Report { matching, has_exceptions }) => {
-            return super::report::start_for_receivers(ctx, id, &matching, has_exceptions);
+            return super::report::start_for_receivers(ctx, tenant_id, &matching, has_exceptions);
         }
         Some(EndedLoginListing::Limited(ended)) => ended,
     };
 
-    let Some(tenant) = ctx.tenant(id)? else { return Ok(()) };
+    let Some(tenant) = ctx.tenant(tenant_id)? else { return Ok(()) };
     let rows = ctx.tenant_rows(&tenant);
 
     // Keep only the candidates that are no longer active.
@@ -148,7 +148,7 @@ pub(super) fn finish_listing(
     }
 
     if ended_logins.more || !ended_logins.sessions.is_empty() || !ended_logins.families.is_empty() {
-        ctx.changes.push((id.clone(), Change::Ended(Box::new(ended_logins))));
+        ctx.changes.push((tenant_id.clone(), Change::Ended(Box::new(ended_logins))));
     }
     Ok(())
 }

@@ -5,8 +5,8 @@
 //! their subjects, clients, devices and sessions.
 //!
 //! An exchanged family is revoked when any of its ancestors is, but its access tokens name none of
-//! them. The feed must therefore list the family itself. A [report](super::report) finds the family
-//! through this index, however many exchanges lie between it and the ancestor.
+//! them. The revocation feed must therefore list the family itself. A background scan (a
+//! [report](super::report)) finds it through this index, however distant the ancestor is.
 //!
 //! The command that creates an exchanged family writes its index rows. They are removed once the
 //! feed contains the family's revocation, or together with the family's other index entries.
@@ -62,23 +62,23 @@ impl AncestorRoot<'_> {
 
     /// Returns the key prefix under which the token exchange index lists the families that descend
     /// from this root.
-    pub(super) fn prefix(self, id: &TenantId) -> Vec<u8> {
+    pub(super) fn prefix(self, tenant_id: &TenantId) -> Vec<u8> {
         // Build an entry's key with a placeholder family id, and cut that id off.
-        let mut key = keys::exchange_index(id, &self.digest(), &KeyDigest([0; 16]));
+        let mut key = keys::exchange_index(tenant_id, &self.digest(), &KeyDigest([0; 16]));
         key.truncate(key.len() - size_of::<KeyDigest>());
         key
     }
 }
 
 /// Returns the key of a family's [`Exchange`].
-pub(super) fn key(id: &TenantId, family: FamilyId) -> Vec<u8> {
-    keys::exchange(id, &KeyDigest(family.0))
+pub(super) fn key(tenant_id: &TenantId, family: FamilyId) -> Vec<u8> {
+    keys::exchange(tenant_id, &KeyDigest(family.0))
 }
 
 /// Calls `visit` for each ancestor whose row exists, beginning with the parent.
 fn for_each_ancestor(
     tables: &dyn ReadTables,
-    id: &TenantId,
+    tenant_id: &TenantId,
     row: &FamilyRow,
     mut visit: impl FnMut(FamilyId, &FamilyRow) -> RowsResult<()>,
 ) -> RowsResult<()> {
@@ -86,7 +86,7 @@ fn for_each_ancestor(
     let mut child_created = row.created;
     for _ in 0..crate::limits::PARENTS_MAX {
         let Some(parent) = next_parent else { break };
-        let Some(bytes) = tables.get(&keys::family(id, parent))? else { break };
+        let Some(bytes) = tables.get(&keys::family(tenant_id, parent))? else { break };
         let ancestor = FamilyRow::decode(&bytes)?;
 
         // A real ancestor is older than its child. If this family is newer, it is an unrelated
@@ -105,23 +105,23 @@ fn for_each_ancestor(
 /// Adds a family to the token exchange index, if the family has a parent and is not indexed yet.
 pub(crate) fn insert(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     family: FamilyId,
     row: &FamilyRow,
 ) -> RowsResult<()> {
     if row.links.parent.is_none()
         || ctx.level < Level::OF_COMPLETE_FEED
-        || ctx.tables.get(&key(id, family))?.is_some()
+        || ctx.tables.get(&key(tenant_id, family))?.is_some()
     {
         return Ok(());
     }
 
     let mut roots = Vec::new();
     let tables: &dyn ReadTables = ctx.tables;
-    for_each_ancestor(tables, id, row, |parent, ancestor| {
+    for_each_ancestor(tables, tenant_id, row, |parent, ancestor| {
         // Revoking the device of the ancestor's session revokes the ancestor, too.
         let session: Option<SessionRow> = match &ancestor.session {
-            Some(session) => read_row(tables, &keys::session(id, session))?,
+            Some(session) => read_row(tables, &keys::session(tenant_id, session))?,
             None => None,
         };
         let session_device = session.and_then(|session| session.device);
@@ -141,15 +141,15 @@ pub(crate) fn insert(
     roots.dedup();
 
     for root in &roots {
-        ctx.write(keys::exchange_index(id, root, &KeyDigest(family.0)), &())?;
+        ctx.write(keys::exchange_index(tenant_id, root, &KeyDigest(family.0)), &())?;
     }
-    ctx.write(key(id, family), &Exchange { roots, is_suspended: false })
+    ctx.write(key(tenant_id, family), &Exchange { roots, is_suspended: false })
 }
 
 /// Removes a family from the token exchange index, if the index contains it.
 pub(crate) fn remove(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     family: FamilyId,
     row: &FamilyRow,
 ) -> RowsResult<()> {
@@ -157,29 +157,29 @@ pub(crate) fn remove(
         return Ok(());
     }
 
-    let key = key(id, family);
+    let key = key(tenant_id, family);
     let Some(exchange) = read_row::<Exchange>(ctx.tables, &key)? else { return Ok(()) };
     for root in &exchange.roots {
-        ctx.remove(&keys::exchange_index(id, root, &KeyDigest(family.0)))?;
+        ctx.remove(&keys::exchange_index(tenant_id, root, &KeyDigest(family.0)))?;
     }
     ctx.remove(&key)
 }
 
 /// Returns whether an ancestor of the family is suspended, directly or through its subject or
-/// client. Ignores the family's own subject and client, because a view detects their suspensions
-/// from a token's claims.
+/// client. Ignores the family's own subject and client, because resource servers detect those
+/// suspensions from a token's claims.
 pub(super) fn has_suspended_ancestor(
     tables: &dyn ReadTables,
-    id: &TenantId,
+    tenant_id: &TenantId,
     row: &FamilyRow,
 ) -> RowsResult<bool> {
     let mut is_suspended = false;
-    for_each_ancestor(tables, id, row, |_, ancestor| {
+    for_each_ancestor(tables, tenant_id, row, |_, ancestor| {
         let subject = Suspendable::Subject(ancestor.subject.clone());
         let client = Suspendable::Client(ancestor.client.clone());
         is_suspended |= ancestor.suspended.is_some()
-            || (ancestor.subject != row.subject && suspension::has_row(tables, id, &subject)?)
-            || (ancestor.client != row.client && suspension::has_row(tables, id, &client)?);
+            || (ancestor.subject != row.subject && suspension::has_row(tables, tenant_id, &subject)?)
+            || (ancestor.client != row.client && suspension::has_row(tables, tenant_id, &client)?);
         Ok(())
     })?;
     Ok(is_suspended)

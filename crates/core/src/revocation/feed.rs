@@ -2,7 +2,7 @@
 //! gaps.
 //!
 //! ```text
-//!  FEED ‖ tenant ‖ position  ──►  time, end of relevance, changes
+//!  FEED ‖ tenant ‖ log position  ──►  time, expiry of all earlier access tokens, changes
 //! ```
 //!
 //! Every command that revokes something writes one row with its own position, together with its
@@ -46,6 +46,7 @@ pub(crate) struct FeedRow {
 }
 
 impl FeedRow {
+    /// Returns when the row's retention ends.
     pub(crate) fn ends_at(&self) -> UnixMs {
         retention_end(self.at, self.until)
     }
@@ -77,16 +78,16 @@ pub(super) fn write_changes(ctx: &mut Context<'_>) -> Result<(), TablesError> {
     }
 
     // Group the changes by tenant, and write one row for each tenant.
-    while let Some((id, _)) = pending_changes.first() {
-        let id = id.clone();
+    while let Some((tenant_id, _)) = pending_changes.first() {
+        let tenant_id = tenant_id.clone();
         let (tenant_changes, rest): (Vec<_>, Vec<_>) =
-            pending_changes.into_iter().partition(|(change_tenant, _)| *change_tenant == id);
+            pending_changes.into_iter().partition(|(change_tenant, _)| *change_tenant == tenant_id);
         pending_changes = rest;
 
-        let Some(tenant) = ctx.tenant(&id)? else { continue };
+        let Some(tenant) = ctx.tenant(&tenant_id)? else { continue };
         let until = tenant.tokens_expired_at(ctx.now);
         let changes = tenant_changes.into_iter().map(|(_, change)| change).collect();
-        write(ctx, &id, until, changes)?;
+        write(ctx, &tenant_id, until, changes)?;
     }
     Ok(())
 }
@@ -95,11 +96,11 @@ pub(super) fn write_changes(ctx: &mut Context<'_>) -> Result<(), TablesError> {
 /// access tokens that the changes affect have expired.
 pub(crate) fn write(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     until: UnixMs,
     changes: Vec<Change>,
 ) -> Result<(), TablesError> {
-    let key = keys::feed(id, ctx.position);
+    let key = keys::feed(tenant_id, ctx.position);
     let row = FeedRow { at: ctx.now, until, changes };
     subject_index::update(ctx, &key, &[], &row.names())?;
     let old_value = None;
@@ -152,11 +153,11 @@ impl FeedClock {
         self.now.minus(self.unconfirmed_jump)
     }
 
-    /// Takes the later of the cluster's time and the reader's time `seen`, and returns it after
-    /// subtracting any forward clock jump that may still be undone.
+    /// Returns the later of the cluster's time and `reader_time`, minus any forward clock jump that
+    /// may still be undone.
     #[must_use]
-    pub fn confirmed_now_after(&self, seen: UnixMs) -> UnixMs {
-        self.now.max(seen).minus(self.unconfirmed_jump)
+    pub fn confirmed_now_after(&self, reader_time: UnixMs) -> UnixMs {
+        self.now.max(reader_time).minus(self.unconfirmed_jump)
     }
 
     /// Returns whether the clock was set back after a reader's last `position`, whose time was
@@ -269,8 +270,8 @@ pub fn suspensions(
     after: Option<&[u8]>,
     rows_max: usize,
 ) -> Result<(Vec<FeedEntry>, Option<Vec<u8>>), TablesError> {
-    let (first, to) = keys::tenant_range(kind::SUSPENSION, tenant);
-    let from = after.map_or(first, keys::successor);
+    let (range_start, to) = keys::tenant_range(kind::SUSPENSION, tenant);
+    let from = after.map_or(range_start, keys::successor);
     let rows = tables.scan(&from, &to, rows_max)?;
     let is_page_full = rows.len() == rows_max;
     let next_cursor = if is_page_full { rows.last().map(|(key, _)| key.to_vec()) } else { None };

@@ -22,7 +22,7 @@ use crate::rows::keys;
 use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 
-/// Applies the `RevokeGrant` command.
+/// Applies `RevokeGrant`. The reply is that of a `RevokeWhere` cutoff without exceptions.
 pub(crate) fn revoke(ctx: &mut Context<'_>, tenant: &Tenant, command: &RevokeGrant) -> Outcome {
     command.check()?;
     revoke_with_cause(
@@ -38,9 +38,9 @@ pub(crate) fn revoke(ctx: &mut Context<'_>, tenant: &Tenant, command: &RevokeGra
     Ok(Done::RevokedWhere(Box::new(RevokedWhere { predicate, kept })))
 }
 
-/// Revokes the grant of a replayed authorization code, whose origin is `origin`.
+/// Revokes the grant of a replayed authorization code, which dates from log position `code_origin`.
 ///
-/// Does nothing if the grant was already revoked after that origin. The grant's current logins are
+/// Does nothing if the grant was already revoked after that point. The grant's current logins are
 /// then unrelated to the code, and replaying a spent code must not revoke them again and again.
 ///
 /// ```text
@@ -53,10 +53,10 @@ pub(crate) fn revoke_for_replay(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     grant: &GrantId,
-    origin: Position,
+    code_origin: Position,
 ) -> RowsResult<()> {
     let cutoff: Option<Cutoff> = read_row(ctx.tables, &keys::grant_cut(&tenant.id, grant))?;
-    if cutoff.is_some_and(|cutoff| cutoff.position > origin) {
+    if cutoff.is_some_and(|cutoff| cutoff.position > code_origin) {
         return Ok(());
     }
     let reason = None;
@@ -71,12 +71,13 @@ fn revoke_with_cause(
     reason: Option<&Arc<str>>,
     cause: RevocationCause,
 ) -> RowsResult<()> {
-    let index = keys::family_index(&tenant.id, keys::index::GRANT, &[grant.as_str()]);
-    // Evaluate the families at a time at which all with unexpired access tokens are still known.
+    let index_prefix = keys::family_index(&tenant.id, keys::index::GRANT, &[grant.as_str()]);
+    // A family past its retention may still have valid access tokens. `as_of` is early enough that
+    // such families don't count as gone.
     let as_of = outliving::revocable_rows(ctx, tenant)?.now;
 
     let after = None;
-    for entry in index::scan(ctx.tables, &index, after, limits::GRANT_FAMILIES_MAX)? {
+    for entry in index::scan(ctx.tables, &index_prefix, after, limits::GRANT_FAMILIES_MAX)? {
         if ctx.tables.is_spent() {
             ctx.event(&tenant.id, Some(entry.family), EventKind::FamilyRevoked { cause });
             continue;

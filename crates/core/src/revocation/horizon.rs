@@ -50,16 +50,16 @@ pub(crate) struct FeedStart {
 }
 
 impl FeedStart {
-    pub(crate) fn load(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<Self> {
-        Ok(read_row(tables, &keys::feed_start(id))?.unwrap_or_default())
+    pub(crate) fn load(tables: &dyn ReadTables, tenant_id: &TenantId) -> RowsResult<Self> {
+        Ok(read_row(tables, &keys::feed_start(tenant_id))?.unwrap_or_default())
     }
 }
 
 /// Starts recording which feed entries the sweep removes, for a tenant that an earlier release
 /// created.
-pub(super) fn begin_recording(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> {
+pub(super) fn begin_recording(ctx: &mut Context<'_>, tenant_id: &TenantId) -> RowsResult<()> {
     let recorded_since = ctx.now.minus(limits::FEED_RETENTION);
-    ctx.write(keys::feed_start(id), &FeedStart { recorded_since, ..FeedStart::default() })
+    ctx.write(keys::feed_start(tenant_id), &FeedStart { recorded_since, ..FeedStart::default() })
 }
 
 /// Returns whether the feed lacks events for a revocation that is already in force, because a
@@ -67,10 +67,10 @@ pub(super) fn begin_recording(ctx: &mut Context<'_>, id: &TenantId) -> RowsResul
 ///
 /// # Errors
 /// Returns [`TablesError`] if the underlying store fails.
-pub fn is_incomplete(tables: &dyn ReadTables, id: &TenantId) -> Result<bool, TablesError> {
-    let (from, to) = keys::tenant_range(keys::kind::PREDICATE, id);
+pub fn is_incomplete(tables: &dyn ReadTables, tenant_id: &TenantId) -> Result<bool, TablesError> {
+    let (from, to) = keys::tenant_range(keys::kind::PREDICATE, tenant_id);
     Ok(!tables.scan(&from, &to, 1)?.is_empty()
-        || report::views_pending_since(tables, id)?.is_some())
+        || report::views_pending_since(tables, tenant_id)?.is_some())
 }
 
 /// Tracks the horizon of one watcher's view, which is the start of the revocation history that the
@@ -79,6 +79,7 @@ pub fn is_incomplete(tables: &dyn ReadTables, id: &TenantId) -> Result<bool, Tab
 #[derive(Debug, Default)]
 pub struct HorizonCursor {
     horizon: Horizon,
+    /// When the first entry after the horizon expires, as of the last search that found one.
     next_search_at: UnixMs,
 }
 
@@ -92,19 +93,20 @@ impl HorizonCursor {
         &mut self,
         tables: &dyn ReadTables,
         meta: &Meta,
-        id: &TenantId,
+        tenant_id: &TenantId,
         now: UnixMs,
     ) -> Result<Horizon, TablesError> {
-        let feed_start = FeedStart::load(tables, id)?;
+        let feed_start = FeedStart::load(tables, tenant_id)?;
         self.advance_past(feed_start.removed, feed_start.removed_at);
         if now >= self.next_search_at {
-            self.skip_expired_entries(tables, id, meta.position, now)?;
+            self.skip_expired_entries(tables, tenant_id, meta.position, now)?;
         }
 
         // The horizon must also exclude tokens that are older than the maximum access token
         // lifetime. Revocations write no event for a login whose tokens should all have expired, so
         // a view can't know whether such an old token is revoked.
-        let ttl = match Tenant::load(tables, id)? {
+        let ttl = match Tenant::load(tables, tenant_id)? {
+            // The setting only holds once the tokens issued under a higher setting have expired.
             Some(tenant) if tenant.older_tokens_until <= now => tenant.settings.access_ttl_max,
             _ => limits::ACCESS_TTL_MAX,
         };
@@ -118,17 +120,17 @@ impl HorizonCursor {
         }
     }
 
-    /// Moves the cursor past all expired feed entries up to the position `last`. Uses binary
-    /// search, because the feed may hold a whole day of expired entries.
+    /// Moves the cursor past all expired feed entries up to the log position `search_end`. Uses
+    /// binary search, because the feed may hold a whole day of expired entries.
     fn skip_expired_entries(
         &mut self,
         tables: &dyn ReadTables,
-        id: &TenantId,
-        mut last: Position,
+        tenant_id: &TenantId,
+        mut search_end: Position,
         now: UnixMs,
     ) -> RowsResult<()> {
         let entry_after = |position| -> RowsResult<Option<FeedEntry>> {
-            Ok(feed::entries(tables, id, position, 1)?.pop())
+            Ok(feed::entries(tables, tenant_id, position, 1)?.pop())
         };
 
         while let Some(next) = entry_after(self.horizon.position)? {
@@ -139,10 +141,10 @@ impl HorizonCursor {
             self.advance_past(next.position, next.at);
 
             // Entries expire in order. If the one in the middle has expired, so have all before it.
-            let middle = Position(next.position.0.midpoint(last.0));
+            let middle = Position(next.position.0.midpoint(search_end.0));
             match entry_after(middle)?.filter(|entry| entry.until <= now) {
                 Some(entry) => self.advance_past(entry.position, entry.at),
-                None => last = middle,
+                None => search_end = middle,
             }
         }
         Ok(())

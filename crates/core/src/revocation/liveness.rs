@@ -15,7 +15,7 @@ pub(crate) enum Liveness {
     Active,
     /// The login ended more than [`limits::RETENTION`] ago, so it is treated as unknown.
     Gone,
-    /// The login or one of its roots is revoked.
+    /// The login is revoked, directly or through a *root* such as its subject or client.
     Revoked(RevokedBy),
     /// The login or one of its roots is suspended. Unlike a revocation, a suspension can be lifted,
     /// so it does not lead to the login's removal after the retention period.
@@ -55,6 +55,7 @@ pub(crate) fn liveness(
     sent_at: UnixMs,
 ) -> Liveness {
     let permanent_revocation = revoked_by.filter(|by| by.is_permanent());
+    // The idle expiry is capped at the absolute expiry, so it is the earlier of the two.
     let ended_at = match permanent_revocation {
         Some(revocation) => revocation.at.min(idle_expires_at),
         None => idle_expires_at,

@@ -31,8 +31,8 @@ fn last_issued_at(ended_at: UnixMs) -> UnixMs {
     ended_at.plus(limits::REQUEST_TTL)
 }
 
-/// Returns when a login last ended: at `ended_at`, or at the time of `revoked_by` if that is later.
-/// `revoked_by` is the revocation stored in the login's own row.
+/// Returns the later of `ended_at` and the time of `revoked_by`, the revocation in the login's own
+/// row. A login can be revoked after its expiry, to deny its remaining access tokens.
 pub(crate) fn last_end(revoked_by: Option<&RevokedBy>, ended_at: UnixMs) -> UnixMs {
     revoked_by.map_or(ended_at, |by| by.at.max(ended_at))
 }
@@ -41,11 +41,11 @@ pub(crate) fn last_end(revoked_by: Option<&RevokedBy>, ended_at: UnixMs) -> Unix
 /// its access tokens may still be valid. Returns `None` if the normal retention is enough.
 ///
 /// `revoked_by` is the revocation stored in the login's own row. If that revocation came after
-/// `ended_at`, the login is kept as long as views remember the revocation, so that no new login
-/// gets the same id.
+/// `ended_at`, the login is kept as long as resource servers remember the revocation, so that no
+/// new login gets the same id.
 pub(crate) fn retained_until(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     revoked_by: Option<&RevokedBy>,
     ended_at: UnixMs,
 ) -> RowsResult<Option<UnixMs>> {
@@ -57,7 +57,7 @@ pub(crate) fn retained_until(
         return Ok(None);
     }
 
-    let Some(tenant) = ctx.tenant(id)? else { return Ok(None) };
+    let Some(tenant) = ctx.tenant(tenant_id)? else { return Ok(None) };
     let last_token_issued_at = last_issued_at(last_end(revoked_by, ended_at));
     let until = tenant.tokens_expired_at(last_token_issued_at);
     Ok(if ctx.now < until { Some(until) } else { None })
@@ -151,15 +151,15 @@ pub(crate) fn denial(
 /// revoked. Call it before the login's row is removed.
 pub(crate) fn store_denial(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     root: Root<'_>,
     ended_at: UnixMs,
 ) -> RowsResult<()> {
-    let Some(tenant) = ctx.tenant(id)? else { return Ok(()) };
+    let Some(tenant) = ctx.tenant(tenant_id)? else { return Ok(()) };
     if ctx.level >= Level::OF_SIGNALS
         && let Some(denial) = denial(ctx.tenant_rows(&tenant), root, ended_at)?
     {
-        expiry::write(ctx, keys::denied_root(id, root), &denial, denial.until)?;
+        expiry::write(ctx, keys::denied_root(tenant_id, root), &denial, denial.until)?;
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
 //! Predicates: revocations by criteria that a cutoff can't express, such as an address range. A
-//! predicate takes effect immediately at its position P:
+//! predicate takes effect immediately at its log position P:
 //!
 //! - A matching row that was last written before P counts as revoked at P. Every read checks this,
 //!   and so does every command before it writes the row.
@@ -51,6 +51,7 @@ pub(crate) struct Predicate {
     pub(crate) position: Position,
     pub(crate) at: UnixMs,
     pub(crate) matching: Criteria,
+    /// The families and sessions that the caller exempted from the revocation.
     pub(super) spared: Spared,
     pub(super) reason: Option<Arc<str>>,
     pub(crate) progress: SweepProgress,
@@ -99,7 +100,7 @@ impl MatchedFields<'_> {
     }
 }
 
-/// Returns whether all criteria match under the rules of the current level.
+/// Returns whether all criteria match under the rules of the cluster's feature level.
 pub(crate) fn matches_now(
     criteria: &Criteria,
     rows: TenantRows<'_>,
@@ -168,8 +169,8 @@ impl Predicate {
 }
 
 /// Returns all active predicates, oldest first.
-pub(crate) fn load_active(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<Vec<Predicate>> {
-    let (from, to) = keys::tenant_range(kind::PREDICATE, id);
+pub(crate) fn load_active(tables: &dyn ReadTables, tenant_id: &TenantId) -> RowsResult<Vec<Predicate>> {
+    let (from, to) = keys::tenant_range(kind::PREDICATE, tenant_id);
     let rows = tables.scan(&from, &to, limits::PREDICATES_MAX)?;
     rows.iter().map(|(_, row)| decode_row(row)).collect()
 }
@@ -266,11 +267,12 @@ pub(super) fn begin(
     command: &RevokeWhere,
     spared: Spared,
 ) -> RowsResult<()> {
-    let id = &tenant.id;
+    let tenant_id = &tenant.id;
     assert!(usize::from(tenant.predicates) < limits::PREDICATES_MAX, "too many predicates");
 
-    let rows_estimate = match sweep::CandidateSource::for_families(id, &command.matching) {
-        sweep::CandidateSource::All => index::family_count(ctx.tables, id)?,
+    // The number of rows to sweep is only estimated for a full scan. 0 means unknown.
+    let rows_estimate = match sweep::CandidateSource::for_families(tenant_id, &command.matching) {
+        sweep::CandidateSource::All => index::family_count(ctx.tables, tenant_id)?,
         sweep::CandidateSource::Index(_) => 0,
     };
     let predicate = Predicate {
@@ -285,15 +287,15 @@ pub(super) fn begin(
         after: None,
         ignores_ports: command.matching.ip.is_some() && ctx.level >= Level::OF_IGNORED_PORTS,
     };
-    ctx.put(keys::predicate(id, ctx.position), None, encode(&predicate));
+    ctx.put(keys::predicate(tenant_id, ctx.position), None, encode(&predicate));
 
     let mut tenant_row = TenantRow { predicates: tenant.predicates + 1, ..tenant.row.clone() };
     if ctx.level >= Level::OF_PREDICATES_ON_CODES {
         tenant_row.last_predicate = Some(ctx.position);
     }
-    tenant::store(ctx, id, &tenant_row)?;
+    tenant::store(ctx, tenant_id, &tenant_row)?;
 
     let no_family = None;
-    ctx.event(id, no_family, EventKind::Predicate { matching: Box::new(command.matching.clone()) });
+    ctx.event(tenant_id, no_family, EventKind::Predicate { matching: Box::new(command.matching.clone()) });
     Ok(())
 }

@@ -62,7 +62,7 @@ pub(super) fn save(
 /// cutoffs that `newest_cutoff` has replaced.
 pub(super) fn find_at(
     tables: &dyn ReadTables,
-    id: &TenantId,
+    tenant_id: &TenantId,
     newest_cutoff: Cutoff,
     position: Position,
 ) -> RowsResult<Option<Cutoff>> {
@@ -71,7 +71,7 @@ pub(super) fn find_at(
     }
 
     let Some(series) = newest_cutoff.series else { return Ok(None) };
-    let key = keys::replaced_cutoff(id, series, position);
+    let key = keys::replaced_cutoff(tenant_id, series, position);
     Ok(read_row::<ReplacedCutoff>(tables, &key)?.map(|row| row.cutoff))
 }
 
@@ -80,17 +80,19 @@ pub(super) fn find_at(
 /// login's origin, or the position of its authentication.
 ///
 /// The result is the first cutoff after `login_position` that did not spare the login. No cutoff
-/// spares a login that an earlier cutoff revoked, so a binary search finds it.
+/// spares a login that an earlier cutoff revoked, so a binary search finds it. If the work budget
+/// runs out first, the result is a later cutoff that also revokes the login.
 pub(super) fn first_to_revoke(
     tables: &dyn ReadTables,
-    id: &TenantId,
+    tenant_id: &TenantId,
     newest_cutoff: Cutoff,
     login_position: Position,
     roots: &Roots<'_>,
 ) -> RowsResult<Cutoff> {
     let Some(series) = newest_cutoff.series else { return Ok(newest_cutoff) };
-    let key = |position| keys::replaced_cutoff(id, series, Position(position));
+    let key = |position| keys::replaced_cutoff(tenant_id, series, Position(position));
 
+    // Any revoking cutoff that is earlier than `first_revoking_cutoff` lies in `low..high`.
     let mut low = login_position.0 + 1;
     let mut high = newest_cutoff.position.0;
     let mut first_revoking_cutoff = newest_cutoff;

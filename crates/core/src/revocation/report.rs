@@ -85,6 +85,7 @@ pub(crate) struct PendingReport {
     prefix: Vec<u8>,
     /// The scan's cursor: the last row key that it has visited.
     after: Option<Vec<u8>>,
+    /// The revocations whose logins the current pass lists.
     span: RevocationSpan,
     /// The revocations that arrived while this scan was running, and that need the same rows
     /// scanned. One further pass handles all of them together, so that scans don't pile up.
@@ -99,9 +100,9 @@ impl PendingReport {
         Self { purpose, prefix, after: None, span, next_span: None, at: ctx.now }
     }
 
-    fn key(&self, id: &TenantId) -> Vec<u8> {
+    fn key(&self, tenant_id: &TenantId) -> Vec<u8> {
         let digest = *Sha256::digest(&self.prefix).first_chunk().expect("SHA-256 is long enough");
-        keys::report(id, self.purpose as u64, &KeyDigest(digest))
+        keys::report(tenant_id, self.purpose as u64, &KeyDigest(digest))
     }
 
     /// Returns whether this scan is responsible for listing the logins that were revoked at the
@@ -120,8 +121,8 @@ impl PendingReport {
         rows_left: &mut usize,
     ) -> RowsResult<bool> {
         loop {
-            let (first, to) = keys::range(self.prefix.clone());
-            let from = self.after.as_deref().map_or(first, keys::successor);
+            let (range_start, to) = keys::range(self.prefix.clone());
+            let from = self.after.as_deref().map_or(range_start, keys::successor);
             let page_rows = (*rows_left).clamp(1, SCAN_BATCH_ROWS);
             let page = ctx.tables.scan(&from, &to, page_rows)?;
 
@@ -149,16 +150,16 @@ fn is_step_budget_spent(ctx: &Context<'_>) -> bool {
 /// this command is saved, so that the sweep continues it.
 fn begin(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     purpose: Purpose,
     prefixes: Vec<Vec<u8>>,
 ) -> RowsResult<()> {
-    let Some(tenant) = ctx.tenant(id)? else { return Ok(()) };
+    let Some(tenant) = ctx.tenant(tenant_id)? else { return Ok(()) };
     let mut rows_left = if is_step_budget_spent(ctx) { 0 } else { FIRST_STEP_ROWS };
 
     for prefix in prefixes {
         let mut report = PendingReport::new(ctx, purpose, prefix);
-        let key = report.key(id);
+        let key = report.key(tenant_id);
         if let Some(mut running) = read_row::<PendingReport>(ctx.tables, &key)? {
             // A scan of the same rows is already running for an earlier revocation. Queue this
             // revocation for that scan's next pass.
@@ -176,53 +177,54 @@ fn begin(
 }
 
 /// Returns the narrowest key prefix that covers all sessions that this cutoff can end.
-fn session_prefix(id: &TenantId, matching: &Criteria) -> Option<Vec<u8>> {
+fn session_prefix(tenant_id: &TenantId, matching: &Criteria) -> Option<Vec<u8>> {
     Some(match matching {
+        // Sessions don't belong to a client, so a cutoff that names one ends no session.
         Criteria { client: Some(_), .. } => return None,
-        Criteria { session: Some(session), .. } => keys::session(id, session),
+        Criteria { session: Some(session), .. } => keys::session(tenant_id, session),
         Criteria { subject: Some(subject), .. } => {
-            keys::session_index(id, SessionIndex::BySubject, subject.as_str())
+            keys::session_index(tenant_id, SessionIndex::BySubject, subject.as_str())
         }
-        Criteria { device: Some(device), .. } => session::devices::prefix(id, device),
-        _ => keys::tenant_range(kind::SESSION, id).0,
+        Criteria { device: Some(device), .. } => session::devices::prefix(tenant_id, device),
+        _ => keys::tenant_range(kind::SESSION, tenant_id).0,
     })
 }
 
 /// Returns the narrowest key prefix that covers all families that this cutoff matches.
-fn family_prefix(id: &TenantId, matching: &Criteria) -> Vec<u8> {
+fn family_prefix(tenant_id: &TenantId, matching: &Criteria) -> Vec<u8> {
     let [subject, client, device, session] = matching.keys();
     // Prefer the subject's index to the device's, because many users may share a device name.
     let device = if subject.is_some() { None } else { device };
-    family::index::most_selective(id, [subject, client, device, session])
-        .unwrap_or_else(|| keys::tenant_range(kind::FAMILY, id).0)
+    family::index::most_selective(tenant_id, [subject, client, device, session])
+        .unwrap_or_else(|| keys::tenant_range(kind::FAMILY, tenant_id).0)
 }
 
 /// Starts the scans that notify stream receivers of each login that the current command's cutoff
 /// has ended.
 pub(super) fn start_for_receivers(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     matching: &Criteria,
     has_exceptions: bool,
 ) -> RowsResult<()> {
-    let mut prefixes = Vec::from_iter(session_prefix(id, matching));
+    let mut prefixes = Vec::from_iter(session_prefix(tenant_id, matching));
 
     // After an upgrade, the index of sessions by device is incomplete until its backfill has
     // finished. While the backfill is pending, scan all sessions instead.
     if prefixes.first().is_some_and(|prefix| prefix[0] == kind::DEVICE_SESSION) {
-        let all_sessions = keys::tenant_range(kind::SESSION, id).0;
+        let all_sessions = keys::tenant_range(kind::SESSION, tenant_id).0;
         let backfill = PendingReport::new(ctx, Purpose::Backfill, all_sessions);
-        if ctx.tables.get(&backfill.key(id))?.is_some() {
+        if ctx.tables.get(&backfill.key(tenant_id))?.is_some() {
             prefixes = vec![backfill.prefix];
         }
     }
 
     if !has_exceptions {
-        return begin(ctx, id, Purpose::Logouts, prefixes);
+        return begin(ctx, tenant_id, Purpose::Logouts, prefixes);
     }
 
-    prefixes.push(family_prefix(id, matching));
-    begin(ctx, id, Purpose::Events, prefixes)
+    prefixes.push(family_prefix(tenant_id, matching));
+    begin(ctx, tenant_id, Purpose::Events, prefixes)
 }
 
 /// Starts scans that add to the revocation feed the logins which the current command affects
@@ -235,11 +237,11 @@ pub(super) fn start_for_views(ctx: &mut Context<'_>) -> RowsResult<()> {
 
     // All changes of one command belong to the same tenant, so take the tenant from the first
     // change.
-    let Some((id, _)) = ctx.changes.first() else {
+    let Some((tenant_id, _)) = ctx.changes.first() else {
         return Ok(());
     };
-    let id = id.clone();
-    let has_exchanges = has_rows(ctx.tables, kind::EXCHANGE, &id)?;
+    let tenant_id = tenant_id.clone();
+    let has_exchanges = has_rows(ctx.tables, kind::EXCHANGE, &tenant_id)?;
 
     let mut prefixes = Vec::new();
     for (tenant, change) in std::mem::take(&mut ctx.changes) {
@@ -251,32 +253,32 @@ pub(super) fn start_for_views(ctx: &mut Context<'_>) -> RowsResult<()> {
                 session: session.clone(),
                 ..Criteria::default()
             };
-            prefixes.extend(session_prefix(&id, &matching));
-            prefixes.push(family_prefix(&id, &matching));
+            prefixes.extend(session_prefix(&tenant_id, &matching));
+            prefixes.push(family_prefix(&tenant_id, &matching));
         }
 
         if has_exchanges {
-            prefixes.extend(descendant_prefixes(&id, &change));
+            prefixes.extend(descendant_prefixes(&tenant_id, &change));
         }
-        if !stays_suspended(ctx.tables, &id, &change)? {
+        if !stays_suspended(ctx.tables, &tenant_id, &change)? {
             ctx.changes.push((tenant, change));
         }
     }
 
-    begin(ctx, &id, Purpose::Views, prefixes)
+    begin(ctx, &tenant_id, Purpose::Views, prefixes)
 }
 
 /// Returns whether a change resumes a family that is still suspended through an ancestor. A view
 /// stores only one suspension per family, so this change would wrongly lift both.
-fn stays_suspended(tables: &dyn ReadTables, id: &TenantId, change: &Change) -> RowsResult<bool> {
+fn stays_suspended(tables: &dyn ReadTables, tenant_id: &TenantId, change: &Change) -> RowsResult<bool> {
     let Change::Resumed { what: Suspendable::Family(family) } = change else { return Ok(false) };
-    let exchange = read_row::<Exchange>(tables, &exchange::key(id, *family))?;
+    let exchange = read_row::<Exchange>(tables, &exchange::key(tenant_id, *family))?;
     Ok(exchange.is_some_and(|exchange| exchange.is_suspended))
 }
 
 /// Returns the key prefixes of the exchanged families whose ancestors a change can affect.
 #[deny(clippy::wildcard_enum_match_arm, reason = "each new change needs its own arm")]
-fn descendant_prefixes(id: &TenantId, change: &Change) -> Vec<Vec<u8>> {
+fn descendant_prefixes(tenant_id: &TenantId, change: &Change) -> Vec<Vec<u8>> {
     let root = match change {
         Change::FamilyRevoked { family, .. } => AncestorRoot::Family(*family),
         Change::SessionEnded { session } | Change::Cutoff { session: Some(session), .. } => {
@@ -293,7 +295,7 @@ fn descendant_prefixes(id: &TenantId, change: &Change) -> Vec<Vec<u8>> {
         Change::Cutoff { except, .. } => {
             let exempt_session_ids = except.sessions.iter().map(|session| [session.as_str()]);
             return exempt_session_ids
-                .map(|name| keys::family_index(id, keys::index::SESSION, &name))
+                .map(|name| keys::family_index(tenant_id, keys::index::SESSION, &name))
                 .collect();
         }
         Change::Suspended { what } | Change::Resumed { what } => match what {
@@ -309,11 +311,11 @@ fn descendant_prefixes(id: &TenantId, change: &Change) -> Vec<Vec<u8>> {
         | Change::WasOver { .. } => return Vec::new(),
         _ => return Vec::new(),
     };
-    vec![root.prefix(id)]
+    vec![root.prefix(tenant_id)]
 }
 
-fn has_rows(tables: &dyn ReadTables, kind: u8, id: &TenantId) -> RowsResult<bool> {
-    let (from, to) = keys::tenant_range(kind, id);
+fn has_rows(tables: &dyn ReadTables, kind: u8, tenant_id: &TenantId) -> RowsResult<bool> {
+    let (from, to) = keys::tenant_range(kind, tenant_id);
     Ok(!tables.scan(&from, &to, 1)?.is_empty())
 }
 
@@ -323,34 +325,34 @@ fn has_rows(tables: &dyn ReadTables, kind: u8, id: &TenantId) -> RowsResult<bool
 pub(crate) fn begin_backfill(ctx: &mut Context<'_>) -> RowsResult<()> {
     let mut tenants = PagedScan::new(keys::all(kind::TENANT), SCAN_BATCH_ROWS);
     while let Some(page) = tenants.next(ctx.tables)? {
-        for id in page.iter().filter_map(|(key, _)| keys::parse_tenant(key)) {
-            begin_tenant_backfill(ctx, &id)?;
+        for tenant_id in page.iter().filter_map(|(key, _)| keys::parse_tenant(key)) {
+            begin_tenant_backfill(ctx, &tenant_id)?;
         }
     }
     Ok(())
 }
 
-fn begin_tenant_backfill(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> {
+fn begin_tenant_backfill(ctx: &mut Context<'_>, tenant_id: &TenantId) -> RowsResult<()> {
     // Use the indexes to test whether the tenant has logins, because index rows are small.
     for (login_kind, index_kind) in
         [(kind::FAMILY, kind::FAMILY_INDEX), (kind::SESSION, kind::SESSION_INDEX)]
     {
-        if has_rows(ctx.tables, index_kind, id)? {
-            let prefix = keys::tenant_range(login_kind, id).0;
+        if has_rows(ctx.tables, index_kind, tenant_id)? {
+            let prefix = keys::tenant_range(login_kind, tenant_id).0;
             let report = PendingReport::new(ctx, Purpose::Backfill, prefix);
-            ctx.write(report.key(id), &report)?;
+            ctx.write(report.key(tenant_id), &report)?;
         }
     }
 
-    if has_rows(ctx.tables, kind::STREAM, id)? {
-        horizon::begin_recording(ctx, id)?;
+    if has_rows(ctx.tables, kind::STREAM, tenant_id)? {
+        horizon::begin_recording(ctx, tenant_id)?;
     }
     Ok(())
 }
 
 /// Returns the tenant's unfinished scan for ended logins that the sweep must continue next, if any.
-fn next_pending(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<Option<PendingReport>> {
-    let (from, to) = keys::tenant_range(kind::REPORT, id);
+fn next_pending(tables: &dyn ReadTables, tenant_id: &TenantId) -> RowsResult<Option<PendingReport>> {
+    let (from, to) = keys::tenant_range(kind::REPORT, tenant_id);
     tables.scan(&from, &to, 1)?.first().map(|(_, row)| decode_row(row)).transpose()
 }
 
@@ -358,21 +360,22 @@ fn next_pending(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<Option<Pen
 /// `None` if there is no such scan. Views are stale until the scan finishes.
 pub(super) fn views_pending_since(
     tables: &dyn ReadTables,
-    id: &TenantId,
+    tenant_id: &TenantId,
 ) -> RowsResult<Option<UnixMs>> {
-    let for_views = next_pending(tables, id)?.filter(|report| report.purpose == Purpose::Views);
+    // Reports for views sort first, so it is enough to look at the next report.
+    let for_views = next_pending(tables, tenant_id)?.filter(|report| report.purpose == Purpose::Views);
     Ok(for_views.map(|report| report.at))
 }
 
 /// Continues the tenant's unfinished reports (the scans that add ended logins to the revocation
 /// feed), and visits at most `rows_max` rows.
-pub(super) fn sweep(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> Outcome {
-    let tenant = ctx.tenant(id)?;
+pub(super) fn sweep(ctx: &mut Context<'_>, tenant_id: &TenantId, rows_max: u32) -> Outcome {
+    let tenant = ctx.tenant(tenant_id)?;
     let mut rows_left = rows_max as usize;
     while rows_left > 0
-        && let Some(mut report) = next_pending(ctx.tables, id)?
+        && let Some(mut report) = next_pending(ctx.tables, tenant_id)?
     {
-        let key = report.key(id);
+        let key = report.key(tenant_id);
         // If the scan is unfinished, save its progress. If it has finished but further revocations
         // are queued, restart it for them. Otherwise remove its row. For a deleted tenant, the scan
         // counts as finished immediately.
@@ -387,12 +390,13 @@ pub(super) fn sweep(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> Outc
         } else {
             ctx.remove(&key)?;
         }
+        // Count the report's own row, so that the loop is bounded even if the scans find nothing.
         rows_left = rows_left.saturating_sub(1);
     }
 
     if !ctx.changes.is_empty() {
         let no_family = None;
-        ctx.event(id, no_family, EventKind::EndsReported);
+        ctx.event(tenant_id, no_family, EventKind::EndsReported);
     }
     // Write the changes without starting further scans for the descendants of the reported
     // families. The token exchange index lists descendants at every depth, so this scan has covered
@@ -410,6 +414,6 @@ pub(super) fn sweep(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> Outc
     Ok(Done::Swept {
         visited: visited_count,
         reclaimed: 0,
-        more: next_pending(ctx.tables, id)?.is_some(),
+        more: next_pending(ctx.tables, tenant_id)?.is_some(),
     })
 }

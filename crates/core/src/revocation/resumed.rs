@@ -1,5 +1,5 @@
 //! Stores a root's past suspensions for a day. A client can't retry a refresh while it is
-//! suspended, so that time must not count towards the grace period of its spent token.
+//! suspended, so that time must not count towards the grace period of its already rotated token.
 //!
 //! A *root* here is whatever can be suspended: a subject, client, family or tenant.
 //!
@@ -26,7 +26,7 @@ const FAMILY_RESUMED_BIT: u8 = 8;
 /// Records that the suspension of a root, which began at `since`, ends now.
 pub(super) fn record_resumption(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     target: &Suspendable,
     since: UnixMs,
 ) -> RowsResult<()> {
@@ -34,17 +34,17 @@ pub(super) fn record_resumption(
         return Ok(());
     }
 
-    let Some(tenant) = ctx.tenant(id)? else { return Ok(()) };
+    let Some(tenant) = ctx.tenant(tenant_id)? else { return Ok(()) };
     let mut history = past_suspensions(ctx.tenant_rows(&tenant), target)?;
     history.push(Interruption { from: since, to: ctx.now });
-    expiry::write(ctx, key(id, target), &history, forgotten_at(&history))?;
+    expiry::write(ctx, key(tenant_id, target), &history, forgotten_at(&history))?;
 
     // Set the bit for this kind of root in the tenant's row. Past suspensions are only looked up
     // for the kinds whose bit is set.
-    let (kind, _) = kind_and_name(target);
-    let suspensions = tenant.suspensions | kind;
+    let (kind_bit, _) = kind_and_name(target);
+    let suspensions = tenant.suspensions | kind_bit;
     if suspensions != tenant.suspensions {
-        tenant::store(ctx, id, &TenantRow { suspensions, ..tenant.row.clone() })?;
+        tenant::store(ctx, tenant_id, &TenantRow { suspensions, ..tenant.row.clone() })?;
     }
     Ok(())
 }
@@ -53,13 +53,13 @@ pub(super) fn record_resumption(
 /// that ends now. A family's ongoing suspension is not included, because it is stored in the
 /// family's own row.
 pub(crate) fn periods(rows: TenantRows<'_>, target: &Suspendable) -> RowsResult<Vec<Interruption>> {
-    let (kind, _) = kind_and_name(target);
-    if rows.tenant.suspensions & kind == 0 {
+    let (kind_bit, _) = kind_and_name(target);
+    if rows.tenant.suspensions & kind_bit == 0 {
         return Ok(Vec::new());
     }
 
     let mut periods = past_suspensions(rows, target)?.periods;
-    if kind != FAMILY_RESUMED_BIT {
+    if kind_bit != FAMILY_RESUMED_BIT {
         let (_, key) = suspension::kind_and_key(rows.id(), target);
         let ongoing_suspension: Option<Suspended> = read_row(rows.tables, &key)?;
         if let Some(suspended) = ongoing_suspension {
@@ -80,11 +80,12 @@ fn past_suspensions(rows: TenantRows<'_>, target: &Suspendable) -> RowsResult<In
     Ok(row.filter(|row| rows.now < forgotten_at(row)).unwrap_or_default())
 }
 
-fn key(id: &TenantId, target: &Suspendable) -> Vec<u8> {
-    let (kind, name) = kind_and_name(target);
-    keys::resumed(id, &KeyDigest(row_digest(&[kind], name).to_be_bytes()))
+fn key(tenant_id: &TenantId, target: &Suspendable) -> Vec<u8> {
+    let (kind_bit, name) = kind_and_name(target);
+    keys::resumed(tenant_id, &KeyDigest(row_digest(&[kind_bit], name).to_be_bytes()))
 }
 
+/// Returns the bit for the target's kind in the tenant's `suspensions` field, and the target's id.
 fn kind_and_name(target: &Suspendable) -> (u8, &[u8]) {
     match target {
         Suspendable::Subject(subject) => (SUBJECT, subject.as_str().as_bytes()),

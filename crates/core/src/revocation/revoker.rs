@@ -1,4 +1,4 @@
-//! Remembers which identity has made a revocation or suspension.
+//! Records which API caller (*identity*) requested a revocation or suspension.
 //!
 //! Every ended login reports the position of its revocation, so one row under that position serves
 //! all kinds of revocations. The row names no user, and no decision depends on it.
@@ -37,25 +37,27 @@ impl Revoker {
 /// [`TablesError`] if the rows can't be read.
 pub fn revoker(
     tables: &dyn ReadTables,
-    id: &TenantId,
+    tenant_id: &TenantId,
     position: Position,
 ) -> Result<Option<Arc<str>>, TablesError> {
-    Ok(read_row::<Revoker>(tables, &keys::revoker(id, position))?.map(|row| row.identity))
+    Ok(read_row::<Revoker>(tables, &keys::revoker(tenant_id, position))?.map(|row| row.identity))
 }
 
 /// Stores the caller of a command that has just revoked or suspended something. Must be called
 /// before the command's changes are moved to the feed.
 pub(crate) fn record(ctx: &mut Context<'_>, command: &Command, reply: &Reply) -> RowsResult<()> {
-    let (Some(identity), Some(id)) = (&command.caller, &command.tenant) else { return Ok(()) };
+    let (Some(identity), Some(tenant_id)) = (&command.caller, &command.tenant) else { return Ok(()) };
 
-    // A predicate or the revocation of a grant may add nothing to the feed. The reply to a retry
-    // has the position of the first attempt.
+    // Most revocations queue a feed entry in `ctx.changes`. Those by predicate or grant may not, so
+    // they are recognised by their reply.
     let has_revoked = !ctx.changes.is_empty() || matches!(reply.outcome, Ok(Done::RevokedWhere(_)));
-    if !has_revoked || reply.position != ctx.position {
+    // The reply to a retry has the log position of the first attempt.
+    let is_retry = reply.position != ctx.position;
+    if !has_revoked || is_retry {
         return Ok(());
     }
 
     let row = Revoker { identity: Arc::clone(identity), at: ctx.now };
     let old_value = None;
-    expiry::put(ctx, keys::revoker(id, ctx.position), old_value, &row, row.ends_at())
+    expiry::put(ctx, keys::revoker(tenant_id, ctx.position), old_value, &row, row.ends_at())
 }

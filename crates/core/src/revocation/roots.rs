@@ -125,7 +125,7 @@ pub(crate) fn revoked_by(rows: TenantRows<'_>, roots: &Roots<'_>) -> RowsResult<
     Ok(earliest(revoked_by, suspended_by(rows, roots)?))
 }
 
-/// Returns the first suspension of the subject, client or tenant that these roots name.
+/// Returns the earliest suspension of the tenant, or of the subject or client in `roots`.
 pub(crate) fn suspended_by(
     rows: TenantRows<'_>,
     roots: &Roots<'_>,
@@ -161,7 +161,9 @@ fn family_ended_by(
     Ok(match loaded_family.liveness(rows.now).refusal() {
         None => None,
         Some(Refusal::Revoked(by)) => Some(by),
+        // The idle expiry is never later than the absolute expiry.
         Some(Refusal::Expired { idle, .. }) => Some(expiry_at(idle)),
+        // The family is past its retention.
         Some(_) => Some(expiry_at(UnixMs::default())),
     })
 }

@@ -33,6 +33,7 @@ use crate::{family, limits, session};
 /// Returns the cutoff in force that a new cutoff with these criteria would replace. Always returns
 /// `None` below [`Level::OF_LASTING_REVOCATIONS`].
 fn replaced_cutoff(rows: TenantRows<'_>, matching: &Criteria) -> RowsResult<Option<Cutoff>> {
+    // Inexact criteria, such as an address range, create a predicate, which replaces nothing.
     if !matching.is_exact() || level::in_force(rows.tables)? < Level::OF_LASTING_REVOCATIONS {
         return Ok(None);
     }
@@ -62,8 +63,8 @@ impl Spared {
         let mut exempt_logins = Self::default();
         let now = rows.now;
         let earlier_cutoff = replaced_cutoff(rows, matching)?;
-        let mut partly_revoked = Vec::new();
-        let mut carried_over = Vec::new();
+        let mut partly_revoked_sessions = Vec::new();
+        let mut previously_spared_families = Vec::new();
 
         // Process the sessions first, because whether a family can be spared depends on whether its
         // session is spared.
@@ -81,8 +82,8 @@ impl Spared {
                 // The cutoff that is being replaced revoked part of this session, such as one
                 // client's families. Sparing the whole session would reactivate that part. So spare
                 // only the families that the earlier cutoff spared, too.
-                partly_revoked.push(session_id);
-                carried_over = cutoff.spared.families.iter().map(|(family, _)| *family).collect();
+                partly_revoked_sessions.push(session_id);
+                previously_spared_families = cutoff.spared.families.iter().map(|(family, _)| *family).collect();
             } else {
                 exempt_logins.sessions.push((session_id.clone(), loaded_session.row.created));
             }
@@ -94,11 +95,11 @@ impl Spared {
         }
 
         // Keep an exception of the replaced cutoff only if it belongs to a partly revoked session.
-        for family in carried_over {
+        for family in previously_spared_families {
             let Some(loaded) = family::load(rows, family)? else { continue };
             let Some(session) = &loaded.row.session else { continue };
             let exception_count = exempt_logins.families.len() + exempt_logins.sessions.len();
-            if partly_revoked.contains(&session) && exception_count < limits::EXCEPTIONS_MAX {
+            if partly_revoked_sessions.contains(&session) && exception_count < limits::EXCEPTIONS_MAX {
                 exempt_logins.try_spare(rows, matching, earlier_cutoff.as_ref(), family, loaded)?;
             }
         }
@@ -187,10 +188,10 @@ impl Spared {
 
     /// Returns whether the login or record with these roots is spared.
     pub(crate) fn spares(&self, roots: &Roots<'_>) -> bool {
-        let spares_family = |wanted: FamilyId, accepts: &dyn Fn(Position) -> bool| {
+        let spares_family = |wanted: FamilyId, accepts_creation: &dyn Fn(Position) -> bool| {
             self.families.iter().any(|(family, created)| *family == wanted && accepts(*created))
         };
-        let spares_session = |accepts: &dyn Fn(Position) -> bool| {
+        let spares_session = |accepts_creation: &dyn Fn(Position) -> bool| {
             let is_same_session = |session_id: &SessionId| Some(session_id) == roots.session;
             self.sessions
                 .iter()

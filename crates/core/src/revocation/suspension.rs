@@ -57,6 +57,7 @@ pub(crate) fn suspended_by(
     let candidates = [(SUBJECT, subject), (CLIENT, client), (TENANT, Some(""))];
     for (kind, name) in candidates {
         let Some(name) = name else { continue };
+        // Skip the lookup if the tenant has never suspended this kind of root.
         if rows.tenant.suspensions & kind == 0 {
             continue;
         }
@@ -131,28 +132,30 @@ pub(crate) fn resume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Resume) -
 /// are ignored.
 pub(crate) fn has_row(
     tables: &dyn ReadTables,
-    id: &TenantId,
+    tenant_id: &TenantId,
     target: &Suspendable,
 ) -> RowsResult<bool> {
-    Ok(tables.get(&kind_and_key(id, target).1)?.is_some())
+    Ok(tables.get(&kind_and_key(tenant_id, target).1)?.is_some())
 }
 
 /// Replaces a subject's suspension with one that starts now and has no reason. An erasure only
 /// removes rows that are older than itself, so this keeps the subject suspended through an erasure.
-pub(crate) fn renew(ctx: &mut Context<'_>, id: &TenantId, target: &Suspendable) -> RowsResult<()> {
+pub(crate) fn renew(ctx: &mut Context<'_>, tenant_id: &TenantId, target: &Suspendable) -> RowsResult<()> {
     let suspension_row = Suspended { position: ctx.position, at: ctx.now, reason: None };
-    ctx.write(kind_and_key(id, target).1, &suspension_row)
+    ctx.write(kind_and_key(tenant_id, target).1, &suspension_row)
 }
 
 /// Returns the kind and row key of a subject's, client's or tenant's suspension.
-pub(super) fn kind_and_key(id: &TenantId, target: &Suspendable) -> (u8, Vec<u8>) {
+///
+/// Panics for a family, whose suspension has no row of its own.
+pub(super) fn kind_and_key(tenant_id: &TenantId, target: &Suspendable) -> (u8, Vec<u8>) {
     let (kind, name) = match target {
         Suspendable::Subject(subject) => (SUBJECT, subject.as_str()),
         Suspendable::Client(client) => (CLIENT, client.as_str()),
         Suspendable::Tenant => (TENANT, ""),
         Suspendable::Family(_) => unreachable!("a family's suspension is stored in its own row"),
     };
-    (kind, keys::suspension(id, kind, name))
+    (kind, keys::suspension(tenant_id, kind, name))
 }
 
 /// Parses the suspended root from the kind and name in a row key.
@@ -178,6 +181,7 @@ fn set_family_suspension(
     let mut loaded_family = loaded_family.ok_or(Refusal::NotFound)?.without_suspension();
     loaded_family.liveness(ctx.now).require_active()?;
 
+    // Whether the family is already in the requested state.
     let already = loaded_family.row.suspended.is_some() == new_suspension.is_some();
     let is_suspending = new_suspension.is_some();
     if !already {
@@ -188,9 +192,9 @@ fn set_family_suspension(
         ctx.put(loaded_family.key, Some(&loaded_family.bytes), loaded_family.row.encode());
 
         let what = what.clone();
-        let kind =
+        let event =
             if is_suspending { EventKind::Suspended { what } } else { EventKind::Resumed { what } };
-        ctx.event(&tenant.id, Some(family), kind);
+        ctx.event(&tenant.id, Some(family), event);
     }
 
     Ok(if is_suspending { Done::Suspended { already } } else { Done::Resumed { already } })

@@ -50,35 +50,35 @@ pub(crate) enum CandidateSource {
 
 impl CandidateSource {
     /// Selects the narrowest family index for the criteria, or all families.
-    pub(crate) fn for_families(id: &TenantId, matching: &Criteria) -> Self {
-        family::index::most_selective(id, matching.keys()).map_or(Self::All, Self::Index)
+    pub(crate) fn for_families(tenant_id: &TenantId, matching: &Criteria) -> Self {
+        family::index::most_selective(tenant_id, matching.keys()).map_or(Self::All, Self::Index)
     }
 
     /// Selects the subject's session index if the criteria name a subject, or else all sessions.
-    pub(crate) fn for_sessions(id: &TenantId, matching: &Criteria) -> Self {
+    pub(crate) fn for_sessions(tenant_id: &TenantId, matching: &Criteria) -> Self {
         let subject = matching.subject.as_ref().map(SubjectId::as_str);
-        let index = |name| keys::session_index(id, SessionIndex::BySubject, name);
+        let index = |name| keys::session_index(tenant_id, SessionIndex::BySubject, name);
         subject.map_or(Self::All, |name| Self::Index(index(name)))
     }
 
     /// Selects the subject's records if the criteria name a subject, or else all records that
     /// predicates can match.
-    pub(crate) fn for_login_records(id: &TenantId, matching: &Criteria) -> Self {
+    pub(crate) fn for_login_records(tenant_id: &TenantId, matching: &Criteria) -> Self {
         let subject = matching.subject.as_ref().map(NameDigest::from_subject);
         let name = subject.unwrap_or(NameDigest::LOGIN_RECORDS);
-        Self::Index(keys::subject::entries(id, name, kind::RECORD))
+        Self::Index(keys::subject::entries(tenant_id, name, kind::RECORD))
     }
 
     /// Returns the range of row keys that remains to be scanned after the cursor `after`. For a
     /// scan without an index, `kind` selects families, sessions or records.
     pub(crate) fn range(
         &self,
-        id: &TenantId,
+        tenant_id: &TenantId,
         kind: u8,
         after: Option<&Vec<u8>>,
     ) -> (Vec<u8>, Vec<u8>) {
         let (from, to) = match self {
-            Self::All => keys::tenant_range(kind, id),
+            Self::All => keys::tenant_range(kind, tenant_id),
             Self::Index(prefix) => keys::range(prefix.clone()),
         };
         (after.map_or(from, |after| keys::successor(after)), to)
@@ -201,7 +201,8 @@ impl SweepPass {
         &mut self.members[0].predicate
     }
 
-    /// Returns the predicate with this position.
+    /// Returns the predicate with this log position, or `None` if it is not part of this pass. In
+    /// that case its own pass marks the rows that it matches.
     fn predicate_at(&mut self, position: Position) -> Option<&mut Predicate> {
         let mut predicates = self.members.iter_mut().map(|member| &mut member.predicate);
         predicates.find(|predicate| predicate.position == position)
@@ -291,7 +292,7 @@ fn finish_pass(ctx: &mut Context<'_>, tenant: &Tenant, pass: SweepPass) -> RowsR
     tenant::store(ctx, &tenant.id, &TenantRow { predicates, ..tenant.row.clone() })
 }
 
-/// Visits the next rows of the current stage, until the budget is spent. Returns how many it
+/// Visits the next rows of the current stage, until the budget runs out. Returns how many it
 /// visited, and how many of them matched.
 fn sweep_rows(
     ctx: &mut Context<'_>,
@@ -299,18 +300,18 @@ fn sweep_rows(
     pass: &mut SweepPass,
     rows_max: usize,
 ) -> RowsResult<(usize, u32)> {
-    let id = &tenant.id;
+    let tenant_id = &tenant.id;
     let oldest_predicate = pass.oldest_predicate();
     let (source, kind) = match oldest_predicate.stage {
         Stage::Records => {
-            (CandidateSource::for_login_records(id, &oldest_predicate.matching), kind::RECORD)
+            (CandidateSource::for_login_records(tenant_id, &oldest_predicate.matching), kind::RECORD)
         }
         Stage::Families => {
-            (CandidateSource::for_families(id, &oldest_predicate.matching), kind::FAMILY)
+            (CandidateSource::for_families(tenant_id, &oldest_predicate.matching), kind::FAMILY)
         }
-        _ => (CandidateSource::for_sessions(id, &oldest_predicate.matching), kind::SESSION),
+        _ => (CandidateSource::for_sessions(tenant_id, &oldest_predicate.matching), kind::SESSION),
     };
-    let (from, to) = source.range(id, kind, oldest_predicate.after.as_ref());
+    let (from, to) = source.range(tenant_id, kind, oldest_predicate.after.as_ref());
     let rows = ctx.tables.scan(&from, &to, rows_max)?;
 
     let mut scanned_count = 0;
@@ -336,10 +337,10 @@ fn sweep_rows(
     Ok((scanned_count, revoked_count))
 }
 
-/// Returns whether the sweep can skip a login whose retention ends at `at`, because that time has
-/// passed and none of the login's access tokens can still be valid.
-fn is_forgotten(ctx: &Context<'_>, tenant: &Tenant, at: UnixMs) -> RowsResult<bool> {
-    Ok(ctx.now >= at && outliving::revocable_rows(ctx, tenant)?.now >= at)
+/// Returns whether the sweep can skip a login, because its retention has ended and none of its
+/// access tokens can still be valid.
+fn is_forgotten(ctx: &Context<'_>, tenant: &Tenant, retention_end: UnixMs) -> RowsResult<bool> {
+    Ok(ctx.now >= retention_end && outliving::revocable_rows(ctx, tenant)?.now >= retention_end)
 }
 
 /// Marks a family's row as revoked if a predicate matches. Returns whether it did.
@@ -351,9 +352,9 @@ fn mark_family(
     key: &[u8],
     scanned_value: &Bytes,
 ) -> RowsResult<bool> {
-    let id = &tenant.id;
+    let tenant_id = &tenant.id;
     let Some((family, created)) = source.family(key) else { return Ok(false) };
-    let key = keys::family(id, family);
+    let key = keys::family(tenant_id, family);
     let Some(bytes) = source.row(ctx.tables, &key, scanned_value)? else { return Ok(false) };
     let mut row = FamilyRow::decode(&bytes)?;
 
@@ -374,20 +375,20 @@ fn mark_family(
     predicate.progress.families += 1;
 
     // Avoid a redundant event for stream receivers if the family had already ended.
-    if ended::has_streams(ctx, id)? {
+    if ended::has_streams(ctx, tenant_id)? {
         let existing_revocation = family::find_revocation(ctx.tenant_rows(tenant), family)?;
         let earlier_revocation = existing_revocation
             .filter(|earlier_revocation| earlier_revocation.position < revoked_by.position);
         let tokens_expired = tenant.tokens_expired_at(row.idle_expires_at) <= revoked_by.at;
         if earlier_revocation.is_some() || tokens_expired {
-            ended::record_already_notified(ctx, id);
+            ended::record_already_notified(ctx, tenant_id);
         }
     }
 
     let cause = revoked_by.cause;
     row.mark_revoked(revoked_by);
     ctx.put(key, Some(&bytes), row.encode());
-    ctx.event(id, Some(family), EventKind::FamilyRevoked { cause });
+    ctx.event(tenant_id, Some(family), EventKind::FamilyRevoked { cause });
     Ok(true)
 }
 
@@ -400,9 +401,9 @@ fn mark_session(
     key: &[u8],
     scanned_value: &Bytes,
 ) -> RowsResult<bool> {
-    let id = &tenant.id;
+    let tenant_id = &tenant.id;
     let Some(session) = source.session(key) else { return Ok(false) };
-    let key = keys::session(id, &session);
+    let key = keys::session(tenant_id, &session);
     let Some(bytes) = source.row(ctx.tables, &key, scanned_value)? else { return Ok(false) };
     let mut row: SessionRow = decode_row(&bytes)?;
     if row.own_revocation.is_some() || is_forgotten(ctx, tenant, row.forgotten_at())? {
@@ -416,18 +417,19 @@ fn mark_session(
     predicate.progress.sessions += 1;
 
     // Avoid a redundant event for stream receivers if the session had already ended.
-    if ended::has_streams(ctx, id)? {
+    if ended::has_streams(ctx, tenant_id)? {
         let rows = ctx.tenant_rows(tenant);
         let existing_revocation = session::permanent_revocation(rows, &session, row.created)?;
         let earlier_revocation = existing_revocation
             .filter(|earlier_revocation| earlier_revocation.position < revoked_by.position);
         let tokens_expired = tenant.tokens_expired_at(row.idle_expires_at) <= revoked_by.at;
         if let Some(earlier) = earlier_revocation {
+            // Whether the earlier revocation already sends the session's clients their logouts.
             let clients_know = ctx.level >= Level::OF_COMPLETE_FEED
                 || revocation::names_session_or_subject(rows, &row.roots(&session), &earlier)?;
-            ended::record_already_ended(ctx, id, clients_know);
+            ended::record_already_ended(ctx, tenant_id, clients_know);
         } else if tokens_expired {
-            ended::record_already_notified(ctx, id);
+            ended::record_already_notified(ctx, tenant_id);
         }
     }
 
@@ -435,7 +437,7 @@ fn mark_session(
     ctx.put(key, Some(&bytes), encode(&row));
     let subject = row.subject;
     let no_family = None;
-    ctx.event(id, no_family, EventKind::SessionEnded { session, subject });
+    ctx.event(tenant_id, no_family, EventKind::SessionEnded { session, subject });
     Ok(true)
 }
 

@@ -63,11 +63,12 @@ pub fn revocation(
 fn cutoff_view(
     tables: &dyn ReadTables,
     now: UnixMs,
-    id: &TenantId,
+    tenant_id: &TenantId,
     revocation: Position,
 ) -> RowsResult<Option<RevocationView>> {
+    // `feed::entries` starts after the given position.
     let previous_position = Position(revocation.0.saturating_sub(1));
-    let feed_entries = feed::entries(tables, id, previous_position, 1)?;
+    let feed_entries = feed::entries(tables, tenant_id, previous_position, 1)?;
     let Some(entry) = feed_entries.into_iter().find(|entry| entry.position == revocation) else {
         return Ok(None);
     };
@@ -82,9 +83,9 @@ fn cutoff_view(
         // The feed doesn't contain the reason, so read it from the cutoff's row.
         let root_names = matching.keys();
         let newest_cutoff =
-            read_row(tables, &keys::cutoff(id, cutoff_mask(root_names), root_names))?;
+            read_row(tables, &keys::cutoff(tenant_id, cutoff_mask(root_names), root_names))?;
         let row = match newest_cutoff {
-            Some(newest) => replaced::find_at(tables, id, newest, revocation)?,
+            Some(newest) => replaced::find_at(tables, tenant_id, newest, revocation)?,
             None => None,
         };
         return Ok(Some(RevocationView {
@@ -133,8 +134,8 @@ pub fn next_revocation_sweep(
             first_key(kind::PREDICATE)?.and_then(|key| keys::revocation::parse_active(&key));
         let report_tenant = first_key(kind::REPORT)?.and_then(|key| keys::parse_tenant(&key));
         let due_sweeps =
-            predicate.into_iter().chain(report_tenant.map(|id| (id, report::SWEEP_SENTINEL)));
-        let Some((tenant, revocation)) = due_sweeps.min_by_key(|(id, _)| keys::tenant(id)) else {
+            predicate.into_iter().chain(report_tenant.map(|tenant_id| (tenant_id, report::SWEEP_SENTINEL)));
+        let Some((tenant, revocation)) = due_sweeps.min_by_key(|(tenant_id, _)| keys::tenant(tenant_id)) else {
             continue;
         };
 
@@ -183,7 +184,9 @@ pub(crate) struct LoginMatchCounter {
     after: Option<Vec<u8>>,
     /// The number of visited families, or of visited sessions in the second stage.
     scanned_count: u64,
+    /// The number of matches in the current stage.
     matched_count: u64,
+    /// The results of the finished stages.
     count: MatchCount,
 }
 
@@ -295,18 +298,18 @@ impl LoginMatchCounter {
     }
 
     /// Counts a matching family or session if the revocation applies to it.
-    fn add(&mut self, roots: &Roots<'_>, is_live: bool, by: Option<&RevokedBy>, ends_at: UnixMs) {
-        self.matched_count += u64::from(self.applies_to(roots, is_live, by, ends_at));
+    fn add(&mut self, roots: &Roots<'_>, is_live: bool, revoked_by: Option<&RevokedBy>, ends_at: UnixMs) {
+        self.matched_count += u64::from(self.applies_to(roots, is_live, revoked_by, ends_at));
     }
 
     /// Returns whether the revocation applies to a matching login that expires at `ends_at`.
-    /// `is_live` is also true for a suspended login. `by` is the login's earliest revocation, if
-    /// any.
+    /// `is_live` is also true for a suspended login. `revoked_by` is the login's earliest
+    /// revocation, if any.
     pub(crate) fn applies_to(
         &self,
         roots: &Roots<'_>,
         is_live: bool,
-        by: Option<&RevokedBy>,
+        revoked_by: Option<&RevokedBy>,
         ends_at: UnixMs,
     ) -> bool {
         match &self.scope {
@@ -315,7 +318,7 @@ impl LoginMatchCounter {
                 is_live && !is_spared
             }
             MatchScope::Applied(revocation) => {
-                by.is_some_and(|by| by.position == *revocation && by.at < ends_at)
+                revoked_by.is_some_and(|revoked_by| revoked_by.position == *revocation && revoked_by.at < ends_at)
             }
         }
     }

@@ -8,6 +8,9 @@
 //! [`crate::rows::kinds`] lists all kinds. The store keeps kinds below
 //! [`crate::tables::PINNED_END`] in memory. Rows without a tenant have the length 0, which no
 //! tenant has.
+//!
+//! A function with a noun as its name, such as `family`, builds the key of that kind of row.
+//! `[kind, 0, 0]` is the header of a key without a tenant. Ranges exclude their end.
 
 pub(crate) mod record;
 pub(crate) mod redis;
@@ -43,10 +46,15 @@ const _: () = assert!(matches!(
     ]
 ));
 
+/// The size of a key's kind and tenant length.
+const HEADER_BYTES: usize = 3;
+
 /// Starts a row key with its kind and tenant, and reserves `extra_bytes` for the rest.
+///
+/// `extra_bytes` is only a capacity hint, and doesn't affect the key.
 fn start(kind: u8, tenant: &TenantId, extra_bytes: usize) -> Vec<u8> {
     let tenant = tenant.as_str().as_bytes();
-    let mut key = Vec::with_capacity(3 + tenant.len() + extra_bytes);
+    let mut key = Vec::with_capacity(HEADER_BYTES + tenant.len() + extra_bytes);
     key.push(kind);
     push_text(&mut key, tenant);
     key
@@ -237,6 +245,8 @@ pub(crate) fn parse_audit_chain(key: &[u8]) -> Option<ChainId> {
 }
 
 /// Returns the key of the row that counts OAuth clients.
+///
+/// It is also the prefix of each client's key, in which the client id precedes the tenant.
 pub(crate) fn oauth_client_count() -> [u8; 3] {
     [kind::OAUTH_CLIENT, 0, 0]
 }
@@ -501,11 +511,11 @@ pub(crate) fn generation_links(mut links: Vec<u8>, generation: Generation) -> Ve
     links
 }
 
-/// Returns the key of the row that links one generation of a family to a token digest. `generation`
+/// Returns the key of the row that links one generation of a family to a token digest. `prefix`
 /// is the key prefix that [`generation_links`] returned.
-pub(crate) fn link(mut generation: Vec<u8>, digest: SecretDigest) -> Vec<u8> {
-    generation.extend_from_slice(&digest.0);
-    generation
+pub(crate) fn link(mut prefix: Vec<u8>, digest: SecretDigest) -> Vec<u8> {
+    prefix.extend_from_slice(&digest.0);
+    prefix
 }
 
 /// Parses the token digest from a key that [`link`] built.
@@ -549,7 +559,7 @@ pub(crate) fn feed_position(key: &[u8]) -> Option<Position> {
 /// Returns the lowest key of the entries that are due at `due` or later. `kind` selects the index,
 /// which must be sorted by due time.
 fn due_from(kind: u8, due: u64) -> Vec<u8> {
-    let mut key = Vec::with_capacity(11 + 64);
+    let mut key = Vec::with_capacity(HEADER_BYTES + size_of::<u64>() + 64);
     key.extend_from_slice(&[kind, 0, 0]);
     key.extend_from_slice(&due.to_be_bytes());
     key
@@ -557,7 +567,7 @@ fn due_from(kind: u8, due: u64) -> Vec<u8> {
 
 /// Returns the due time and the target row key of an entry in an index by due time.
 pub(crate) fn due_target(key: &[u8]) -> Option<(u64, &[u8])> {
-    let (due, target) = key.get(3..)?.split_first_chunk::<8>()?;
+    let (due, target) = key.get(HEADER_BYTES..)?.split_first_chunk::<8>()?;
     (!target.is_empty()).then_some((u64::from_be_bytes(*due), target))
 }
 

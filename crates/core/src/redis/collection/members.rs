@@ -46,6 +46,7 @@ impl Collection {
 }
 
 impl Members<'_> {
+    /// Returns the number of members, excluding expired hash fields.
     pub fn len(&self) -> Result<usize, CommandAbort> {
         Ok(self.collection.members.len() - self.expired_count()?)
     }
@@ -70,6 +71,9 @@ impl Members<'_> {
     }
 
     /// Returns the `order` under which the member `name` is sorted in the `members` tree.
+    ///
+    /// A paged collection (one with an `origin`) sorts by digest. An inline one sorts by name
+    /// alone.
     fn name_order(&self, name: &[u8]) -> u64 {
         if self.collection.origin.is_some() { name_digest(name) } else { 0 }
     }
@@ -218,19 +222,19 @@ impl Members<'_> {
         self.put_with_ordered_entry(member.ordered_entry(), member)
     }
 
-    /// Adds or replaces a field whose expiry was set at the position `set`.
+    /// Adds or replaces a field whose expiry was set at the position `write_position`.
     pub fn put_field(
         &mut self,
         field: (Bytes, Bytes),
         end: KeyEnd,
-        set: Position,
+        write_position: Position,
     ) -> Result<bool, CommandAbort> {
         let field = Member { number: end.at.0, ..Member::from_hash_field(field) };
-        // `end.set` equals `set` for an expiry that was given as a duration, and is zero for a
-        // timestamp.
-        let value = if end.set == set { Bytes::new() } else { ABSOLUTE_EXPIRY_MARKER };
+        // `end.set` equals `write_position` for an expiry that was given as a duration, and is zero
+        // for a timestamp.
+        let value = if end.set == write_position { Bytes::new() } else { ABSOLUTE_EXPIRY_MARKER };
         let ordered_entry =
-            field.ordered_entry().map(|entry| Member { value, number: set.0, ..entry });
+            field.ordered_entry().map(|entry| Member { value, number: write_position.0, ..entry });
         self.put_with_ordered_entry(ordered_entry, field)
     }
 
@@ -243,17 +247,17 @@ impl Members<'_> {
         new.order = self.name_order(&new.name);
         self.is_changed = true;
         self.collection.bytes += member_bytes(self.collection.kind, &new);
-        let number = new.number;
+        let score_or_expiry = new.number;
         // Without a rank, a tree places the member by its sort key.
         let no_rank = None;
         let old = self.collection.members.put(&self.reader, no_rank, new)?;
 
         // The `ordered` tree only changes if the score or the expiry has changed.
-        let keeps_entry = old.as_ref().is_some_and(|old| old.number == number);
+        let keeps_ordered_entry = old.as_ref().is_some_and(|old| old.number == score_or_expiry);
         if let Some(old) = &old {
-            self.record_removal(old, keeps_entry)?;
+            self.record_removal(old, keeps_ordered_entry)?;
         }
-        if !keeps_entry && let Some(ordered_entry) = ordered_entry {
+        if !keeps_ordered_entry && let Some(ordered_entry) = ordered_entry {
             self.collection.ordered.put(&self.reader, no_rank, ordered_entry)?;
         }
 
@@ -265,8 +269,8 @@ impl Members<'_> {
     pub fn remove(&mut self, name: &[u8]) -> Result<bool, CommandAbort> {
         let key = (self.name_order(name), name);
         let Some(old) = self.collection.members.take(&self.reader, key)? else { return Ok(false) };
-        let keeps_entry = false;
-        self.record_removal(&old, keeps_entry)?;
+        let keeps_ordered_entry = false;
+        self.record_removal(&old, keeps_ordered_entry)?;
         Ok(self.is_unexpired(&old))
     }
 
@@ -286,11 +290,11 @@ impl Members<'_> {
     }
 
     /// Updates the collection's size after `old` was removed from the `members` tree. Also removes
-    /// the member's entry from the `ordered` tree, unless `keeps_entry` is set.
-    fn record_removal(&mut self, old: &Member, keeps_entry: bool) -> Result<(), CommandAbort> {
+    /// the member's entry from the `ordered` tree, unless `keeps_ordered_entry` is set.
+    fn record_removal(&mut self, old: &Member, keeps_ordered_entry: bool) -> Result<(), CommandAbort> {
         self.is_changed = true;
         self.collection.bytes -= member_bytes(self.collection.kind, old);
-        if old.number > 0 && !keeps_entry {
+        if old.number > 0 && !keeps_ordered_entry {
             self.collection.ordered.take(&self.reader, (old.number, &old.name))?;
         }
         Ok(())
@@ -307,10 +311,10 @@ impl Members<'_> {
     /// Removes elements of a list, and returns them.
     pub fn drain(&mut self, indexes: Range<usize>) -> Result<Vec<Bytes>, CommandAbort> {
         let removed_members = self.collection.members.remove(&self.reader, indexes)?;
-        let keeps_entry = false;
+        let keeps_ordered_entry = false;
         removed_members
             .into_iter()
-            .map(|old| self.record_removal(&old, keeps_entry).map(|()| old.value))
+            .map(|old| self.record_removal(&old, keeps_ordered_entry).map(|()| old.value))
             .collect()
     }
 

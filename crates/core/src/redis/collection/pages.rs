@@ -52,9 +52,9 @@ pub(in crate::redis) fn write(
 pub(in crate::redis) fn drop_later(
     ctx: &mut Context<'_>,
     tenant: &TenantId,
-    id: PagesId,
+    pages_id: PagesId,
 ) -> RowsResult<()> {
-    expiry::write(ctx, keys::redis::dropped(tenant, id), &DroppedPages { next: 0 }, ctx.now)
+    expiry::write(ctx, keys::redis::dropped(tenant, pages_id), &DroppedPages { next: 0 }, ctx.now)
 }
 
 /// Removes a batch of a collection's pages, starting at `next_page_number`, and advances that
@@ -62,15 +62,16 @@ pub(in crate::redis) fn drop_later(
 pub(in crate::redis) fn drop_batch(
     ctx: &mut Context<'_>,
     tenant: &TenantId,
-    id: PagesId,
+    pages_id: PagesId,
     next_page_number: &mut u64,
 ) -> RowsResult<u32> {
-    let from = keys::redis::page(tenant, id, *next_page_number);
-    let to = keys::redis::page(tenant, id, u64::MAX);
+    let from = keys::redis::page(tenant, pages_id, *next_page_number);
+    let to = keys::redis::page(tenant, pages_id, u64::MAX);
     let pages = ctx.tables.scan(&from, &to, READ_BATCH_ROWS)?;
     for (key, page) in &pages {
         ctx.delete(key, page);
-        // A page's row key ends with the page number.
+        // A page's row key ends with its number. Resuming at that number is safe, because the page
+        // has just been deleted.
         *next_page_number = key.last_chunk().copied().map_or(0, u64::from_be_bytes);
     }
     Ok(pages.len() as u32)
@@ -79,21 +80,21 @@ pub(in crate::redis) fn drop_batch(
 /// Removes about `rows_max` pages of a deleted collection. The sweep calls it with the key of a
 /// [`DroppedPages`] row until no pages are left.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
-    let (tenant, id) = keys::redis::parse_dropped(key).expect("the key is for dropped pages");
+    let (tenant, pages_id) = keys::redis::parse_dropped(key).expect("the key is for dropped pages");
     let mut dropped_pages: DroppedPages =
         read_row(ctx.tables, key)?.expect("the sweep just read this row");
 
-    let mut rows = 0;
+    let mut removed_rows = 0;
     loop {
-        let removed = drop_batch(ctx, &tenant, id, &mut dropped_pages.next)?;
+        let removed = drop_batch(ctx, &tenant, pages_id, &mut dropped_pages.next)?;
         if removed == 0 {
-            return Ok(VisitResult::Bulk { rows, next: None });
+            return Ok(VisitResult::Bulk { rows: removed_rows, next: None });
         }
 
-        rows += removed;
-        if rows >= rows_max || ctx.tables.is_spent() {
+        removed_rows += removed;
+        if removed_rows >= rows_max || ctx.tables.is_spent() {
             ctx.write(key.to_vec(), &dropped_pages)?;
-            return Ok(VisitResult::Bulk { rows, next: Some(ctx.now) });
+            return Ok(VisitResult::Bulk { rows: removed_rows, next: Some(ctx.now) });
         }
     }
 }

@@ -25,7 +25,7 @@ use crate::redis::row::{PageLink, PagesOrigin};
 use crate::tables::{RowsResult, TablesError};
 
 /// The size above which a page is split. All nodes must write identical rows, so changing this
-/// value needs a new level.
+/// value needs a new feature level.
 const PAGE_BYTES_MAX: usize = 768;
 /// The size overhead of a member or subtree in a page, excluding its strings.
 const ITEM_OVERHEAD_BYTES: usize = 16;
@@ -59,6 +59,7 @@ pub(crate) struct Subtree {
     #[serde(rename = "edge")]
     separator: (u64, Bytes),
     link: PageLink,
+    /// The child page, once it has been loaded or created.
     #[serde(skip)]
     page: OnceCell<MemberPage>,
     #[serde(skip)]
@@ -76,6 +77,7 @@ pub(super) struct Tree {
 /// Reads the pages of one collection, and charges the work to the budget.
 pub(super) struct PageReader<'a> {
     pub(super) source: &'a dyn KeySource,
+    /// Where the pages are stored, or `None` if the collection is entirely in memory.
     pub(super) origin: Option<PagesOrigin>,
     pub(super) budget: &'a Budget,
 }
@@ -97,6 +99,9 @@ impl Member {
 
     /// Returns the shortest sort key that separates the preceding member `before` from this member,
     /// for use in a branch page of the B+ tree.
+    ///
+    /// With equal `order`, the separator between `apple` and `apricot` is `apr`. If the orders
+    /// differ, the order alone separates the members, and the name is empty.
     fn separator_after(&self, before: &Self) -> (u64, Bytes) {
         let common_prefix_len =
             self.name.iter().zip(&before.name).take_while(|(a, b)| a == b).count();
@@ -113,6 +118,7 @@ impl PageReader<'_> {
     }
 
     fn read(&self, link: PageLink) -> Result<MemberPage, CommandAbort> {
+        // An empty tree has no stored root page.
         let origin = match &self.origin {
             Some(origin) if link.members > 0 => origin,
             _ => return Ok(MemberPage::Leaf(Vec::new())),
@@ -198,10 +204,10 @@ fn overlapping_subtrees(
     overlaps
 }
 
-/// Converts `ranks`, which are indexes into the whole tree, to indexes into one leaf. `first` is
-/// the rank of the leaf's first member.
-fn leaf_indexes(leaf: &[Member], first: usize, ranks: &Range<usize>) -> Range<usize> {
-    ranks.start.saturating_sub(first)..leaf.len().min(ranks.end - first)
+/// Converts `ranks`, which are indexes into the whole tree, to indexes into one leaf. `first_rank`
+/// is the rank of the leaf's first member.
+fn leaf_indexes(leaf: &[Member], first_rank: usize, ranks: &Range<usize>) -> Range<usize> {
+    ranks.start.saturating_sub(first_rank)..leaf.len().min(ranks.end - first_rank)
 }
 
 impl Subtree {
@@ -299,25 +305,25 @@ impl Subtree {
         Ok(old)
     }
 
-    /// Removes the members at `ranks`. `first` is the rank of this subtree's first member.
+    /// Removes the members at `ranks`. `first_rank` is the rank of this subtree's first member.
     fn remove(
         &mut self,
         reader: &PageReader<'_>,
-        first: usize,
+        first_rank: usize,
         ranks: &Range<usize>,
         removed: &mut Vec<Member>,
         freed: &mut Vec<u64>,
     ) -> Result<(), CommandAbort> {
         // A page that loses all its members is deleted instead of written. Mark it as changed now,
         // so that `page_mut` doesn't charge for a write.
-        self.is_changed |= ranks.start <= first && first + self.len() <= ranks.end;
+        self.is_changed |= ranks.start <= first_rank && first_rank + self.len() <= ranks.end;
 
         let page = self.page_mut(reader)?;
         match page {
-            MemberPage::Leaf(leaf) => removed.extend(leaf.drain(leaf_indexes(leaf, first, ranks))),
+            MemberPage::Leaf(leaf) => removed.extend(leaf.drain(leaf_indexes(leaf, first_rank, ranks))),
             MemberPage::Branch(subtrees) => {
-                for (index, first) in overlapping_subtrees(subtrees, first, ranks) {
-                    subtrees[index].remove(reader, first, ranks, removed, freed)?;
+                for (index, first_rank) in overlapping_subtrees(subtrees, first_rank, ranks) {
+                    subtrees[index].remove(reader, first_rank, ranks, removed, freed)?;
                 }
 
                 // Drop the empty children. The new first child must not have a separator key.
@@ -341,25 +347,25 @@ impl Subtree {
     fn traverse<'m>(
         &'m self,
         reader: &PageReader<'_>,
-        first: usize,
+        first_rank: usize,
         ranks: &Range<usize>,
         reverse: bool,
         visit: MemberVisitor<'_, 'm>,
     ) -> Result<bool, CommandAbort> {
         match self.page(reader)? {
             MemberPage::Leaf(leaf) => {
-                let mut indexes = leaf_indexes(leaf, first, ranks);
+                let mut indexes = leaf_indexes(leaf, first_rank, ranks);
                 reader.charge(Work::read(leaf[indexes.clone()].iter().map(Member::bytes).sum()))?;
-                let visit_index = |index: usize| visit(first + index, &leaf[index]);
+                let visit_index = |index: usize| visit(first_rank + index, &leaf[index]);
                 Ok(if reverse { indexes.rev().all(visit_index) } else { indexes.all(visit_index) })
             }
             MemberPage::Branch(subtrees) => {
-                let mut children = overlapping_subtrees(subtrees, first, ranks);
+                let mut children = overlapping_subtrees(subtrees, first_rank, ranks);
                 if reverse {
                     children.reverse();
                 }
-                for (index, first) in children {
-                    if !subtrees[index].traverse(reader, first, ranks, reverse, visit)? {
+                for (index, first_rank) in children {
+                    if !subtrees[index].traverse(reader, first_rank, ranks, reverse, visit)? {
                         return Ok(false);
                     }
                 }
@@ -370,19 +376,19 @@ impl Subtree {
 
     /// Appends the changed pages to `changes`. Children come first, because their parent stores the
     /// page numbers that are allocated here.
-    fn write(&mut self, last_number: &mut u64, changes: &mut PageChanges) {
+    fn write(&mut self, last_page_number: &mut u64, changes: &mut PageChanges) {
         if !self.is_changed || self.link.members == 0 {
             return;
         }
         let Some(page) = self.page.get_mut() else { return };
 
         if let MemberPage::Branch(subtrees) = page {
-            subtrees.iter_mut().for_each(|subtree| subtree.write(last_number, changes));
+            subtrees.iter_mut().for_each(|subtree| subtree.write(last_page_number, changes));
         }
 
         if self.link.number == UNSTORED_PAGE {
-            *last_number += 1;
-            self.link.number = *last_number;
+            *last_page_number += 1;
+            self.link.number = *last_page_number;
         }
         changes.push((self.link.number, Some(encode(page))));
     }
@@ -554,13 +560,13 @@ impl Tree {
 
     /// Allocates numbers for the new pages, and appends all changed and removed pages to `changes`.
     /// Returns the link to the root page.
-    pub(super) fn write(mut self, last_number: &mut u64, changes: &mut PageChanges) -> PageLink {
+    pub(super) fn write(mut self, last_page_number: &mut u64, changes: &mut PageChanges) -> PageLink {
         for &number in &self.freed_page_numbers {
             if number != UNSTORED_PAGE {
                 changes.push((number, None));
             }
         }
-        self.root.write(last_number, changes);
+        self.root.write(last_page_number, changes);
         self.root.link
     }
 }

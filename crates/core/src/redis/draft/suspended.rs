@@ -40,7 +40,7 @@ impl Draft<'_> {
         name: &Bytes,
     ) -> Result<(), CommandAbort> {
         if self.is_protected(name) {
-            self.mark_changed(name)?;
+            self.mark_changed_if_protected(name)?;
             return Err(RedisError::OwnerSuspended.into());
         }
         Ok(())
@@ -78,7 +78,7 @@ impl Draft<'_> {
                 {
                     self.log_out(&set.name)
                 }
-                _ => self.mark_changed(&set.name),
+                _ => self.mark_changed_if_protected(&set.name),
             },
             Any(AnyCommand::SetEnd { name, end, when }) => {
                 self.handle_expiry_change(name, EndChange::Set(*end), *when)
@@ -93,7 +93,7 @@ impl Draft<'_> {
             | Field(FieldCommand::Set { name, pairs, when: SetWhen::Always, .. }) => {
                 self.handle_field_changes(name, pairs.iter().map(|(field, _)| field))
             }
-            Field(FieldCommand::Set { name, .. }) => self.mark_changed(name),
+            Field(FieldCommand::Set { name, .. }) => self.mark_changed_if_protected(name),
             Field(FieldCommand::SetEnd { name, fields, end, when }) => {
                 self.handle_field_expiry_change(name, fields, EndChange::Set(*end), *when)
             }
@@ -104,13 +104,14 @@ impl Draft<'_> {
         }
     }
 
+    /// Returns whether the key `name` holds a suspended session that no command has logged out.
     fn is_protected(&self, name: &Bytes) -> bool {
         self.has_suspended && self.cached_keys.get(name).is_some_and(|cached| cached.is_protected)
     }
 
     /// Marks the key as changed if it holds the web session of a suspended user. The state machine
     /// will then refuse the draft's changes, unless a command also logs that session out.
-    fn mark_changed(&mut self, name: &Bytes) -> Result<(), CommandAbort> {
+    fn mark_changed_if_protected(&mut self, name: &Bytes) -> Result<(), CommandAbort> {
         if self.is_protected(name) {
             let write_cost = self.load_key(name)?.mark_changed(name);
             self.charge(write_cost)?;
@@ -122,7 +123,7 @@ impl Draft<'_> {
     /// delete its row.
     fn log_out(&mut self, name: &Bytes) -> Result<(), CommandAbort> {
         if self.is_protected(name) {
-            self.mark_changed(name)?;
+            self.mark_changed_if_protected(name)?;
             self.load_key(name)?.is_protected = false;
         }
         Ok(())
@@ -142,7 +143,7 @@ impl Draft<'_> {
             return Ok(());
         }
 
-        if new_expiry.at <= self.now { self.log_out(name) } else { self.mark_changed(name) }
+        if new_expiry.at <= self.now { self.log_out(name) } else { self.mark_changed_if_protected(name) }
     }
 
     /// Handles a new expiry for fields of a suspended session. An expiry in the past counts as
@@ -155,18 +156,18 @@ impl Draft<'_> {
         when: EndWhen,
     ) -> Result<(), CommandAbort> {
         let Some(new_expiry) = self.resolve_expiry(change, None) else { return Ok(()) };
-        let Some(mut stored) = self.suspended_fields(name, fields.iter())? else {
-            return self.mark_changed(name);
+        let Some(mut shortened_fields) = self.suspended_fields(name, fields.iter())? else {
+            return self.mark_changed_if_protected(name);
         };
 
         // A field's `number` is its expiry time, or 0 if it has none.
-        stored.retain(|field| {
+        shortened_fields.retain(|field| {
             shortens_expiry(when, (field.number > 0).then_some(UnixMs(field.number)), new_expiry.at)
         });
         if new_expiry.at <= self.now {
-            return self.handle_field_changes(name, stored.iter().map(|field| &field.name));
+            return self.handle_field_changes(name, shortened_fields.iter().map(|field| &field.name));
         }
-        if stored.is_empty() { Ok(()) } else { self.mark_changed(name) }
+        if shortened_fields.is_empty() { Ok(()) } else { self.mark_changed_if_protected(name) }
     }
 
     /// Logs a suspended session out if one of `fields`, which a command has deleted or replaced,

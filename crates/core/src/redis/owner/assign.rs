@@ -60,6 +60,7 @@ pub(in crate::redis) struct OwnerAssignment<'a> {
     /// The keys that `JETON.ADOPT` has declared to be existing sessions. Each name maps to the
     /// earliest time at which its session may have begun.
     pub(in crate::redis) adopted: BTreeMap<Bytes, UnixMs>,
+    /// The log position of the command that is being applied.
     pub(in crate::redis) position: Position,
     pub(in crate::redis) budget: &'a Budget,
 }
@@ -127,7 +128,7 @@ impl OwnerAssignment<'_> {
         name: &[u8],
         key: &mut Key,
         explicit_owner: Option<&SubjectId>,
-        unreadable: &mut u32,
+        unreadable_count: &mut u32,
     ) -> Result<bool, CommandAbort> {
         let rules = KeyRules::new(&self.command.owner_rules, name);
         let owner_lookup = match explicit_owner {
@@ -155,6 +156,8 @@ impl OwnerAssignment<'_> {
 
         let no_subject = None;
         let content = match owner_lookup {
+            // A hash needs the checks below even if it names no user, because a late save may write
+            // only some of its fields.
             OwnerFinding::Read(content) if is_hash || content != PathContent::Nothing => content,
             // The value names no user. If the key's session was just revoked, drop the write: it
             // typically comes from the request that logged the user out everywhere, and then saves
@@ -172,7 +175,7 @@ impl OwnerAssignment<'_> {
         // `closes_name` is set by `names=unique`: even a logout or an expiry then blocks the key
         // name. `has_unique_name` below is weaker: it only lengthens the block after a revocation.
         let closes_name = rules.closes_name();
-        if closes_name && content != PathContent::Nothing && self.has_lost_user(name, &rules)? {
+        if closes_name && content != PathContent::Nothing && self.has_user_field_expired(name, &rules)? {
             return Ok(false);
         }
 
@@ -187,7 +190,7 @@ impl OwnerAssignment<'_> {
             return Ok(true);
         }
 
-        self.assign_from_stored_row(name, key, &rules, content, carried_owner, unreadable)
+        self.assign_from_stored_row(name, key, &rules, content, carried_owner, unreadable_count)
     }
 
     /// The slow path of [`Self::assign`], for a key that is new, changes its user, or has no
@@ -200,7 +203,7 @@ impl OwnerAssignment<'_> {
         rules: &KeyRules<'_>,
         content: PathContent,
         carried_owner: Option<KeyOwner>,
-        unreadable: &mut u32,
+        unreadable_count: &mut u32,
     ) -> Result<bool, CommandAbort> {
         // Charge for reading the old row, the tombstone, a cutoff and a suspension.
         self.charge(Work::rows(4))?;
@@ -222,7 +225,7 @@ impl OwnerAssignment<'_> {
                 // Rules without a prefix also match counters and the like. So a value of unknown
                 // format only counts as unreadable if the key is known to be a session.
                 let is_session = previous_subject.is_some() || rules.has_prefix();
-                *unreadable += u32::from(is_session || unparsed != PathContent::OtherFormat);
+                *unreadable_count += u32::from(is_session || unparsed != PathContent::OtherFormat);
                 previous_subject
             }
         };
@@ -311,7 +314,7 @@ impl OwnerAssignment<'_> {
     }
 
     /// Returns whether the stored hash still exists, but the field that named its user has expired.
-    fn has_lost_user(&self, name: &[u8], rules: &KeyRules<'_>) -> Result<bool, CommandAbort> {
+    fn has_user_field_expired(&self, name: &[u8], rules: &KeyRules<'_>) -> Result<bool, CommandAbort> {
         if !self.paged_sessions.contains(name)
             || !self.former_owners.contains_key(name)
             || self.adopted.contains_key(name)
@@ -342,6 +345,7 @@ impl OwnerAssignment<'_> {
 
         let DatabaseRows { rows, db, .. } = self.rows;
         let tombstone = EndedKey::load(rows, db, name, head.as_ref())?;
+        // Treat the name as reusable, which selects the short blocking period.
         let any_subject = None;
         let has_unique_name = false;
         Ok(tombstone.is_late_save(rows, name, any_subject, has_unique_name)?)

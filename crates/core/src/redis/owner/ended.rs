@@ -68,8 +68,8 @@ pub(crate) struct EndedSession {
     /// Whether no later login is expected to reuse the key name, so that writes can be blocked for
     /// longer.
     has_unique_name: bool,
-    /// The position at which the session began, if the app logged it out or it expired. `None` if a
-    /// revocation ended the session.
+    /// `None` if a revocation ended the session. Otherwise the log position at which the session
+    /// *began* (not that of the logout), for comparison with later revocations.
     logged_out: Option<Position>,
     /// Whether the session switched to another user, as in an impersonation. It may switch back,
     /// unless the original user has been revoked.
@@ -166,6 +166,7 @@ impl EndedKey {
         subject: &SubjectId,
         closes_name: bool,
     ) -> RowsResult<bool> {
+        // Treat the name as reusable, so that a logout only counts for the short blocking period.
         let has_unique_name = false;
         let subject_sessions = self
             .blocking_sessions(rows, has_unique_name)?
@@ -291,27 +292,28 @@ fn had_not_expired(rows: TenantRows<'_>, head: &KeyHead, at: UnixMs) -> RowsResu
     Ok(clock::certain_time(rows.tables, rows.now)? < expires_at)
 }
 
+/// Returns the revocation or restore that has ended the owner's session. Ignores suspensions.
 fn revoked_by(rows: TenantRows<'_>, owner: &KeyOwner) -> RowsResult<Option<RevokedBy>> {
     let revocation =
         roots::revoked_by(rows, &Roots { is_revoked_by_restore: true, ..owner.roots() })?;
     Ok(revocation.filter(RevokedBy::is_permanent))
 }
 
-fn owner_digest(name: &[u8], subject: &SubjectId) -> [u8; 16] {
+fn owner_digest(key_name: &[u8], subject: &SubjectId) -> [u8; 16] {
     // A zero byte separates the two parts unambiguously, because no subject contains one.
-    let digest = Sha256::new().chain_update(subject.as_str()).chain_update([0]).chain_update(name);
+    let digest = Sha256::new().chain_update(subject.as_str()).chain_update([0]).chain_update(key_name);
     *digest.finalize().first_chunk().expect("a SHA-256 digest is longer than 16 bytes")
 }
 
-/// If the web session under the row key `key` has ended, records that in a tombstone, so that a
-/// request that is still running can't write the session back. Does nothing if the blocking period
-/// is already over.
+/// If the web session under `row_key` has ended, records that in a tombstone, so that a request
+/// that is still running can't write the session back. Does nothing if the blocking period is
+/// already over.
 ///
 /// Call this function before the row is removed or its owner changes. `switches_user` means that
 /// the key remains and gets another user.
 pub(in crate::redis) fn write_tombstone_if_ended(
     ctx: &mut Context<'_>,
-    key: &[u8],
+    row_key: &[u8],
     head: &KeyHead,
     switches_user: bool,
 ) -> RowsResult<()> {
@@ -319,14 +321,14 @@ pub(in crate::redis) fn write_tombstone_if_ended(
         return Ok(());
     }
 
-    let RedisKey { tenant: id, db, name, .. } = RedisKey::parse(key).expect("a valid row key");
-    let Some(tenant) = ctx.tenant(&id)? else { return Ok(()) };
+    let RedisKey { tenant: tenant_id, db, name, .. } = RedisKey::parse(row_key).expect("a valid row key");
+    let Some(tenant) = ctx.tenant(&tenant_id)? else { return Ok(()) };
     let name = head.name(name);
 
     // If `FLUSHDB` or `FLUSHALL` deleted the session, don't block later writes to its key name,
     // because the same sessions may be imported again.
     let closes_name = head.owner.as_ref().is_some_and(|owner| owner.closes_name)
-        && !flush::is_flushed(ctx.tables, key, head)?;
+        && !flush::is_flushed(ctx.tables, row_key, head)?;
 
     let rows = ctx.tenant_rows(&tenant);
     let session = describe_end(rows, name, head, closes_name, switches_user)?;
@@ -337,7 +339,7 @@ pub(in crate::redis) fn write_tombstone_if_ended(
         return Ok(());
     };
 
-    let tombstone_key = keys::redis::ended(&id, db, name);
+    let tombstone_key = keys::redis::ended(&tenant_id, db, name);
     let old = ctx.tables.get(&tombstone_key)?;
     let mut tombstone: EndedKey = old.as_deref().map(decode_row).transpose()?.unwrap_or_default();
     tombstone.sessions.retain(|older| confirmed_now < older.retained_until());

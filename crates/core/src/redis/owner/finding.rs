@@ -107,6 +107,7 @@ impl<'a> KeyRules<'a> {
             return false;
         }
         let rule = self.rules[0];
+        // A rule's explicit `names` option overrides the heuristic below.
         if rule.closes_names {
             return true;
         }
@@ -136,6 +137,7 @@ impl<'a> KeyRules<'a> {
 
         match value {
             KeyValue::Text(text) => {
+                // A rule's `place` is the dot-separated path to the user id.
                 let contents =
                     self.rules.iter().map(|rule| find_in_text(text, &rule.place, budget));
                 OwnerFinding::Read(match best_match(contents) {
@@ -172,8 +174,7 @@ impl<'a> KeyRules<'a> {
         let confirmed_now = clock::certain_time(database.rows.tables, database.rows.now)?;
         let hash = hash.open(&database, budget, confirmed_now);
 
-        // Load only the fields that the rules name, and those that session libraries use. A rule's
-        // `place` is the dot-separated path to the user id.
+        // Load only the fields that the rules name, and those that session libraries use.
         let to_name_and_value = |field: &Member| (field.name.clone(), field.value.clone());
         let paths = self.rules.iter().map(|rule| &*rule.place);
         let first_segments = paths.clone().filter_map(|path| Some(path.split_once('.')?.0));
@@ -217,6 +218,7 @@ impl<'a> KeyRules<'a> {
             {
                 return OwnerFinding::Shared;
             }
+            // A field in no known format, such as plain text, doesn't make the hash unreadable.
             if content != PathContent::OtherFormat {
                 best_content = best_match([best_content, content]);
             }
@@ -272,6 +274,8 @@ fn best_match(contents: impl IntoIterator<Item = PathContent>) -> PathContent {
     best_content
 }
 
+/// Looks for the user id at the dot-separated `path` in a serialized value. If the budget is
+/// exhausted, returns `Malformed` as a placeholder, so callers must check the budget.
 fn find_in_text(text: &[u8], path: &str, budget: &Budget) -> PathContent {
     // The parsers scan the value once for each path segment.
     budget.spend(Work::built(1) + Work::visited(text.len() * (1 + path.matches('.').count())));

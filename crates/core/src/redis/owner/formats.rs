@@ -7,7 +7,7 @@
 //! parsers of apps.
 //!
 //! The state machine stores the results, and all nodes must agree on them. Any change to a parser's
-//! behaviour therefore needs a new level.
+//! behaviour therefore needs a new feature level.
 
 mod json;
 mod msgpack;
@@ -21,9 +21,10 @@ use crate::ids::SubjectId;
 pub enum PathContent {
     /// The field contains this user id.
     Subject(SubjectId),
-    /// The field is missing or null: no user is logged in.
+    /// No user is logged in: the field is missing, null, false or an empty string.
     Nothing,
-    /// The field contains a value that can't be a user id, such as an object.
+    /// The user is unknown: the field has a value, but not a valid id. Examples are an object and
+    /// `true`.
     NoId,
     /// The value starts like a known format, but fails to parse.
     Malformed,
@@ -95,9 +96,9 @@ impl<'a> RemainingInput<'a> {
         Some(())
     }
 
-    /// Consumes the input through the next `end`, and returns the bytes before it.
-    fn take_until(&mut self, end: u8) -> Option<&'a [u8]> {
-        let bytes_before_delimiter = self.take(self.0.iter().position(|byte| *byte == end)?)?;
+    /// Consumes the input through the next `delimiter`, and returns the bytes before it.
+    fn take_until(&mut self, delimiter: u8) -> Option<&'a [u8]> {
+        let bytes_before_delimiter = self.take(self.0.iter().position(|byte| *byte == delimiter)?)?;
         self.read_byte()?;
         Some(bytes_before_delimiter)
     }

@@ -46,18 +46,18 @@ pub fn report(
     now: UnixMs,
     tenant: &TenantId,
     db: u8,
-    name: &[u8],
+    key_name: &[u8],
     rules: &[OwnerRule],
 ) -> Result<OwnerReport, Error> {
     let loaded_tenant = Tenant::require(tables, tenant)?;
     let database = DatabaseRows::open(loaded_tenant.rows(tables, now), db)?;
-    let rules = KeyRules::new(rules, name);
+    let rules = KeyRules::new(rules, key_name);
 
-    if let Some(FoundKey { key, state }) = database.find(name)?
+    if let Some(FoundKey { key, state }) = database.find(key_name)?
         && matches!(state, KeyState::Exists | KeyState::Suspended)
     {
         let budget = Budget::new(Work::COMMAND);
-        let mut key = Key::from_row(name, key);
+        let mut key = Key::from_row(key_name, key);
         let owner_lookup = rules.find_in_key(&mut key, database, &budget)?;
         tables.spend(budget.spent());
         if budget.is_spent() {
@@ -71,11 +71,11 @@ pub fn report(
 
     // The key doesn't exist. Check whether writes to this key name are still blocked because a
     // session under it has ended.
-    let head = database.head(name)?;
-    let tombstone = EndedKey::load(database.rows, db, name, head.as_ref())?;
+    let head = database.head(key_name)?;
+    let tombstone = EndedKey::load(database.rows, db, key_name, head.as_ref())?;
     let any_subject = None;
     let has_unique_name = rules.has_unique_name(any_subject);
-    let is_ended = tombstone.is_late_save(database.rows, name, any_subject, has_unique_name)?
-        || rules.closes_name() && tombstone.blocks_name(database, name, head.as_ref())?;
-    Ok(if is_ended { OwnerReport::Ended } else { OwnerReport::Absent })
+    let are_writes_blocked = tombstone.is_late_save(database.rows, key_name, any_subject, has_unique_name)?
+        || rules.closes_name() && tombstone.blocks_name(database, key_name, head.as_ref())?;
+    Ok(if are_writes_blocked { OwnerReport::Ended } else { OwnerReport::Absent })
 }

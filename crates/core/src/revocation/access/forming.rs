@@ -1,6 +1,8 @@
 //! Denies access tokens that were issued before this cluster was formed. Such tokens exist if an
 //! earlier cluster lost all its data, and was replaced by an empty one.
 //!
+//! A token's `jpos` claim is the log position at which the token was issued.
+//!
 //! The new cluster doesn't know which of these tokens were revoked, and their `jpos` claims are
 //! unrelated to its own positions. Only the `iat` claim shows that a token is older than the
 //! cluster. Clocks may have been wrong when the cluster formed, so the earliest plausible formation
@@ -30,7 +32,8 @@ pub fn horizon(
     formed_at: UnixMs,
     host_now: UnixMs,
 ) -> Result<UnixMs, TablesError> {
-    if meta.base != 0 || level::in_force(tables)? < Level::OF_FORMING_TIME {
+    let continues_earlier_cluster = meta.base != 0;
+    if continues_earlier_cluster || level::in_force(tables)? < Level::OF_FORMING_TIME {
         return Ok(UnixMs(0));
     }
 
@@ -39,8 +42,8 @@ pub fn horizon(
     // the tenant's creation time, which a clock correction does adjust.
     let created_at = Tenant::load(tables, tenant)?.map_or(formed_at, |loaded| loaded.created_at);
 
-    // Estimate the formation time by subtracting the cluster's total running time (the lease clock)
-    // from the host's time. This estimate is correct whenever the host's clock is correct.
+    // The third estimate is the host's time minus the cluster's total running time, which the lease
+    // clock measures. It is correct whenever the host's clock is correct.
     let running_since = host_now.minus(DurationMs(meta.lease_clock.0));
     Ok(formed_at.min(created_at).min(running_since).minus(limits::ACCESS_SKEW))
 }

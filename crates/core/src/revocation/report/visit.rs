@@ -79,7 +79,7 @@ fn is_cutoff_visible_in_claims(rows: TenantRows<'_>, roots: Roots<'_>) -> RowsRe
 
 /// Returns whether the backfill after an upgrade can skip a login, because the login ended so long
 /// ago that its access tokens have expired. Always `false` for other scans.
-fn is_outdated(
+fn can_backfill_skip(
     ctx: &Context<'_>,
     tenant: &Tenant,
     report: &PendingReport,
@@ -93,14 +93,14 @@ fn is_outdated(
 /// reaches views but causes no duplicate event for stream receivers.
 fn push_change(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     change: Change,
     already_notified: bool,
 ) -> RowsResult<()> {
-    if already_notified && ended::has_streams(ctx, id)? {
-        ended::record_already_notified(ctx, id);
+    if already_notified && ended::has_streams(ctx, tenant_id)? {
+        ended::record_already_notified(ctx, tenant_id);
     }
-    ctx.changes.push((id.clone(), change));
+    ctx.changes.push((tenant_id.clone(), change));
     Ok(())
 }
 
@@ -116,7 +116,8 @@ fn report_session_to_views(
     let Some(bytes) = ctx.tables.get(&key)? else { return Ok(()) };
     let mut row = session::read(tenant, &session, &bytes)?;
 
-    // A revocation in the session's own row already has its own feed entry.
+    // A revocation in the session's own row already has a feed entry. Without a device, every
+    // cutoff that applies to the session can be matched against a token's claims.
     if row.own_revocation.is_some() || row.device.is_none() {
         return Ok(());
     }
@@ -131,7 +132,7 @@ fn report_session_to_views(
     };
     if !report.covers(revoked_by.position)
         || is_cutoff_visible_in_claims(rows, row.roots(&session))?
-        || is_outdated(ctx, tenant, report, revoked_by.at.min(row.idle_expires_at))?
+        || can_backfill_skip(ctx, tenant, report, revoked_by.at.min(row.idle_expires_at))?
     {
         return Ok(());
     }
@@ -156,22 +157,22 @@ fn report_family_to_views(
     report: &PendingReport,
     family: FamilyId,
 ) -> RowsResult<()> {
-    let id = &tenant.id;
-    let key = keys::family(id, family);
+    let tenant_id = &tenant.id;
+    let key = keys::family(tenant_id, family);
     let Some(bytes) = ctx.tables.get(&key)? else { return Ok(()) };
     let mut row = family::read(tenant, family, &bytes)?;
 
     // There is nothing to report if the family itself is revoked, or if it has neither a device nor
     // a parent.
     if row.own_revocation.is_some() || (row.device.is_none() && row.links.parent.is_none()) {
-        return exchange::remove(ctx, id, family, &row);
+        return exchange::remove(ctx, tenant_id, family, &row);
     }
 
     if report.purpose == Purpose::Backfill {
-        exchange::insert(ctx, id, family, &row)?;
+        exchange::insert(ctx, tenant_id, family, &row)?;
     }
 
-    let exchange: Option<Exchange> = read_row(ctx.tables, &exchange::key(id, family))?;
+    let exchange: Option<Exchange> = read_row(ctx.tables, &exchange::key(tenant_id, family))?;
     let Some(revoked_by) = family::find_revocation(ctx.tenant_rows(tenant), family)? else {
         // The family is not revoked, but an ancestor may have been suspended or resumed.
         if let Some(exchange) = exchange {
@@ -185,12 +186,12 @@ fn report_family_to_views(
     let is_exchanged = row.links.parent.is_some();
     let is_unreported =
         if is_exchanged { exchange.is_some() } else { report.covers(revoked_by.position) };
-    exchange::remove(ctx, id, family, &row)?;
+    exchange::remove(ctx, tenant_id, family, &row)?;
 
     let rows = ctx.tenant_rows(tenant);
     if !is_unreported
         || is_cutoff_visible_in_claims(rows, row.roots(family))?
-        || is_outdated(ctx, tenant, report, revoked_by.at.min(row.idle_expires_at))?
+        || can_backfill_skip(ctx, tenant, report, revoked_by.at.min(row.idle_expires_at))?
     {
         return Ok(());
     }
@@ -213,7 +214,7 @@ fn report_family_to_views(
         row.mark_revoked(revoked_by);
         ctx.put(key, Some(&bytes), row.encode());
     }
-    push_change(ctx, id, change, already_notified)
+    push_change(ctx, tenant_id, change, already_notified)
 }
 
 /// Reports that an exchanged family was suspended or resumed through an ancestor.
@@ -224,20 +225,20 @@ fn report_suspension(
     row: &FamilyRow,
     mut exchange: Exchange,
 ) -> RowsResult<()> {
-    let id = &tenant.id;
+    let tenant_id = &tenant.id;
     let was_suspended = exchange.is_suspended;
-    exchange.is_suspended = exchange::has_suspended_ancestor(ctx.tables, id, row)?;
+    exchange.is_suspended = exchange::has_suspended_ancestor(ctx.tables, tenant_id, row)?;
     if exchange.is_suspended != was_suspended {
-        ctx.write(exchange::key(id, family), &exchange)?;
+        ctx.write(exchange::key(tenant_id, family), &exchange)?;
     }
 
     let what = Suspendable::Family(family);
     if exchange.is_suspended {
         // Report the suspension even if it was reported before. The family may have been resumed in
         // between, and have issued new tokens.
-        push_change(ctx, id, Change::Suspended { what }, was_suspended)?;
+        push_change(ctx, tenant_id, Change::Suspended { what }, was_suspended)?;
     } else if was_suspended && row.suspended.is_none() {
-        ctx.changes.push((id.clone(), Change::Resumed { what }));
+        ctx.changes.push((tenant_id.clone(), Change::Resumed { what }));
     }
     Ok(())
 }
@@ -296,7 +297,7 @@ fn report_family_to_receivers(
 /// Otherwise starts a new list.
 fn append_to_listing(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     report: &PendingReport,
     add: impl FnOnce(&mut Ended),
 ) {
@@ -312,5 +313,5 @@ fn append_to_listing(
 
     let mut ended_logins = Ended { but_for_some: has_exceptions, ..Ended::default() };
     add(&mut ended_logins);
-    ctx.changes.push((id.clone(), Change::Ended(Box::new(ended_logins))));
+    ctx.changes.push((tenant_id.clone(), Change::Ended(Box::new(ended_logins))));
 }

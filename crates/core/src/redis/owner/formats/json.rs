@@ -25,10 +25,12 @@ pub(super) fn read(value: &[u8], path: &[&str]) -> Option<PathContent> {
     }
 
     Some(match value {
+        // Either value means that no user is logged in.
         b"null" | b"false" => PathContent::Nothing,
         [b'"', ..] => {
             unquote(value).map_or(PathContent::NoId, |text| PathContent::from_text(&text))
         }
+        // A numeric id is used exactly as it is written.
         [b'0'..=b'9', ..] | [b'-', b'0'..=b'9', ..] => PathContent::from_text(value),
         _ => PathContent::NoId,
     })

@@ -7,14 +7,15 @@ use super::{PathContent, RemainingInput};
 
 /// The beginning of a value, or the end of a collection.
 enum PhpToken<'a> {
-    /// `null` or `false`.
-    Nothing,
+    /// Either value means that no user is logged in.
+    NullOrFalse,
     Text(&'a [u8]),
     /// An integer, in digits.
     Number(&'a [u8]),
     /// The start of an array, which is followed by its keys and values.
     Array,
     Object,
+    /// The closing brace of an array or object.
     End,
     /// An object that has serialized itself into these bytes.
     Custom(&'a [u8]),
@@ -84,7 +85,7 @@ pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PathContent> {
     }
 
     Some(match read_token(&mut RemainingInput(value))? {
-        PhpToken::Nothing => PathContent::Nothing,
+        PhpToken::NullOrFalse => PathContent::Nothing,
         PhpToken::Text(text) | PhpToken::Number(text) => PathContent::from_text(text),
         _ => PathContent::NoId,
     })
@@ -102,7 +103,7 @@ fn without_class(property: &[u8]) -> &[u8] {
 fn find_field<'a>(
     mut input: RemainingInput<'a>,
     name: &str,
-    field_name: fn(&[u8]) -> &[u8],
+    normalize_key: fn(&[u8]) -> &[u8],
 ) -> Option<Option<&'a [u8]>> {
     let mut matching_value = None;
     while input.0 != b"}" {
@@ -138,20 +139,21 @@ fn read_token<'a>(input: &mut RemainingInput<'a>) -> Option<PhpToken<'a>> {
     let tag = input.read_byte()?;
     match tag {
         b'}' => return Some(PhpToken::End),
-        b'N' => return input.expect(b";").map(|()| PhpToken::Nothing),
+        b'N' => return input.expect(b";").map(|()| PhpToken::NullOrFalse),
         _ => input.expect(b":")?,
     }
 
     Some(match tag {
         b'i' => PhpToken::Number(input.take_until(b';')?),
         // `b:0;` is `false`, which means that no user is logged in.
-        b'b' if input.expect(b"0;").is_some() => PhpToken::Nothing,
+        b'b' if input.expect(b"0;").is_some() => PhpToken::NullOrFalse,
         // `true`, a float, or a reference to an earlier value.
         b'b' | b'd' | b'r' | b'R' => {
             input.take_until(b';')?;
             PhpToken::Other
         }
         b's' => PhpToken::Text(read_length_prefixed(input, b"\"", b"\";")?),
+        // An enum case, such as `E:10:"Role:Admin";`.
         b'E' => {
             read_length_prefixed(input, b"\"", b"\";")?;
             PhpToken::Other
