@@ -1,7 +1,8 @@
 //! Prints results: a table for people, or one JSON object on one line for programs.
 //!
 //! Results go to standard output, and everything else (progress, logs, errors) to standard error.
-//! Positions are strings in JSON, because some JSON parsers lose precision on 64-bit numbers.
+//! Raft log positions are strings in JSON, because some JSON parsers lose precision on 64-bit
+//! numbers.
 
 pub mod duration;
 pub mod errors;
@@ -77,6 +78,7 @@ pub async fn stdout_closed() {
         // unchecked constructor, which leaves the pipe in blocking mode, because printing to
         // standard output relies on that mode.
         let pipe = pipe::Sender::from_owned_fd_unchecked(pipe?)?;
+        // The write end of a pipe reports an error once its read end is closed.
         pipe.ready(Interest::ERROR).await
     };
 

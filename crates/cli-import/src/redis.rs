@@ -85,27 +85,30 @@ pub enum ImportCommand {
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
 pub struct RedisArgs {
-    /// The Redis, as apps name it: redis://[[user]:password@]host[:port][/database]. Other users of
-    /// this machine can read arguments: set the variable instead if it contains a password.
+    /// The Redis URL, as your apps use it: redis://[[user]:password@]host[:port][/database]. Other
+    /// users of this machine can read arguments: set the variable instead if it contains a
+    /// password.
     #[allow(rustdoc::broken_intra_doc_links, reason = "this is the text of --help")]
     #[arg(value_name = "URL", env = "REDIS_URL", hide_env_values = true)]
     pub url: String,
     /// For rediss://, trust the certificate authorities in this file (PEM), not the system's.
     #[arg(long, value_name = "FILE")]
     pub redis_ca: Option<PathBuf>,
-    /// Copy all keys, and end.
+    /// Copy all keys once and exit, without following later changes.
     #[arg(long)]
     pub once: bool,
-    /// Copy nothing, and print by prefix what can't be copied and which sessions have no user.
+    /// Copy nothing. For each key prefix, count the keys that can't be copied and the sessions that
+    /// have no user.
     #[arg(long)]
     pub dry_run: bool,
-    /// Copy only keys whose names begin like this. Repeat it for several prefixes.
+    /// Copy only keys with this prefix. Repeat it for several prefixes.
     #[arg(long, value_name = "TEXT")]
     pub prefix: Vec<String>,
-    /// Leave out keys whose names begin like this, such as queues and caches.
+    /// Skip keys with this prefix, such as queues and caches.
     #[arg(long, value_name = "TEXT")]
     pub except_prefix: Vec<String>,
-    /// When the sessions that Redis has now began. Default: before every logout in Jeton.
+    /// The login time to assume for the sessions already in Redis. A session is skipped if its user
+    /// has been logged out in Jeton since then. Default: earlier than any logout.
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     pub issued_at: Option<UnixMs>,
     /// Also copy keys whose earlier copies were deleted or have expired. This can undo logouts.
@@ -128,8 +131,8 @@ pub fn run(args: TenantScoped<ImportCommand>, format: Format) -> CommandFuture<'
 }
 
 async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Result<Exit> {
-    let TenantScoped { connection, tenant, command: ImportCommand::Import(redis) } = args;
-    let address = Address::parse(&redis.url).map_err(|reason| {
+    let TenantScoped { connection, tenant, command: ImportCommand::Import(redis_args) } = args;
+    let address = Address::parse(&redis_args.url).map_err(|reason| {
         UsageError::error(format!("the URL of Redis {reason}: write redis://host:6379/0"))
     })?;
 
@@ -145,12 +148,13 @@ async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Re
     let source_address = format!("{}:{}", address.host, address.port);
 
     let mut target = ClusterTarget::new(config, tenant.id().clone(), db, timeout);
-    let connect_options = ConnectOptions { authorities: redis.redis_ca.clone(), timeout };
-    let follows_changes = !redis.once && !redis.dry_run;
+    let connect_options = ConnectOptions { authorities: redis_args.redis_ca.clone(), timeout };
+    let follows_changes = !redis_args.once && !redis_args.dry_run;
     let mut source = RedisSource::connect(address, &connect_options, follows_changes).await?;
     let outage_timeout = if follows_changes { timeout.max(OUTAGE_TIMEOUT) } else { timeout };
     let owner_resolver =
         KeyOwnerResolver::fetch(&mut target, tenant.clone(), outage_timeout).await?;
+    // Allow long retries only now, so that a cluster that is unreachable at startup fails quickly.
     target.outage_timeout = outage_timeout;
 
     let database_notes = source.other_databases.iter().map(|(db, keys)| {
@@ -158,9 +162,9 @@ async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Re
     });
     let notes: Vec<String> = database_notes.collect();
 
-    let (printout, is_success) = if redis.dry_run {
+    let (printout, is_success) = if redis_args.dry_run {
         let mut dry_run_summary = DryRunSummary::default();
-        let mut scan = Scan::new(redis.key_filter());
+        let mut scan = Scan::new(redis_args.key_filter());
         while let Some(page) = scan.next_page(&mut source).await? {
             page.keys.iter().for_each(|key| dry_run_summary.add(key, &owner_resolver));
         }
@@ -175,7 +179,8 @@ async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Re
 
         // If the journal lists copied keys but the target database is empty, assume that the
         // earlier imports were trials, and that their copies were removed on purpose. Clear the
-        // journal, so that every key is copied again.
+        // journal, so that every key is copied again. Redis hasn't been scanned yet, so every key
+        // in the journal is still unseen.
         if journal.has_unseen_keys() && !target.has_any_key().await? {
             print_stderr(
                 "The database is empty, so what earlier runs have copied is copied again.",
@@ -183,8 +188,8 @@ async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Re
             journal.clear().await?;
         }
 
-        let mut copier = Copier::new(source, target, owner_resolver, journal, clock, &redis);
-        let copy_result = copy(&mut copier, &redis, &notes, format).await;
+        let mut copier = Copier::new(source, target, owner_resolver, journal, clock, &redis_args);
+        let copy_result = copy(&mut copier, &redis_args, &notes, format).await;
 
         // Save the journal even if copying failed. Ignore an error from saving, so that it doesn't
         // hide the error from copying.
@@ -216,6 +221,7 @@ async fn copy(
     }
 
     copy_all(copier, &mut totals, &mut signals).await?;
+    // A restart may have restored sessions that were logged out, so report each copy as suspect.
     totals.after_restart = if has_restarted { totals.copied } else { 0 };
     copier.find_vanished(args.delete_vanished, &mut totals).await?;
     if args.once {

@@ -9,10 +9,10 @@
 //! The file is read several times, and never held in memory. Nothing is written until the whole
 //! file has been validated.
 //!
-//! Each token becomes a family of opaque tokens. The family's id is derived from the token, so a
-//! repeated import finds the existing family. After a file was imported completely, the tenant
-//! stores the file's digest. Importing it again then changes nothing, even if some of its families
-//! were revoked and deleted meanwhile.
+//! Each imported token starts a family: the chain of opaque tokens that replace it at each refresh.
+//! The family's id is derived from the token, so a repeated import finds the existing family. After
+//! a file was imported completely, the tenant stores the file's digest. Importing it again then
+//! changes nothing, even if some of its families were revoked and deleted meanwhile.
 
 use std::io::BufRead;
 use std::path::PathBuf;
@@ -98,19 +98,19 @@ pub struct ImportArgs {
     /// all its successors.
     #[arg(long, value_name = "DURATION", value_parser = parse_idle)]
     pub idle: Option<Duration>,
-    /// Say what a column means, as in expires_at=good_for. Repeat it for several columns.
+    /// Map a column to a field, as in expires_at=good_for. Repeat it for several columns.
     #[arg(long, value_name = "FIELD=COLUMN", value_parser = parse_column)]
     pub column: Vec<(Field, String)>,
     /// Don't read these columns.
     #[arg(long, value_name = "COLUMN", value_delimiter = ',')]
     pub ignore: Vec<String>,
-    /// When tokens without a time of issue were issued. Default: before every logout.
+    /// The issue time to assume for tokens that have none. Default: earlier than any logout.
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     pub issued_at: Option<UnixMs>,
     /// Treat times without a time zone as UTC.
     #[arg(long)]
     pub utc: bool,
-    /// How dates like 3/4/2027 are meant, if the file doesn't show it.
+    /// The order of day and month in dates like 3/4/2027, if it can't be inferred from the file.
     #[arg(long, value_name = "ORDER")]
     pub date_order: Option<DateOrder>,
     /// Import nothing, and print how the file is read and what would be imported.
@@ -178,18 +178,20 @@ async fn import(
 
     let requested_at = Instant::now();
     let status = admin.status(timeout).await?;
+    // Decide which tokens have expired by the cluster's clock, not by this machine's.
     parser.now = status.clock;
 
     // Validate the whole file before writing anything.
     file.find_duplicates(&parser)?;
     let expiry_max = parser.now.plus(settings.family_lifetime_max);
     let mut report = file.validate_rows(&parser, expiry_max)?;
-    let key = file.import_record_key()?;
+    let import_record_key = file.import_record_key()?;
 
     let new_importer = |is_dry_run| {
         Arc::new(TokenImporter {
             tenant: tenant.clone(),
             is_dry_run,
+            // The cluster accepts issue times only from this feature level on.
             supports_issue_times: status.level >= Level::OF_ISSUE_TIMES.0,
             clock: (status.clock, requested_at),
             lifetime_max: Duration::from_millis(settings.family_lifetime_max.0),
@@ -199,12 +201,12 @@ async fn import(
     };
 
     let is_already_imported =
-        !args.again && report.invalid == 0 && was_imported(&tenant, key, timeout).await?;
+        !args.again && report.invalid == 0 && was_imported(&tenant, import_record_key, timeout).await?;
     if args.all_or_nothing && report.invalid == 0 && !is_already_imported {
         // Some errors, such as a suspended user, can only be detected by the cluster. Do a dry run
         // to find them before anything is written.
-        let mut dry_run_report = file.validate_rows(&parser, expiry_max)?;
-        file.send_rows(&parser, &new_importer(true), RowSelection::Active, &mut dry_run_report)
+        let mut dry_run_report = file.validate_rows(&parser, expiry_max)?; let is_dry_run = true;
+        file.send_rows(&parser, &new_importer(is_dry_run), RowSelection::Active, &mut dry_run_report)
             .await?;
         if dry_run_report.invalid > 0 {
             report = dry_run_report;
@@ -230,7 +232,7 @@ async fn import(
     // Remember the file, so that importing it again changes nothing.
     if outcome == ImportOutcome::Imported && report.is_success() {
         let record =
-            NewRecord::new(IMPORT_RECORD_KIND, key).value(format!("{} tokens", report.imported));
+            NewRecord::new(IMPORT_RECORD_KIND, import_record_key).value(format!("{} tokens", report.imported));
         tenant.put_record(record, timeout).await?;
     }
 
@@ -259,6 +261,7 @@ impl RowSelection {
     fn includes(self, content: &RowContent) -> bool {
         match content {
             RowContent::Active(_) => self == Self::Active,
+            // Without a digest, there is no earlier import of the token to look up and revoke.
             RowContent::Skipped(_, digest) => self == Self::Ended && digest.is_some(),
         }
     }
@@ -362,7 +365,7 @@ impl ExportFile<'_> {
             let (line, content) = row?;
             if let Ok(RowContent::Active(entry)) = &content {
                 report.shortened +=
-                    usize::from(entry.expires_at.is_some_and(|end| end > expiry_max));
+                    usize::from(entry.expires_at.is_some_and(|expiry| expiry > expiry_max));
                 report.expiry_limits_family |= !parser.is_sliding && entry.expires_at.is_some();
             }
             report.add_row(line, content.as_ref().map_err(String::clone));
@@ -395,15 +398,15 @@ impl ExportFile<'_> {
         Ok(KeyDigest(*hash.finalize().first_chunk().expect("a SHA-256 has 32 bytes")))
     }
 
-    /// Sends the rows that `pass` selects to the cluster, concurrently.
+    /// Sends the rows that `selection` selects to the cluster, concurrently.
     async fn send_rows(
         &mut self,
         parser: &RowParser,
         importer: &Arc<TokenImporter>,
-        pass: RowSelection,
+        selection: RowSelection,
         report: &mut ImportReport,
     ) -> anyhow::Result<()> {
-        let (count, label) = match pass {
+        let (count, label) = match selection {
             RowSelection::Active if importer.is_dry_run => (report.active, "checking tokens"),
             RowSelection::Active => (report.active, "importing tokens"),
             RowSelection::Ended => (report.revocation_candidates, "checking ended tokens"),
@@ -416,7 +419,7 @@ impl ExportFile<'_> {
         // Drop invalid rows, which validation has already counted. Keep errors in reading the file,
         // so that they abort the import.
         let rows = self.parsed_rows(parser)?.filter_map(|row| match row {
-            Ok((line, Ok(content))) if pass.includes(&content) => Some(Ok((line, content))),
+            Ok((line, Ok(content))) if selection.includes(&content) => Some(Ok((line, content))),
             Ok(_) => None,
             Err(error) => Some(Err(error)),
         });

@@ -50,7 +50,8 @@ pub enum BenchCommand {
     Validate(FamiliesArgs),
     /// Measure linearizable reads of families.
     Read(FamiliesArgs),
-    /// Measure how fast one-time records, such as codes, are consumed. They are created before.
+    /// Measure how fast one-time records, such as codes, are consumed. The records are created in
+    /// advance.
     Consume(LoadArgs),
     /// Measure how fast locks are acquired and released: two commands each.
     Lock(lock::LockArgs),
@@ -59,14 +60,15 @@ pub enum BenchCommand {
     Mixed(FamiliesArgs),
     /// Measure a running cluster of your own at a steady rate: latency, CPU time and syncs.
     Cluster(cluster::ClusterArgs),
-    /// Measure how fast families are created in a closed loop, and whether it gets slower with
-    /// their number.
+    /// Measure how fast families are created in a closed loop, and whether it slows down as their
+    /// number grows.
     Create(create::CreateArgs),
     /// Compare clusters with more and more families: speed, memory, disk, and how long a killed or
     /// new node takes until it serves.
     Sizes(sizes::SizesArgs),
-    /// Revoke half of all families by their address 10.0.0.0/8 while rotations go on. Measures the
-    /// rotations before, during and after the sweep, and checks each answer.
+    /// Revoke the half of the families that were last used from 10.0.0.0/8, while rotations go on.
+    /// Measures the rotations before, during and after the background sweep, and verifies each
+    /// response.
     Revoke(revoke::RevokeArgs),
     /// Measure how much longer rotations take while another caller sends as many requests as it
     /// can.

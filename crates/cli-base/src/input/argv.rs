@@ -6,8 +6,9 @@
 //! configured to accept it. Misspelled flags are never treated as values, and neither are known
 //! flags: `--subject $UNSET --dry-run` is an error, not a subject.
 //!
-//! Every command also accepts two alternative forms: profile flags may precede the subcommand, and
-//! `--subject` may replace a positional subject.
+//! Every command also accepts two alternative forms: the flags that a profile can set
+//! (`--endpoint`, `--tenant` and so on) may precede the subcommand, and `--subject` may replace a
+//! positional subject.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -26,9 +27,10 @@ pub struct Arguments {
     has_dashed_positional: bool,
     /// The value of `--output`, if any. Selects the format of parse errors.
     pub format: Option<String>,
-    /// The names of the command and its subcommand.
+    /// The names of the selected subcommands, outermost first, such as `["family", "show"]`.
     pub path: Vec<String>,
-    /// The flags on the command line, each with its value.
+    /// The flags on the command line, as pairs of long name and value. For a flag that takes no
+    /// value, only the name is meaningful.
     flags: Vec<(String, String)>,
     /// The flags whose environment variables are ignored.
     env_ignored_flags: Vec<&'static str>,
@@ -41,7 +43,7 @@ enum DashedWord<'c> {
     Flag(&'c Arg, Option<String>),
     /// A word that looks like a long flag (two dashes and lower-case letters), but that the command
     /// doesn't define.
-    MisspelledFlag,
+    UnknownFlag,
     /// An ordinary value that happens to begin with a dash, such as a base64url id.
     Value,
 }
@@ -51,7 +53,7 @@ impl Arguments {
     /// caller must have called `Command::build` on `root`.
     pub fn read(root: &Command, words: impl IntoIterator<Item = OsString>) -> Self {
         let mut arguments = Self::default();
-        let mut remaining_args = with_command_first(root, words).into_iter().peekable();
+        let mut remaining_args = move_profile_flags_to_end(root, words).into_iter().peekable();
         // The first word is the program's name.
         arguments.words.extend(remaining_args.next());
 
@@ -83,7 +85,7 @@ impl Arguments {
                 // If the command takes its subject as a positional argument, accept `--subject
                 // VALUE` too, by passing on only the value. Leave other unknown flags for clap to
                 // report.
-                DashedWord::MisspelledFlag => match subject_argument(command, text) {
+                DashedWord::UnknownFlag => match subject_argument(command, text) {
                     Some(subject) => {
                         arguments.has_dashed_positional |= subject.starts_with('-');
                         // After a bare `--subject`, the value is the next word, so there is nothing
@@ -197,7 +199,7 @@ impl Arguments {
 }
 
 /// Moves flags such as `--tenant acme` from before the subcommand to after its arguments.
-fn with_command_first(root: &Command, words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+fn move_profile_flags_to_end(root: &Command, words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut remaining_args = words.into_iter().peekable();
     let mut reordered_args = Vec::from_iter(remaining_args.next());
     let mut profile_words = Vec::new();
@@ -252,6 +254,8 @@ pub fn all_variables(command: &Command) -> BTreeSet<&str> {
     command.get_arguments().filter_map(env_var_name).chain(subcommand_variables).collect()
 }
 
+/// Lets the positional arguments of `command` and all its subcommands begin with a dash. Skips
+/// arguments that must follow `--`, which accept dashes anyway.
 fn allow_dashed_positionals(command: Command) -> Command {
     let allow_dash = |argument: Arg| {
         if argument.is_positional() && !argument.is_last_set() {
@@ -313,5 +317,5 @@ fn classify_long_word<'c>(command: &'c Command, long: &str) -> DashedWord<'c> {
     }
 
     let looks_like_flag = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
-    if looks_like_flag { DashedWord::MisspelledFlag } else { DashedWord::Value }
+    if looks_like_flag { DashedWord::UnknownFlag } else { DashedWord::Value }
 }

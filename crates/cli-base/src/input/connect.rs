@@ -62,7 +62,8 @@ pub fn config(connection: &Connection) -> anyhow::Result<Config> {
         return Ok(config.api_key_file(file));
     }
 
-    // An explicit `--profile` overrides the API key in the environment.
+    // With an explicit `--profile`, ignore the API key in the environment. The profile's own key
+    // file, if it has one, was handled above as `api_key_file`.
     match std::env::var(API_KEY_VAR) {
         Ok(text) if !text.is_empty() && connection.profile.is_none() => {
             Ok(config.api_key(parse_api_key(API_KEY_VAR, &text)?))

@@ -9,7 +9,8 @@ use crate::input::connect::API_KEY_VAR;
 use crate::input::profiles::PROFILE_VAR;
 use crate::output::exit::UsageError;
 
-/// The environment variable in which `jeton lock run` passes the fence to its child process.
+/// The environment variable in which `jeton lock run` passes the lock's fencing token to its child
+/// process.
 pub const FENCE_VAR: &str = "JETON_FENCE";
 /// The environment variable in which `jeton lock run` passes the lock name to its child process.
 pub const LOCK_VAR: &str = "JETON_LOCK";
@@ -31,6 +32,7 @@ pub fn warnings(root: &clap::Command) -> Vec<String> {
     let names: Vec<String> =
         std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).collect();
     let mut known_variables: Vec<&str> = all_variables(root).into_iter().collect();
+    // These variables belong to no flag, so clap doesn't know them.
     known_variables.extend([FENCE_VAR, LOCK_VAR, ENDS_WITH_STDIN, API_KEY_VAR, PROFILE_VAR]);
     misspelled_variable_errors(names.iter().map(String::as_str), &known_variables)
 }

@@ -29,10 +29,10 @@ pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
     }
 
     let explicit_flags = explicit_flags(command, arguments);
-    let needs_tenant = has_variable(command, "tenant") && !explicit_flags.contains(&"tenant");
+    let needs_profile_tenant = flag_has_env_var(command, "tenant") && !explicit_flags.contains(&"tenant");
     let mut profile = match &arguments.value("profile") {
         Some(name) => Profiles::load()?.get(name)?.clone(),
-        None => implicit_profile(arguments.value("endpoint"), needs_tenant)?,
+        None => implicit_profile(arguments.value("endpoint"), needs_profile_tenant)?,
     };
 
     // Drop the profile's value for each setting that the user has given explicitly. If the user has
@@ -58,7 +58,7 @@ pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
     // from an environment variable. Any other flag, such as `--tenant` of `access grant`, merely
     // shares its name with a profile setting, and means something else.
     for (name, value) in &profile {
-        if has_variable(command, name) {
+        if flag_has_env_var(command, name) {
             arguments.add_flag(name, value);
         }
     }
@@ -70,7 +70,7 @@ fn find_flag<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
 }
 
 /// Returns whether `command` can also read the flag `name` from an environment variable.
-fn has_variable(command: &Command, name: &str) -> bool {
+fn flag_has_env_var(command: &Command, name: &str) -> bool {
     find_flag(command, name).and_then(Arg::get_env).is_some()
 }
 
@@ -110,9 +110,10 @@ fn ignore_overridden_variables(arguments: &mut Arguments) {
 /// Returns the profile to use without `--profile`: the one named in `JETON_PROFILE`, or else the
 /// default profile.
 ///
-/// If the user gave an endpoint that the profile doesn't list, returns an empty profile or an
-/// error, so that the profile's credentials and tenant are never used for another cluster.
-fn implicit_profile(endpoint_flag: Option<String>, needs_tenant: bool) -> Result<Profile> {
+/// A profile's credentials and tenant must never be used for another cluster. So if the user gave
+/// an endpoint that the profile doesn't list, this returns an empty profile. It fails instead if
+/// `JETON_PROFILE` selected the profile, or if the command would have used the profile's tenant.
+fn implicit_profile(endpoint_flag: Option<String>, needs_profile_tenant: bool) -> Result<Profile> {
     let profiles = Profiles::load()?;
     let env_profile = non_empty_var(PROFILE_VAR);
     let Some(name) = env_profile.as_ref().or(profiles.default.as_ref()) else {
@@ -131,7 +132,7 @@ fn implicit_profile(endpoint_flag: Option<String>, needs_tenant: bool) -> Result
             "{foreign_endpoint} is not an endpoint of the profile {name}: \
              add --profile {name}, or unset {PROFILE_VAR}"
         ))),
-        Some(foreign_endpoint) if needs_tenant && profile.contains_key("tenant") => {
+        Some(foreign_endpoint) if needs_profile_tenant && profile.contains_key("tenant") => {
             Err(UsageError::error(format!(
                 "{foreign_endpoint} is not an endpoint of the default profile {name}, \
                  so its tenant doesn't apply: add --tenant, or --profile {name}"

@@ -56,15 +56,15 @@ impl Profiles {
     pub fn load() -> Result<Self> {
         // Treat an inaccessible directory as missing: after `sudo -u`, `HOME` may still belong to
         // the previous user.
-        let Some(folder) = config_dir().filter(|path| path.exists()) else {
+        let Some(directory) = config_dir().filter(|path| path.exists()) else {
             return Ok(Self::default());
         };
-        if !folder.is_dir() {
+        if !directory.is_dir() {
             let problem = "is a file, but profiles need a directory there: move it away";
-            return Err(UsageError::error(format!("{} {problem}", folder.display())));
+            return Err(UsageError::error(format!("{} {problem}", directory.display())));
         }
 
-        let path = folder.join(Self::FILE_NAME);
+        let path = directory.join(Self::FILE_NAME);
         let file_error = |reason: String| {
             UsageError::error(format!("{}: {reason}: correct or remove it", path.display()))
         };
@@ -86,6 +86,7 @@ impl Profiles {
         Ok(profiles)
     }
 
+    /// Returns the profile called `name`, or a usage error if there is none.
     pub fn get(&self, name: &str) -> Result<&Profile> {
         let missing_profile_message =
             || format!("there is no profile {name:?}: see jeton profile list");
@@ -95,14 +96,14 @@ impl Profiles {
     /// Replaces the profiles file atomically, and returns its path.
     #[allow(clippy::disallowed_methods, reason = "profiles are not node data")]
     pub fn save(&self) -> Result<PathBuf> {
-        let folder =
+        let directory =
             config_dir().ok_or_else(|| UsageError::error("set HOME or XDG_CONFIG_HOME first"))?;
-        let path = folder.join(Self::FILE_NAME);
+        let path = directory.join(Self::FILE_NAME);
 
         // Write a temporary file, fsync it, and rename it over the old file.
         let write = || {
-            std::fs::create_dir_all(&folder)?;
-            let mut file = tempfile::NamedTempFile::new_in(&folder)?;
+            std::fs::create_dir_all(&directory)?;
+            let mut file = tempfile::NamedTempFile::new_in(&directory)?;
             writeln!(file, "{}", serde_json::to_string_pretty(self)?)?;
             file.as_file().sync_all()?;
             anyhow::Ok(file.persist(&path)?)

@@ -35,7 +35,8 @@ pub fn read_file(name: &str) -> anyhow::Result<String> {
     if name == "-" {
         std::io::stdin().read_to_end(&mut bytes)?;
     } else {
-        let _wait = jeton_server::waiting::Wait::for_file(name.as_ref());
+        // Opening a named pipe can block. This guard logs a warning if the wait is long.
+        let _wait_guard = jeton_server::waiting::Wait::for_file(name.as_ref());
         let open_result = std::fs::OpenOptions::new().read(true).open(name);
         open_result.and_then(|mut file| file.read_to_end(&mut bytes)).map_err(read_error)?;
     }
@@ -57,7 +58,7 @@ pub fn bare_token(text: &str) -> &str {
         for (open, close) in [('"', '"'), ('\'', '\''), ('`', '`'), ('“', '”'), ('„', '“')]
         {
             let unquoted_text =
-                stripped_text.strip_prefix(open).and_then(|next| next.strip_suffix(close));
+                stripped_text.strip_prefix(open).and_then(|rest| rest.strip_suffix(close));
             stripped_text = unquoted_text.unwrap_or(stripped_text);
         }
 

@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+const SECOND_MS: u64 = 1_000;
+const MINUTE_MS: u64 = 60 * SECOND_MS;
+const HOUR_MS: u64 = 60 * MINUTE_MS;
+const DAY_MS: u64 = 24 * HOUR_MS;
+
 /// Parses a duration: a whole number and its unit.
 pub fn parse(text: &str) -> Result<Duration, String> {
     let digit_count = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
@@ -9,10 +14,10 @@ pub fn parse(text: &str) -> Result<Duration, String> {
 
     let unit_ms = match unit {
         "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
+        "s" => SECOND_MS,
+        "m" => MINUTE_MS,
+        "h" => HOUR_MS,
+        "d" => DAY_MS,
         _ => return Err("write a whole number and ms, s, m, h or d, for example 30s".to_owned()),
     };
 
@@ -26,7 +31,7 @@ pub fn parse(text: &str) -> Result<Duration, String> {
 
 /// Formats a duration in the largest unit that gives a whole number, such as `90s` or `2m`.
 pub fn format(duration_ms: u64) -> String {
-    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
+    let units = [(DAY_MS, "d"), (HOUR_MS, "h"), (MINUTE_MS, "m"), (SECOND_MS, "s")];
     for (unit_ms, unit) in units {
         if duration_ms >= unit_ms && duration_ms.is_multiple_of(unit_ms) {
             return format!("{}{unit}", duration_ms / unit_ms);
@@ -39,10 +44,10 @@ pub fn format(duration_ms: u64) -> String {
 /// day to minutes, and a longer one to hours. A duration under a second is not rounded.
 pub fn format_rounded(duration_ms: u64) -> String {
     let precision_ms = match duration_ms {
-        0..1_000 => 1,
-        1_000..3_600_000 => 1_000,
-        3_600_000..86_400_000 => 60_000,
-        _ => 3_600_000,
+        0..SECOND_MS => 1,
+        SECOND_MS..HOUR_MS => SECOND_MS,
+        HOUR_MS..DAY_MS => MINUTE_MS,
+        _ => HOUR_MS,
     };
     format(duration_ms - duration_ms % precision_ms)
 }

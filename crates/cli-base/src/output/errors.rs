@@ -58,15 +58,18 @@ pub fn full_message(error: &anyhow::Error) -> String {
 /// used the default tenant by accident.
 pub fn add_tenant_context(error: anyhow::Error, matches: &ArgMatches) -> anyhow::Error {
     // Descend to the innermost subcommand, such as `show` in `jeton family show`.
-    let mut verb = "";
+    let mut subcommand_name = "";
     let mut command = matches;
     while let Some(next) = command.subcommand() {
-        (verb, command) = next;
+        (subcommand_name, command) = next;
     }
 
-    let is_not_found = ["show", "why"].contains(&verb)
+    // Only lookups get the hint, and only if the command hasn't supplied its own message.
+    let is_not_found = ["show", "why"].contains(&subcommand_name)
         && !error.is::<ReplacementMessage>()
         && matches!(error.downcast_ref(), Some(Error::Refused(Refusal::NotFound)));
+    // An unknown tenant arrives either as a typed refusal, or as a generic failure that carries the
+    // refusal's message.
     let is_tenant_unknown = match error.downcast_ref() {
         Some(Error::Refused(refusal)) => *refusal == Refusal::TenantUnknown,
         Some(Error::Failed { message, .. }) => {
@@ -76,7 +79,7 @@ pub fn add_tenant_context(error: anyhow::Error, matches: &ArgMatches) -> anyhow:
     };
 
     let Ok(Some(tenant)) = command.try_get_one::<String>("tenant") else { return error };
-    let replacement = if is_tenant_unknown && verb == "restore-tenant" {
+    let replacement = if is_tenant_unknown && subcommand_name == "restore-tenant" {
         format!(
             "there is no tenant {tenant:?}. If it was deleted, run jeton tenant create \
              {tenant:?} --reuse-name. Then repeat this command with --dry-run to list the \

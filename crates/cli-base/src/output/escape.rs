@@ -31,14 +31,14 @@ pub fn lines(text: &str) -> Cow<'_, str> {
     escape_where(text, |character| character != '\n' && needs_escaping(character))
 }
 
-fn escape_where(text: &str, needs_escape: impl Fn(char) -> bool) -> Cow<'_, str> {
-    if !text.contains(&needs_escape) {
+fn escape_where(text: &str, predicate: impl Fn(char) -> bool) -> Cow<'_, str> {
+    if !text.contains(&predicate) {
         return text.into();
     }
 
     let mut escaped_text = String::with_capacity(text.len() + 8);
     for character in text.chars() {
-        if needs_escape(character) {
+        if predicate(character) {
             escaped_text.extend(character.escape_default())
         } else {
             escaped_text.push(character)

@@ -21,10 +21,11 @@ pub enum Exit {
     Failed,
     /// It is unknown whether the command took effect. Read the state before you repeat it.
     Unknown,
-    /// The checked configuration is invalid. A server that is started with it exits with the same
-    /// code.
+    /// A command that validates a configuration found it invalid. A server started with that
+    /// configuration exits with the same code.
     Configuration,
-    /// A server with the checked configuration would fail to start, with this exit code.
+    /// A command that validates a configuration found that the server would fail to start. Holds
+    /// the code with which the server would exit.
     Start(u8),
     /// The result of a monitoring check, which has its own exit codes.
     Monitoring(CheckStatus),

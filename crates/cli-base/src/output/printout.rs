@@ -12,6 +12,10 @@ use crate::output::{duration, escape, table, time};
 /// The result of a command, in two forms: as the members of a JSON object, and as the rows of a
 /// table.
 ///
+/// The builder methods fill one form or both: [`Self::json`] adds only to the JSON, [`Self::row`]
+/// only to the table, and [`Self::field`] to both. For example, `.field("key_id", 7)` prints as
+/// `{"key_id":7}`, or as a row with the label `key id` and the value `7`.
+///
 /// The type doesn't implement `Debug`, because it may contain a token that must not be printed by
 /// accident.
 #[derive(Clone, Default)]
@@ -84,7 +88,8 @@ impl Printout {
     }
 
     /// Creates a table with one row per item. Each cell shows one field of its item: the field
-    /// whose label starts with the heading of the cell's column.
+    /// whose label starts with the heading of the cell's column. Headings must be upper case:
+    /// `EXPIRES` selects the field labelled `expires at`. In JSON, the items form the array `name`.
     pub fn listing<const N: usize>(
         name: &'static str,
         headings: [&'static str; N],
@@ -94,6 +99,7 @@ impl Printout {
         let mut listing = Self::with_headings(headings);
         for printout in &items {
             listing = listing.cells(headings.map(|heading| {
+                // Each field of an item is a row of two cells: `[label, value]`.
                 let mut fields = printout.rows.iter();
                 let field = fields.find(|field| field[0].to_uppercase().starts_with(heading));
                 field.map(|field| field[1].clone()).unwrap_or_default()
@@ -184,8 +190,8 @@ impl Printout {
         notes.into_iter().fold(self, Self::note)
     }
 
-    /// Adds the pagination fields: the token of the next page, if any, and the position of the
-    /// read.
+    /// Adds the pagination fields: the token of the next page, if any, and the log position at
+    /// which this page was read.
     pub fn next_page(self, next: Option<String>, position: Position) -> Self {
         self.notes(next.as_ref().map(|next| format!("There are more: --page {next}")))
             .json("next_page", next)
@@ -219,10 +225,10 @@ impl Printout {
     /// Appends the JSON members, rows and notes of `other`. Adopts its legend if this printout has
     /// none.
     pub fn and(mut self, other: Self) -> Self {
-        let other_members = self.take_rows(other);
-        self.json_members.extend(other_members.json_members);
+        let remainder = self.take_rows(other);
+        self.json_members.extend(remainder.json_members);
         if self.legend.is_empty() {
-            self.legend = other_members.legend;
+            self.legend = remainder.legend;
         }
         self
     }

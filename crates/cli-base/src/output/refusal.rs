@@ -1,4 +1,5 @@
-//! Formats refusals of the cluster as results, for people and programs.
+//! Formats a [`Refusal`], the cluster's reason for rejecting a request or a token, as the result of
+//! a command.
 
 use jeton_client::{Refusal, ReuseClass, RevocationCause, RevokedBy};
 use jeton_wire::causes;
@@ -7,9 +8,9 @@ use jeton_wire::refusal::{encode, message};
 
 use crate::output::{Printout, time};
 
-/// Formats the state of a family or a session. A `refusal` of `None` means that it is active. In
-/// JSON the state is only `ACTIVE` or `DEAD`, because a separate JSON member, `dead`, reports the
-/// cause.
+/// Formats the state of a token family or a session. `refusal` is the reason why the cluster would
+/// reject it, or `None` if it is active. The table names the exact state. JSON has only `ACTIVE` or
+/// `DEAD`, and reports the cause in a separate member, `dead`.
 pub fn state(refusal: Option<&Refusal>) -> Printout {
     let label = match refusal {
         None => "ACTIVE",
@@ -51,7 +52,7 @@ pub fn refused(refusal: Refusal) -> Printout {
         .legend(&[("SUSPENDED", "lasts until jeton resume. jeton why USER names the suspension")]);
 
     match refusal {
-        // Add the cause and the position of the revocation or suspension.
+        // Add the cause and the log position of the revocation or suspension.
         Refusal::Revoked(by) | Refusal::Suspended(by) | Refusal::SessionDead { by: Some(by) } => {
             printout.json("cause", cause(by.cause)).json("position", by.position.to_string())
         }

@@ -9,7 +9,7 @@ use super::terminal::{BAD, CAUTION, FAINT, GOOD, STRONG, Screen, wrap};
 const COLUMN_GAP: usize = 2;
 /// The minimum width of a wrapped column.
 const WRAP_WIDTH_MIN: usize = 24;
-/// Columns that are never hidden.
+/// The headings of the columns that are never hidden, however narrow the terminal is.
 const REQUIRED_COLUMNS: [&str; 2] = ["STATE", "WHAT"];
 
 /// A visible column.
@@ -27,7 +27,7 @@ pub(super) fn render(headings: &[&str], rows: &[Vec<String>], screen: Screen) ->
     let visible_columns = fit_columns(headings, &lines, screen.columns.unwrap_or(usize::MAX));
 
     let mut text = String::new();
-    for (index, line) in lines.iter().enumerate() {
+    for (line_index, line) in lines.iter().enumerate() {
         let mut row_text = String::new();
         let mut indent = 0;
         for &Column { index: column, width } in &visible_columns {
@@ -35,7 +35,7 @@ pub(super) fn render(headings: &[&str], rows: &[Vec<String>], screen: Screen) ->
             // In a table without headings, column 0 holds the labels, and a row's label selects the
             // style of its other cells.
             let style = match headings.get(column) {
-                Some(_) if index == 0 => STRONG,
+                Some(_) if line_index == 0 => STRONG,
                 Some(heading) => cell_style(heading, cell),
                 None if column == 0 => FAINT,
                 None => cell_style(&line[0], cell),
@@ -80,8 +80,10 @@ fn fit_columns(headings: &[&str], lines: &[&Vec<String>], max_width: usize) -> V
             earlier_columns.iter().map(|column| column.width + COLUMN_GAP).sum();
         let remaining_width = max_width.saturating_sub(used_width);
         let words_fit = column_cells(last.index)
-            .flat_map(|text| text.split(' '))
-            .all(|text| text.width() <= remaining_width);
+            .flat_map(|cell| cell.split(' '))
+            .all(|word| word.width() <= remaining_width);
+        // A table without headings has no column that may be hidden, so it wraps even if a long
+        // word overflows.
         let can_wrap = remaining_width >= WRAP_WIDTH_MIN && (words_fit || headings.is_empty());
         if last.width <= remaining_width || can_wrap {
             last.width = remaining_width.min(last.width);

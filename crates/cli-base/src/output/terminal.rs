@@ -17,7 +17,11 @@ pub const LITERAL: Style = AnsiColor::Cyan.on_default();
 /// The width of help texts, and the fallback if a terminal doesn't report its width.
 pub const DEFAULT_COLUMNS: usize = 80;
 
-/// Whether the terminal's last line shows progress.
+/// Moves the cursor to the start of the line, and erases the line.
+const CLEAR_LINE: &str = "\r\x1b[K";
+
+/// Whether the terminal's last line shows progress. Held while printing, so that a redraw can't
+/// interleave with other output.
 static SHOWS_PROGRESS: Mutex<bool> = Mutex::new(false);
 
 /// The capabilities of an output stream. The default is a pipe or file: no colour or wrapping.
@@ -109,9 +113,9 @@ pub fn show_progress(text: &str) {
     let screen = Screen::detect(io::stderr());
     let mut is_progress_visible = SHOWS_PROGRESS.lock();
     if screen.can_redraw() && (*is_progress_visible || !text.is_empty()) {
-        // Truncate the text, because `\r` and the erase sequence only clear one line of the screen.
+        // Truncate the text, because `CLEAR_LINE` erases only one line of the screen.
         let width = screen.columns.unwrap_or(DEFAULT_COLUMNS).saturating_sub(1);
-        let _ = write!(io::stderr(), "\r\x1b[K{text:.width$}");
+        let _ = write!(io::stderr(), "{CLEAR_LINE}{text:.width$}");
         *is_progress_visible = !text.is_empty();
     }
 }
@@ -120,7 +124,7 @@ pub fn show_progress(text: &str) {
 pub fn without_progress<T>(print: impl FnOnce() -> T) -> T {
     let mut is_progress_visible = SHOWS_PROGRESS.lock();
     if std::mem::take(&mut *is_progress_visible) {
-        let _ = write!(io::stderr(), "\r\x1b[K");
+        let _ = write!(io::stderr(), "{CLEAR_LINE}");
     }
     print()
 }

@@ -31,7 +31,8 @@ pub fn parse(text: &str) -> Result<UnixMs, String> {
     parse_rfc3339(text).map(UnixMs).ok_or_else(format_error)
 }
 
-/// Parses RFC 3339 §5.6. A blank may replace the `T`, and seconds may be missing.
+/// Parses RFC 3339 §5.6. Returns Unix milliseconds. A space may replace the `T`, and seconds may be
+/// missing.
 fn parse_rfc3339(text: &str) -> Option<u64> {
     let text = text.replacen(['t', ' '], "T", 1);
     let patterns = ["%Y-%m-%dT%H:%M:%S%.f%#z", "%Y-%m-%dT%H:%M%#z"];
@@ -40,7 +41,8 @@ fn parse_rfc3339(text: &str) -> Option<u64> {
     u64::try_from(parsed.timestamp_millis()).ok()
 }
 
-/// Formats a time for a table, in UTC: `2027-01-15T08:00:00Z`.
+/// Formats a time for a table, in UTC: `2027-01-15T08:00:00Z`. A value beyond the range of dates,
+/// such as `u64::MAX`, becomes `never`.
 pub fn format(unix_ms: u64) -> String {
     let time = i64::try_from(unix_ms).ok().and_then(DateTime::from_timestamp_millis);
     time.map_or_else(|| "never".to_owned(), |time| time.to_rfc3339_opts(SecondsFormat::Secs, true))

@@ -15,7 +15,7 @@ use super::progress::Progress;
 /// nodes batch more commands into each log entry, which raises throughput.
 pub const BULK_CALLERS: u32 = 4_096;
 
-/// Calls `run_part` for each index in `0..item_count` from `caller_count` concurrent tasks, and
+/// Calls `run_item` for each index in `0..item_count` from `caller_count` concurrent tasks, and
 /// prints the progress. No call starts after `deadline`. Returns the results in no particular
 /// order, or the first error.
 pub async fn run_all<T, F>(
@@ -23,7 +23,7 @@ pub async fn run_all<T, F>(
     item_count: u32,
     caller_count: u32,
     deadline: Option<Instant>,
-    run_part: impl Fn(u32) -> F + Clone + Send + 'static,
+    run_item: impl Fn(u32) -> F + Clone + Send + 'static,
 ) -> Result<Vec<T>>
 where
     T: Send + 'static,
@@ -33,11 +33,11 @@ where
     let mut tasks = JoinSet::new();
     for _ in 0..caller_count.min(item_count) {
         let progress = Arc::clone(&progress);
-        let run_part = run_part.clone();
+        let run_item = run_item.clone();
         tasks.spawn(async move {
             let mut results = Vec::new();
             while let Some(number) = progress.claim_next() {
-                results.push(run_part(number).await?);
+                results.push(run_item(number).await?);
                 progress.complete_part();
             }
             anyhow::Ok(results)
@@ -54,6 +54,7 @@ where
 
     tokio::select! {
         results = collect_results => results,
+        // Printing never finishes. It is cancelled once the results are in.
         never = progress.print(label) => match never {},
     }
 }

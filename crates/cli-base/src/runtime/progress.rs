@@ -13,6 +13,9 @@ use crate::output::terminal::{Screen, show_progress};
 /// Interval between progress messages. Work that finishes sooner prints none.
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 
+/// The number of characters between the brackets of a progress bar.
+const BAR_WIDTH: usize = 20;
+
 /// Interval between redraws of a progress bar.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -23,7 +26,7 @@ pub const UNLIMITED_PARTS: u32 = u32::MAX;
 /// Hands out equal-sized parts of a job to several tasks, and counts the completed parts.
 #[derive(Debug)]
 pub struct Progress {
-    item_count: u32,
+    part_count: u32,
     claimed_count: AtomicU32,
     completed_count: AtomicU32,
     /// The time after which [`Self::claim_next`] hands out no more work.
@@ -32,9 +35,9 @@ pub struct Progress {
 
 impl Progress {
     /// Creates a progress tracker for a job with this number of parts, none of them completed.
-    pub fn new(item_count: u32, deadline: Option<Instant>) -> Self {
+    pub fn new(part_count: u32, deadline: Option<Instant>) -> Self {
         Self {
-            item_count,
+            part_count,
             claimed_count: AtomicU32::new(0),
             completed_count: AtomicU32::new(0),
             deadline,
@@ -47,7 +50,7 @@ impl Progress {
         if self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return None;
         }
-        let increment = |claimed| (claimed < self.item_count).then_some(claimed + 1);
+        let increment = |claimed| (claimed < self.part_count).then_some(claimed + 1);
         self.claimed_count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).ok()
     }
 
@@ -59,13 +62,13 @@ impl Progress {
     /// Reports progress until the future is dropped: as a bar at a terminal, otherwise as a line
     /// every few seconds.
     pub async fn print(&self, label: &str) -> Infallible {
-        if self.item_count != UNLIMITED_PARTS && Screen::detect(std::io::stderr()).can_redraw() {
+        if self.part_count != UNLIMITED_PARTS && Screen::detect(std::io::stderr()).can_redraw() {
             return self.draw_bar(label).await;
         }
 
         let mut ticks = interval_at(Instant::now() + REPORT_INTERVAL, REPORT_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut last_done = 0;
+        let mut last_completed_count = 0;
         let mut last_report_at = Instant::now();
 
         loop {
@@ -76,12 +79,12 @@ impl Progress {
             print_stderr(&format_line(
                 label,
                 completed_count,
-                self.item_count,
-                completed_count - last_done,
+                self.part_count,
+                completed_count - last_completed_count,
                 now - last_report_at,
                 time_left,
             ));
-            last_done = completed_count;
+            last_completed_count = completed_count;
             last_report_at = now;
         }
     }
@@ -90,7 +93,7 @@ impl Progress {
         let bar = ProgressBar::new(label);
         loop {
             sleep(REDRAW_INTERVAL).await;
-            bar.show(self.completed_count.load(Ordering::Relaxed).into(), self.item_count.into());
+            bar.show(self.completed_count.load(Ordering::Relaxed).into(), self.part_count.into());
         }
     }
 }
@@ -110,8 +113,8 @@ impl<'a> ProgressBar<'a> {
         Self { label, started_at: Instant::now() }
     }
 
-    pub fn show(&self, done: u64, parts: u64) {
-        show_progress(&format_bar(self.label, done, parts, self.started_at.elapsed()));
+    pub fn show(&self, done: u64, total: u64) {
+        show_progress(&format_bar(self.label, done, total, self.started_at.elapsed()));
     }
 }
 
@@ -168,10 +171,10 @@ pub async fn with_spinner<T>(label: &'static str, work: impl Future<Output = T>)
 }
 
 /// Formats a progress bar for an 80-column line.
-fn format_bar(label: &str, done: u64, parts: u64, elapsed: Duration) -> String {
-    let fraction = done as f64 / parts.max(done).max(1) as f64;
-    let filled_bar = "=".repeat((fraction * 20.0) as usize);
-    let mut text = format!("{label} [{filled_bar:<20}] {:.0}%", fraction * 100.0);
+fn format_bar(label: &str, done: u64, total: u64, elapsed: Duration) -> String {
+    let fraction = done as f64 / total.max(done).max(1) as f64;
+    let filled_bar = "=".repeat((fraction * BAR_WIDTH as f64) as usize);
+    let mut text = format!("{label} [{filled_bar:<BAR_WIDTH$}] {:.0}%", fraction * 100.0);
     if done > 0 {
         text += &format!(", {:.0} s to go", elapsed.as_secs_f64() * (1.0 - fraction) / fraction);
     }
@@ -183,24 +186,24 @@ fn format_bar(label: &str, done: u64, parts: u64, elapsed: Duration) -> String {
 fn format_line(
     label: &str,
     completed_count: u32,
-    item_count: u32,
-    recently_done: u32,
+    part_count: u32,
+    completed_in_interval: u32,
     interval: Duration,
     time_left: Option<Duration>,
 ) -> String {
     let mut text = format!("{label}: {}", format_number(completed_count.into()));
-    if item_count != UNLIMITED_PARTS {
-        text += &format!(" of {}", format_number(item_count.into()));
+    if part_count != UNLIMITED_PARTS {
+        text += &format!(" of {}", format_number(part_count.into()));
     }
 
-    if recently_done == 0 {
+    if completed_in_interval == 0 {
         return format!("{text}, none recently");
     }
 
-    let per_s = f64::from(recently_done) / interval.as_secs_f64();
-    let left_s = f64::from(item_count.saturating_sub(completed_count)) / per_s;
-    let left_s = time_left.map_or(left_s, |time_left| left_s.min(time_left.as_secs_f64()));
-    format!("{text}, {per_s:.0} a second, {left_s:.0} s to go")
+    let parts_per_second = f64::from(completed_in_interval) / interval.as_secs_f64();
+    let seconds_left = f64::from(part_count.saturating_sub(completed_count)) / parts_per_second;
+    let seconds_left = time_left.map_or(seconds_left, |time_left| seconds_left.min(time_left.as_secs_f64()));
+    format!("{text}, {parts_per_second:.0} a second, {seconds_left:.0} s to go")
 }
 
 #[cfg(test)]
@@ -209,10 +212,10 @@ mod tests {
 
     #[test]
     fn remaining_time_is_estimated_from_recent_rate() {
-        let progress_line_for = |done, parts, recently_done, time_left: Option<u64>| {
+        let progress_line_for = |done, total, completed_in_interval, time_left: Option<u64>| {
             let interval = Duration::from_secs(3);
             let time_left = time_left.map(Duration::from_secs);
-            super::format_line("families", done, parts, recently_done, interval, time_left)
+            super::format_line("families", done, total, completed_in_interval, interval, time_left)
         };
 
         let progress_text = progress_line_for(250_000, 1_000_000, 30_000, None);

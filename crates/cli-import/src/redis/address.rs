@@ -3,6 +3,10 @@
 use percent_encoding::percent_decode_str;
 use tonic::transport::Uri;
 
+const DEFAULT_PORT: u16 = 6379;
+/// The number of databases of a Redis server in its default configuration.
+const DATABASE_COUNT: u8 = 16;
+
 /// A Redis server's address, credentials and database number.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Address {
@@ -56,7 +60,7 @@ impl Address {
         databases.dedup();
         let db = match databases[..] {
             [] => 0,
-            [db] => db.parse().ok().filter(|db| *db < 16).ok_or("has no database from 0 to 15")?,
+            [db] => db.parse().ok().filter(|db| *db < DATABASE_COUNT).ok_or("has no database from 0 to 15")?,
             _ => return Err("names two databases"),
         };
 
@@ -65,8 +69,8 @@ impl Address {
             [user, password].into_iter().filter(|part| !part.is_empty()).map(decode).collect();
 
         let host = uri.host().filter(|host| !host.is_empty()).ok_or("has no host")?;
-        let port = if host_port.trim_end_matches(':') == host {
-            6379
+        let is_port_omitted = host_port.trim_end_matches(':') == host; let port = if is_port_omitted {
+            DEFAULT_PORT
         } else {
             uri.port_u16().ok_or("has no valid port")?
         };

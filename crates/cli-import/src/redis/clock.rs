@@ -17,6 +17,7 @@ impl ClusterClock {
         Self { cluster_time, read_at }
     }
 
+    /// Converts a local instant to cluster time.
     pub fn time_at(self, instant: Instant) -> UnixMs {
         self.cluster_time.plus(DurationMs(millis(instant.duration_since(self.read_at))))
     }

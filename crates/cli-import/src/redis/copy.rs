@@ -1,4 +1,7 @@
-//! Copies what has changed in Redis since the last pass.
+//! Copies what has changed in Redis since the last pass, that is, since the last scan of all keys.
+//!
+//! During the migration, some apps still write to Redis while others already write to the Jeton
+//! cluster. The rules below keep the import from undoing a logout on either side.
 //!
 //! | a key in Redis | its copy in the cluster |
 //! |---|---|
@@ -50,6 +53,9 @@ const SHORTEN_TOLERANCE: Duration = Duration::from_secs(1);
 /// all of them vanish between two passes, the import assumes that Redis was flushed. It doesn't
 /// treat the missing keys as logouts.
 const FLUSHED_KEYS_MIN: usize = 10;
+/// The import fails after this many consecutive passes with an incomplete scan.
+const INCOMPLETE_PASSES_MAX: u32 = 3;
+
 /// Number of commands per pipeline.
 const BATCH_SIZE: usize = 200;
 
@@ -74,7 +80,7 @@ struct TrackedRedisKey {
     /// logged out in the cluster since this time, the key is not copied.
     earliest_creation: UnixMs,
     /// The hash of the value that the import last wrote to this key in the cluster.
-    value: u64,
+    value_hash: u64,
     /// The hash of the user id in the value that the import last wrote, or `None` if that value
     /// names no user.
     subject_hash: Option<u64>,
@@ -90,7 +96,8 @@ struct TrackedRedisKey {
     /// Whether the import has left the copy in the cluster although the key has vanished from
     /// Redis.
     is_retained: bool,
-    /// Whether the key has ever existed in the Jeton cluster, as opposed to only in Redis.
+    /// Whether the key is known to have existed in the Jeton cluster. Only such keys are journaled
+    /// as copied.
     existed_in_cluster: bool,
 }
 
@@ -98,7 +105,7 @@ struct TrackedRedisKey {
 struct ChangedKey<'a> {
     key: &'a Key,
     /// The hash of the new value.
-    value: u64,
+    value_hash: u64,
     subject: Option<SubjectId>,
     /// The key's state before this pass.
     previous: TrackedRedisKey,
@@ -159,7 +166,7 @@ impl<'a> Copier<'a> {
     /// Scans all keys in Redis, and applies to the cluster what has changed since the previous
     /// pass. If `is_stopped` becomes true, returns an error after the current page.
     pub async fn run_pass(&mut self, is_stopped: &AtomicBool) -> Result<CopyPassCounts> {
-        let now = self.clock.now();
+        let pass_start = self.clock.now();
         self.pass_number += 1;
         self.has_expired_copies = false;
         let mut counts = CopyPassCounts::default();
@@ -189,8 +196,8 @@ impl<'a> Copier<'a> {
             never = progress.print("copying keys"), if is_first_pass => match never {},
         }
 
-        // A scan that misses more than a tenth of the keys is incomplete. Give up after three such
-        // scans in a row.
+        // A scan that misses more than a tenth of the keys is incomplete. Keys come and go during
+        // the scan, so compare with the smaller of the counts before and after it.
         let counters_after = self.source.counters().await?;
         let key_count = total_keys(&counters_before).min(total_keys(&counters_after));
         self.incomplete_passes = if listed_key_count < key_count - key_count / 10 {
@@ -199,7 +206,7 @@ impl<'a> Copier<'a> {
             0
         };
         ensure!(
-            self.incomplete_passes < 3,
+            self.incomplete_passes < INCOMPLETE_PASSES_MAX,
             "Redis has {key_count} keys, but lists only {listed_key_count} of them"
         );
 
@@ -207,7 +214,7 @@ impl<'a> Copier<'a> {
         // counts them from its own start.
         let baseline = std::mem::replace(&mut self.baseline_counters, counters_before.clone());
         let baseline_counters = if is_first_pass { counters_before } else { baseline };
-        self.previous_pass_start = now;
+        self.previous_pass_start = pass_start;
 
         // Delete copies only after a complete scan of Redis, because keys that the scan missed
         // would look like logouts. After an incomplete scan, keep the earlier Redis statistics, so
@@ -231,14 +238,14 @@ impl<'a> Copier<'a> {
 
     async fn copy_page(&mut self, page: &Page, counts: &mut CopyPassCounts) -> Result<()> {
         self.restore_from_journal(page, counts).await?;
-        self.drop_hidden_copies(page).await?;
+        self.delete_outdated_suspended_copies(page).await?;
 
         // Collect the keys whose value or expiry has changed.
         let mut changes = Vec::new();
         let mut expiry_changes = Vec::new();
         for key in &page.keys {
             let Some(previous) = self.mark_seen(key, page.shard) else { continue };
-            if let Some(condition) = expiry_condition(key, &previous) {
+            if let Some(condition) = pexpire_condition(key, &previous) {
                 expiry_changes.push((key, condition));
             }
 
@@ -251,9 +258,9 @@ impl<'a> Copier<'a> {
             };
 
             let hash = value_hash(key, value);
-            if hash != previous.value || previous.state == CopyState::Missing {
+            if hash != previous.value_hash || previous.state == CopyState::Missing {
                 let subject = self.owner_resolver.subject(&key.name, value);
-                changes.push(ChangedKey { key, value: hash, subject, previous });
+                changes.push(ChangedKey { key, value_hash: hash, subject, previous });
             }
         }
 
@@ -280,31 +287,32 @@ impl<'a> Copier<'a> {
     /// During a suspension, a copy can be deleted with `DEL`, but not updated. If the copy stayed,
     /// its old value would reappear when the user is resumed, even if the change in Redis was a
     /// logout.
-    async fn drop_hidden_copies(&mut self, page: &Page) -> Result<()> {
-        let mut names = Vec::new();
+    async fn delete_outdated_suspended_copies(&mut self, page: &Page) -> Result<()> {
+        let mut key_names = Vec::new();
         for key in &page.keys {
             if let Some(old) = self.known_keys.get(&key.name)
                 && old.subject_hash.is_some()
                 && has_changed(key, old)
             {
-                names.push(&key.name);
+                key_names.push(&key.name);
             }
         }
 
-        let queries: Vec<_> = names.iter().map(|name| command("JETON.OWNER", name)).collect();
+        let queries: Vec<_> = key_names.iter().map(|key_name| command("JETON.OWNER", key_name)).collect();
         let mut deletions = Vec::new();
-        for (name, reply) in names.into_iter().zip(self.target.pipeline(&queries).await?) {
+        for (key_name, reply) in key_names.into_iter().zip(self.target.pipeline(&queries).await?) {
+            // The reply alternates field names and values: first the state, then the user.
             if let [_, RedisAnswer::Text(state), _, RedisAnswer::Text(user), ..] =
                 owner_fields(&reply)?
                 && state == "SUSPENDED"
-                && let Some(known) = self.known_keys.get_mut(name)
-                && known.subject_hash == Some(user_hash(name, user))
+                && let Some(tracked) = self.known_keys.get_mut(key_name)
+                && tracked.subject_hash == Some(user_hash(key_name, user))
             {
                 // Treat the key as created since the previous pass began, so that it is copied
                 // again.
-                known.state = CopyState::Missing;
-                known.earliest_creation = self.previous_pass_start;
-                deletions.push(command("DEL", name));
+                tracked.state = CopyState::Missing;
+                tracked.earliest_creation = self.previous_pass_start;
+                deletions.push(command("DEL", key_name));
             }
         }
 
@@ -315,7 +323,7 @@ impl<'a> Copier<'a> {
         TrackedRedisKey {
             state: CopyState::Missing,
             earliest_creation: self.previous_pass_start,
-            value: 0,
+            value_hash: 0,
             subject_hash: None,
             expiry: key.expiry,
             copy_expiry: None,
@@ -388,17 +396,18 @@ impl<'a> Copier<'a> {
     fn record_outcome(&mut self, change: &ChangedKey<'_>, state: CopyState, exists: bool) {
         let subject_hash =
             change.subject.as_ref().map(|user| user_hash(&change.key.name, user.as_str()));
-        if let Some(known) = self.known_keys.get_mut(&change.key.name) {
-            known.state = state;
-            known.value = change.value;
-            known.subject_hash = subject_hash;
-            known.copy_expiry = change.key.expiry;
-            known.existed_in_cluster |= exists;
+        if let Some(tracked) = self.known_keys.get_mut(&change.key.name) {
+            tracked.state = state;
+            tracked.value_hash = change.value_hash;
+            tracked.subject_hash = subject_hash;
+            tracked.copy_expiry = change.key.expiry;
+            tracked.existed_in_cluster |= exists;
         }
     }
 
-    /// Returns the earliest time at which the user may have logged in to the session in a key.
-    /// Applies to a key that is new, or that now names another user.
+    /// Returns the earliest possible login time of the session that a key holds. For a key that has
+    /// no copy yet, that is its earliest creation time. If an already handled key now names another
+    /// user, that user logged in after the previous pass began.
     fn login_time(&self, old: &TrackedRedisKey) -> UnixMs {
         if old.state == CopyState::Missing {
             old.earliest_creation
@@ -520,6 +529,7 @@ impl<'a> Copier<'a> {
         let mut reply_indexes = Vec::new();
         for ChangedKey { key, previous, .. } in changes {
             let is_update = previous.state != CopyState::Missing;
+            // This always matches: `copy_page` creates no change for an unsupported value.
             if let Ok(value) = &key.value {
                 commands.extend(write_commands(
                     &key.name,
@@ -594,6 +604,7 @@ impl<'a> Copier<'a> {
                 reply if *reply == RedisAnswer::Nil || *reply == owner_revoked_reply => {
                     counts.existing += 1;
                     self.record_outcome(change, CopyState::Foreign, true);
+                    // Keep the cluster's value, but let it last at least as long as in Redis.
                     if key.expiry.is_some() {
                         extensions.push((key, "GT"));
                     }
@@ -623,11 +634,11 @@ impl<'a> Copier<'a> {
 
         // Stop tracking keys that are gone from Redis because they have expired. Their copies in
         // the cluster expire without help from the import.
-        for (name, _) in self
+        for (key_name, _) in self
             .known_keys
             .extract_if(|_, key| key.last_seen_pass < pass_number && has_expired(key))
         {
-            self.journal.advance(&name, KeyImportStage::Copied, KeyImportStage::Deleted);
+            self.journal.advance(&key_name, KeyImportStage::Copied, KeyImportStage::Deleted);
         }
 
         // Stop the import if a Redis shard was emptied. Redis counts flushes of all its databases
@@ -640,7 +651,7 @@ impl<'a> Copier<'a> {
         // Treat each remaining key that has vanished from Redis as a logout, unless Redis may have
         // evicted or flushed the key.
         let mut deletions = Vec::new();
-        self.known_keys.retain(|name, key| {
+        self.known_keys.retain(|key_name, key| {
             if key.last_seen_pass == pass_number || key.is_retained {
                 return true;
             }
@@ -651,9 +662,10 @@ impl<'a> Copier<'a> {
                 || current_counters.may_have_evicted(earlier_counters, key.expiry.is_some());
             counts.retained += u64::from(key.is_retained && key.state != CopyState::Missing);
 
-            let is_logout = !key.is_retained && name.len() <= KEY_NAME_BYTES_MAX;
+            // A key with an overlong name was never copied, so there is nothing to delete.
+            let is_logout = !key.is_retained && key_name.len() <= KEY_NAME_BYTES_MAX;
             if is_logout {
-                deletions.push(name.clone());
+                deletions.push(key_name.clone());
             }
             key.is_retained
         });
@@ -684,12 +696,12 @@ impl<'a> Copier<'a> {
         has_lost_most_keys || has_lost_all_older_keys
     }
 
-    async fn delete_copies(&mut self, names: &[Bytes], counts: &mut CopyPassCounts) -> Result<()> {
-        for names in names.chunks(BATCH_SIZE) {
-            let commands: Vec<_> = names.iter().map(|name| command("DEL", name)).collect();
+    async fn delete_copies(&mut self, key_names: &[Bytes], counts: &mut CopyPassCounts) -> Result<()> {
+        for key_names in key_names.chunks(BATCH_SIZE) {
+            let commands: Vec<_> = key_names.iter().map(|key_name| command("DEL", key_name)).collect();
             counts.deleted += self.target.query_integers(&commands).await?.iter().sum::<u64>();
-            for name in names {
-                self.journal.advance(name, KeyImportStage::Copied, KeyImportStage::Deleted);
+            for key_name in key_names {
+                self.journal.advance(key_name, KeyImportStage::Copied, KeyImportStage::Deleted);
             }
         }
         Ok(())
@@ -707,8 +719,8 @@ impl<'a> Copier<'a> {
         let mut current_keys = self.known_keys.iter().filter(|(_, key)| is_current(key)).peekable();
         while current_keys.peek().is_some() {
             let batch: Vec<_> = current_keys.by_ref().take(BATCH_SIZE).collect();
-            let valid_names = batch.iter().filter(|(name, _)| name.len() <= KEY_NAME_BYTES_MAX);
-            let valid_names: Vec<&Bytes> = valid_names.map(|(name, _)| *name).collect();
+            let valid_names = batch.iter().filter(|(key_name, _)| key_name.len() <= KEY_NAME_BYTES_MAX);
+            let valid_names: Vec<&Bytes> = valid_names.map(|(key_name, _)| *key_name).collect();
             comparison.in_redis += batch.len() as u64;
             comparison.in_jeton +=
                 self.target.has_keys(&valid_names).await?.into_iter().map(u64::from).sum::<u64>();
@@ -720,19 +732,21 @@ impl<'a> Copier<'a> {
 
 /// Returns whether a key's expiry or value has changed in Redis since the state `old`.
 fn has_changed(key: &Key, old: &TrackedRedisKey) -> bool {
-    expiry_condition(key, old).is_some()
-        || key.value.as_ref().is_ok_and(|value| value_hash(key, value) != old.value)
+    pexpire_condition(key, old).is_some()
+        || key.value.as_ref().is_ok_and(|value| value_hash(key, value) != old.value_hash)
 }
 
 /// Hashes a key's type and value, and whether it has an expiry, to detect changes.
 fn value_hash(key: &Key, value: &KeyValue) -> u64 {
     let (command, mut words) = encode_value(value);
+    // The two marker words are arbitrary, but must not change: the journal stores this hash.
     words.extend([command, if key.expiry.is_some() { "ends" } else { "lasts" }].map(Bytes::from));
     hash(&key.name, &words)
 }
 
-fn user_hash(name: &[u8], user: impl AsRef<[u8]>) -> u64 {
-    hash(name, &[user])
+/// Hashes a user id, salted with the key's name. Only hashes of the same key are comparable.
+fn user_hash(key_name: &[u8], user: impl AsRef<[u8]>) -> u64 {
+    hash(key_name, &[user])
 }
 
 /// Returns the alternating names and values in a `JETON.OWNER` reply. The key's state is at index
@@ -746,7 +760,7 @@ fn owner_fields(reply: &RedisAnswer) -> Result<&[RedisAnswer]> {
 
 /// Returns the `PEXPIRE` option with which to update the expiry of a key's copy: `LT` to shorten
 /// it, or `GT` to extend it. Returns `None` if the copy needs no update.
-fn expiry_condition(key: &Key, old: &TrackedRedisKey) -> Option<&'static str> {
+fn pexpire_condition(key: &Key, old: &TrackedRedisKey) -> Option<&'static str> {
     let expiry = key.expiry?;
     let copy_expiry = old.copy_expiry?;
     if old.state == CopyState::Missing {

@@ -1,6 +1,7 @@
 //! Records in the cluster which keys were copied, so that a later run doesn't recreate copies that
 //! were deleted in the cluster.
 //!
+//! An entry describes one Redis key. Entries are packed into records in the tenant's record store.
 //! Each pass appends records with the changed entries, and a key's newest entry wins. Entries
 //! contain only hashes: no names, users or values.
 //!
@@ -33,9 +34,9 @@ const CONCURRENT_DELETES_MAX: usize = 100;
 type StoredEntry = [[u8; 8]; 8];
 
 /// Hashes `parts` together with a key's name. The hash is stable across runs.
-pub fn hash<W: AsRef<[u8]>>(name: &[u8], parts: &[W]) -> u64 {
+pub fn hash<W: AsRef<[u8]>>(key_name: &[u8], parts: &[W]) -> u64 {
     let mut hash = Sha256::new();
-    for part in parts.iter().map(AsRef::as_ref).chain([name]) {
+    for part in parts.iter().map(AsRef::as_ref).chain([key_name]) {
         hash.update((part.len() as u64).to_be_bytes());
         hash.update(part);
     }
@@ -60,9 +61,9 @@ pub enum KeyImportStage {
 pub struct CopyRecord {
     pub stage: KeyImportStage,
     /// The hash of the written value.
-    pub value: u64,
+    pub value_hash: u64,
     /// The hash of the user id in the copied value, or `None` if the value names no user.
-    pub subject: Option<u64>,
+    pub subject_hash: Option<u64>,
     pub expiry: Option<UnixMs>,
     /// A hash that changes when the source server restarts or fails over.
     pub incarnation: Option<u64>,
@@ -74,6 +75,7 @@ impl CopyRecord {
     }
 }
 
+/// The journal's entry for one Redis key.
 #[derive(Clone, Copy)]
 struct Entry {
     copy: CopyRecord,
@@ -85,11 +87,12 @@ struct Entry {
 }
 
 impl Entry {
+    /// Returns the hash of the key's name, and its entry. Returns `None` for an unknown stage.
     fn decode(stored: &StoredEntry) -> Option<(u64, Self)> {
-        let [name, stage, value, subject, expiry, incarnation, source_address_hash, recorded_at] =
+        let [key_name_hash, stage, value_hash, subject_hash, expiry, incarnation, source_address_hash, recorded_at] =
             stored.map(u64::from_be_bytes);
-        let [subject, expiry, incarnation] =
-            [subject, expiry, incarnation].map(|number| (number != 0).then_some(number));
+        let [subject_hash, expiry, incarnation] =
+            [subject_hash, expiry, incarnation].map(|number| (number != 0).then_some(number));
         let stages = [
             KeyImportStage::Intended,
             KeyImportStage::Refused,
@@ -97,20 +100,20 @@ impl Entry {
             KeyImportStage::Deleted,
         ];
         let stage = stages.into_iter().find(|candidate| *candidate as u64 == stage)?;
-        let copy = CopyRecord { stage, value, subject, expiry: expiry.map(UnixMs), incarnation };
+        let copy = CopyRecord { stage, value_hash, subject_hash, expiry: expiry.map(UnixMs), incarnation };
         Some((
-            name,
+            key_name_hash,
             Self { copy, source_address_hash, recorded_at: UnixMs(recorded_at), is_seen: false },
         ))
     }
 
-    fn encode(&self, name: u64) -> StoredEntry {
-        let CopyRecord { stage, value, subject, expiry, incarnation } = self.copy;
+    fn encode(&self, key_name_hash: u64) -> StoredEntry {
+        let CopyRecord { stage, value_hash, subject_hash, expiry, incarnation } = self.copy;
         [
-            name,
+            key_name_hash,
             stage as u64,
-            value,
-            subject.unwrap_or(0),
+            value_hash,
+            subject_hash.unwrap_or(0),
             expiry.map_or(0, |time| time.0),
             incarnation.unwrap_or(0),
             self.source_address_hash,
@@ -137,6 +140,7 @@ pub struct Journal {
     /// The newest entry of each key, by the hash of the key's name.
     entries: HashMap<u64, Entry>,
     unsaved_entries: Vec<StoredEntry>,
+    /// The keys of the cluster records that hold this journal. New records are appended.
     record_keys: Vec<KeyDigest>,
 }
 
@@ -171,8 +175,8 @@ impl Journal {
                 };
 
                 // Keep only the newest entry of each key.
-                for (name, new) in decoded_entries {
-                    let known_entry = entries.entry(name).or_insert(new);
+                for (key_name_hash, new) in decoded_entries {
+                    let known_entry = entries.entry(key_name_hash).or_insert(new);
                     *known_entry =
                         std::cmp::max_by_key(*known_entry, new, |entry| entry.recorded_at);
                 }
@@ -207,8 +211,8 @@ impl Journal {
     /// Records that this run has found a key in Redis, and returns what an earlier run recorded
     /// about the key's copy. Returns `None` if the key was never copied, or if this run has already
     /// seen it.
-    pub fn mark_seen(&mut self, name: &[u8]) -> Option<CopyRecord> {
-        let entry = self.entries.get_mut(&name_hash(name)).filter(|entry| !entry.is_seen)?;
+    pub fn mark_seen(&mut self, key_name: &[u8]) -> Option<CopyRecord> {
+        let entry = self.entries.get_mut(&name_hash(key_name)).filter(|entry| !entry.is_seen)?;
         entry.is_seen = true;
         self.source_alias_hashes.insert(entry.source_address_hash);
         if entry.copy.stage == KeyImportStage::Refused { None } else { Some(entry.copy) }
@@ -233,8 +237,8 @@ impl Journal {
 
     /// Returns whether the key has vanished from Redis: an earlier run of the import may have
     /// copied it from this Redis, and the current run has not found it.
-    pub fn has_vanished(&self, name: &[u8]) -> bool {
-        self.entries.get(&name_hash(name)).is_some_and(|entry| {
+    pub fn has_vanished(&self, key_name: &[u8]) -> bool {
+        self.entries.get(&name_hash(key_name)).is_some_and(|entry| {
             let may_be_copied =
                 matches!(entry.copy.stage, KeyImportStage::Intended | KeyImportStage::Copied);
             may_be_copied
@@ -243,8 +247,9 @@ impl Journal {
         })
     }
 
-    pub fn record(&mut self, name: &[u8], copy: CopyRecord) {
-        let key_name_hash = name_hash(name);
+    /// Sets a key's entry in memory, unless it is unchanged. [`Self::save`] makes it durable.
+    pub fn record(&mut self, key_name: &[u8], copy: CopyRecord) {
+        let key_name_hash = name_hash(key_name);
         let now = self.clock.now();
         let previous_entry = self.entries.get(&key_name_hash);
         if previous_entry.is_some_and(|old| old.copy == copy) {
@@ -268,11 +273,11 @@ impl Journal {
     }
 
     /// Moves a key to `stage` if it is currently in the stage `from`.
-    pub fn advance(&mut self, name: &[u8], from: KeyImportStage, stage: KeyImportStage) {
+    pub fn advance(&mut self, key_name: &[u8], from: KeyImportStage, stage: KeyImportStage) {
         if let Some(old) =
-            self.entries.get(&name_hash(name)).filter(|entry| entry.copy.stage == from)
+            self.entries.get(&name_hash(key_name)).filter(|entry| entry.copy.stage == from)
         {
-            self.record(name, CopyRecord { stage, ..old.copy });
+            self.record(key_name, CopyRecord { stage, ..old.copy });
         }
     }
 
@@ -294,7 +299,7 @@ impl Journal {
 
         // Write the new records before deleting the old ones, so that a crash loses no entry.
         self.unsaved_entries =
-            self.entries.iter().map(|(name, entry)| entry.encode(*name)).collect();
+            self.entries.iter().map(|(key_name_hash, entry)| entry.encode(*key_name_hash)).collect();
         self.save().await?;
         self.delete_oldest(old_record_count).await
     }
@@ -339,6 +344,6 @@ fn decode_record(value: &[u8]) -> Option<Vec<(u64, Entry)>> {
     stored.iter().map(Entry::decode).collect()
 }
 
-fn name_hash(name: &[u8]) -> u64 {
-    hash::<&str>(name, &[])
+fn name_hash(key_name: &[u8]) -> u64 {
+    hash::<&str>(key_name, &[])
 }

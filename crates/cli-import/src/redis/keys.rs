@@ -11,7 +11,7 @@ use super::server::RedisServer;
 
 /// The `COUNT` argument of each `SCAN`.
 const SCAN_COUNT: &str = "200";
-/// How often to read a key whose type keeps changing, before the import fails.
+/// How many times to read a key whose type keeps changing, before the import fails.
 const READ_ATTEMPTS: usize = 5;
 const SUPPORTED_TYPES: [KeyType; 5] =
     [KeyType::Text, KeyType::Hash, KeyType::List, KeyType::Set, KeyType::Sorted];
@@ -118,6 +118,8 @@ async fn reject_oversized_keys(
     let lengths = query_keys(server, length_commands).await?;
     let supported_keys = typed_keys.iter_mut().filter(|key| key.kind.is_ok());
     for (key, length) in supported_keys.zip(lengths) {
+        // A string's length is in bytes, and a collection's in elements, each of which counts as at
+        // least `KEY_ELEMENT_BYTES`. `read_values` checks the exact size.
         let element_bytes = if key.kind == Ok(KeyType::Text) { 1 } else { KEY_ELEMENT_BYTES };
         let len_max = (KEY_VALUE_BYTES_MAX / element_bytes) as i64;
         if matches!(length, Some(RedisAnswer::Int(len)) if len > len_max) {
@@ -134,7 +136,8 @@ async fn read_values(
     typed_keys: Vec<TypedKey>,
     keys: &mut Vec<Key>,
 ) -> Result<Vec<Bytes>> {
-    // Read all values, followed by all TTLs, in one pipeline.
+    // Read all values, followed by all TTLs, in one pipeline. Every key gets a TTL reply, but only
+    // supported keys get a value reply.
     let sent_at = Instant::now();
     let reads = commands_for(&typed_keys, |kind| read_commands(kind).value);
     let reads = reads.chain(typed_keys.iter().map(|key| command("PTTL", &key.name)));
@@ -142,9 +145,9 @@ async fn read_values(
     let expiry_uncertainty = sent_at.elapsed();
 
     let mut names_to_retry = Vec::new();
-    let lifetimes = values.split_off(values.len() - typed_keys.len());
+    let ttl_replies = values.split_off(values.len() - typed_keys.len());
     let mut values = values.into_iter();
-    for (TypedKey { name, kind }, lifetime) in typed_keys.into_iter().zip(lifetimes) {
+    for (TypedKey { name, kind }, ttl_reply) in typed_keys.into_iter().zip(ttl_replies) {
         let value = match kind {
             Ok(kind) => match values.next().flatten() {
                 // Redis replied with `WRONGTYPE`, so the key's type has changed since the `TYPE`
@@ -164,7 +167,7 @@ async fn read_values(
         };
 
         // `PTTL` returns -2 for a missing key, and -1 for a key without an expiry.
-        let expiry = match lifetime {
+        let expiry = match ttl_reply {
             Some(RedisAnswer::Int(-2)) => continue,
             Some(RedisAnswer::Int(-1)) => None,
             Some(RedisAnswer::Int(ttl_ms @ 0..)) => {
@@ -197,15 +200,16 @@ async fn reject_hashes_with_expiring_fields(
 
     for (key, reply) in hashes.into_iter().zip(server.pipeline(&commands).await?) {
         match reply {
-            RedisAnswer::List(lifetimes) => {
+            RedisAnswer::List(ttl_replies) => {
                 // A negative TTL means that the field doesn't expire, or doesn't exist.
-                if lifetimes.iter().any(|ttl| !matches!(ttl, RedisAnswer::Int(..0))) {
+                if ttl_replies.iter().any(|ttl| !matches!(ttl, RedisAnswer::Int(..0))) {
                     key.value = Err(UnsupportedKey::FieldLifetimes);
                 }
             }
             RedisAnswer::Error(error) => match error.to_string() {
                 // Older servers have neither `HPTTL` nor expiring fields.
                 error if error.starts_with("ERR unknown command") => {}
+                // The key is no longer a hash.
                 error if error.starts_with("WRONGTYPE") => {}
                 error => return Err(server.explain_error("HPTTL", &error)),
             },
@@ -283,12 +287,13 @@ fn parse_value(kind: KeyType, reply: RedisAnswer) -> Option<KeyValue> {
     }
 
     let reply_strings = into_strings(reply)?;
-    let (pairs, rest) = reply_strings.as_chunks::<2>();
+    // Hashes and sorted sets arrive as flat lists of pairs: field and value, or member and score.
+    let (pairs, unpaired) = reply_strings.as_chunks::<2>();
     let parse_scored_member = |[member, score]: &[Bytes; 2]| {
         Some((member.clone(), std::str::from_utf8(score).ok()?.parse().ok()?))
     };
 
-    Some(match (kind, rest) {
+    Some(match (kind, unpaired) {
         (KeyType::List, _) => KeyValue::List(reply_strings.into()),
         (KeyType::Set, _) => KeyValue::Set(reply_strings.into_iter().collect()),
         (KeyType::Hash, []) => KeyValue::Hash(pairs.iter().cloned().map(Into::into).collect()),

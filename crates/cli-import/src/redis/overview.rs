@@ -49,11 +49,13 @@ impl<T: Default> KeyPrefixMap<T> {
 }
 
 /// Returns up to `words` leading words of a name, with their separators. Stops at a part that looks
-/// like an id, because it is long or contains digits.
+/// like an id, because it is long or contains digits. For example, with two words,
+/// `app:sess:9f2c41` gives `app:sess:`, and `user:12345:cart` gives `user:`.
 fn key_prefix(name: &[u8], words: usize) -> String {
     let name = String::from_utf8_lossy(name);
     let is_word = |part: &str| {
         let is_prefix_char = |c: char| c.is_ascii_alphabetic() || ":_-./{}".contains(c);
+        // A very short part, such as `v2:`, counts as a word even if it has digits.
         part.len() <= 3 || part.len() <= 32 && part.chars().all(is_prefix_char)
     };
 
@@ -118,6 +120,7 @@ impl DryRunSummary {
             OwnerFinding::Read(PathContent::Subject(_)) => stats.with_user += 1,
             OwnerFinding::Read(content) => {
                 stats.without_user += 1;
+                // `Nothing` means that the value was parsed, but has no user at the rule's path.
                 stats.unreadable_count += u64::from(content != PathContent::Nothing);
             }
             _ => {}

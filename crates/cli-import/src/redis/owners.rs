@@ -41,17 +41,20 @@ impl KeyOwnerResolver {
         let mut rules = Vec::new();
         for entry in entries {
             let RedisAnswer::Text(entry) = entry else { bail!("the node returned {entry:?}") };
-            rules.push(OwnerRule::parse(&String::from_utf8_lossy(&entry))?.1);
+            let (_tenant, rule) = OwnerRule::parse(&String::from_utf8_lossy(&entry))?; rules.push(rule);
         }
         Ok(Self { rules, tenant, timeout })
     }
 
-    pub fn find(&self, name: &Bytes, value: &KeyValue) -> OwnerFinding {
-        KeyRules::new(&self.rules, name).find(value, &Budget::new(Work::UNLIMITED))
+    /// Applies the rules to a key, without a limit on the parsing work. Unlike [`Self::subject`],
+    /// also reports why no user was found.
+    pub fn find(&self, key_name: &Bytes, value: &KeyValue) -> OwnerFinding {
+        KeyRules::new(&self.rules, key_name).find(value, &Budget::new(Work::UNLIMITED))
     }
 
-    pub fn subject(&self, name: &Bytes, value: &KeyValue) -> Option<SubjectId> {
-        match self.find(name, value) {
+    /// Returns the user that owns the key, or `None` if the rules find none.
+    pub fn subject(&self, key_name: &Bytes, value: &KeyValue) -> Option<SubjectId> {
+        match self.find(key_name, value) {
             OwnerFinding::Read(PathContent::Subject(subject)) => Some(subject),
             _ => None,
         }

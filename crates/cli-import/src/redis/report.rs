@@ -10,7 +10,7 @@ use jeton_cli_base::output::Printout;
 pub struct CopyPassCounts {
     pub copied: u64,
     /// The number of keys that were not written because the tenant already had them, or because
-    /// they had already ended in the cluster.
+    /// they had already been deleted, revoked or expired in the cluster.
     pub existing: u64,
     /// Keys whose lifetime was extended.
     pub extended: u64,
@@ -49,7 +49,8 @@ pub struct KeyCountComparison {
 }
 
 impl CopyPassCounts {
-    /// Adds the counters of a later pass.
+    /// Adds the counters of a later pass. Leaves `vanished` and `after_restart` alone, because they
+    /// are set for the whole run, and not by a pass.
     pub fn add(&mut self, later: &Self) {
         self.copied += later.copied;
         self.existing += later.existing;
@@ -164,9 +165,10 @@ impl CopyPassCounts {
         let refused_keys = self.refused_keys();
         let summary = format!("Jeton has {in_jeton} of the {in_redis} keys that Redis had");
 
-        let missed = self.retained + self.vanished + self.after_restart;
-        let lost = self.expired + self.uncertain;
-        // Two signs that the cluster has lost the copies.
+        let possibly_missed_logouts = self.retained + self.vanished + self.after_restart;
+        let possibly_lost = self.expired + self.uncertain;
+        // Two signs that the cluster has lost the copies: under a tenth of the keys in Redis are
+        // accounted for, or several copies of an earlier run are gone and none was found intact.
         let has_few_copies = in_jeton + self.logged_out < in_redis / 10;
         let are_earlier_copies_gone = self.ended > 1 && self.existing == 0;
 
@@ -178,10 +180,10 @@ impl CopyPassCounts {
                      {summary}."
                 ),
             )
-        } else if missed > 0 {
-            ("UNCERTAIN", format!("{summary}, but may have missed up to {missed} logouts."))
-        } else if lost > 0 {
-            ("UNCERTAIN", format!("{summary}, and may have lost up to {lost} sessions or changes."))
+        } else if possibly_missed_logouts > 0 {
+            ("UNCERTAIN", format!("{summary}, but may have missed up to {possibly_missed_logouts} logouts."))
+        } else if possibly_lost > 0 {
+            ("UNCERTAIN", format!("{summary}, and may have lost up to {possibly_lost} sessions or changes."))
         } else if *in_redis + self.copied + self.existing == 0 {
             ("EMPTY", "Nothing was imported: Redis has no such keys in this database.".to_owned())
         } else if *in_jeton == 0 && self.copied == 0 {

@@ -33,6 +33,7 @@ pub struct Page {
 pub struct Scan<'a> {
     key_filter: KeyFilter<'a>,
     shard: usize,
+    /// The `SCAN` cursor within the current shard, or `None` before its first page.
     cursor: Option<String>,
 }
 
@@ -41,19 +42,20 @@ impl<'a> Scan<'a> {
         Self { key_filter, shard: 0, cursor: None }
     }
 
+    /// Reads the next page, which may be empty. Returns `None` after the last shard's last page.
     pub async fn next_page(&mut self, source: &mut RedisSource) -> Result<Option<Page>> {
         let shard = self.shard;
         let Some(server) = source.shards.get_mut(shard).map(|shard| &mut shard.server) else {
             return Ok(None);
         };
 
-        let (next, mut names) =
+        let (next_cursor, mut names) =
             keys::scan_names(server, self.cursor.as_deref().unwrap_or("0")).await?;
         // After a shard's last page, continue with the next shard.
-        if next.is_none() {
+        if next_cursor.is_none() {
             self.shard += 1;
         }
-        self.cursor = next;
+        self.cursor = next_cursor;
 
         let listed_key_count = names.len() as u64;
         names.retain(|name| self.key_filter.contains(name));

@@ -14,6 +14,7 @@ use super::address::Address;
 /// Options for connecting to Redis servers.
 #[derive(Clone)]
 pub struct ConnectOptions {
+    /// A PEM file with the certificate authorities to trust instead of the system's.
     pub authorities: Option<PathBuf>,
     pub timeout: Duration,
 }
@@ -23,6 +24,7 @@ pub struct ConnectOptions {
 pub struct InfoReply(HashMap<String, String>);
 
 impl InfoReply {
+    /// Returns a field's value, or an empty string if the field is missing.
     pub fn text(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
@@ -55,6 +57,7 @@ impl RedisServer {
         let endpoint = address.host_port();
         let authorities = options.authorities.clone();
         let tls = address.tls.then(|| {
+            // Also accept TLS 1.2.
             let tls = Tls::new().or_1_2();
             match authorities {
                 Some(file) => tls.authorities(file),
@@ -114,6 +117,7 @@ impl RedisServer {
         let is_same_process =
             matches!(&replies[..], [RedisAnswer::Text(info)] if contains_run_id(info));
         self.connection = new_server.connection;
+        // An unknown (empty) run id matches any reply, so it proves nothing.
         is_same_process && !self.run_id.is_empty()
     }
 

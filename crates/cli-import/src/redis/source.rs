@@ -30,6 +30,7 @@ type SlotMap = Vec<SlotRange>;
 /// A snapshot of a shard's statistics.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ShardCounters {
+    /// The number of keys in the imported database, from `DBSIZE`.
     pub keys: u64,
     /// The number of evicted keys, or `None` if the server doesn't report it.
     evicted_key_count: Option<u64>,
@@ -83,7 +84,7 @@ pub struct RedisSource {
     pub shards: Vec<Shard>,
     /// The slot map. Empty for a standalone Redis.
     slots: SlotMap,
-    /// The number of keys in the databases that are not imported.
+    /// The key count of each database that is not imported, by database number.
     pub other_databases: BTreeMap<u32, u64>,
 }
 
@@ -152,6 +153,7 @@ impl RedisSource {
 
         let primary = match info.text("role") {
             "slave" => match connect_to_primary(&server, &info, options).await {
+                // A one-time import can do without the primary.
                 Err(_) if !follows_changes => None,
                 result => Some(result.context(
                     "only the primary knows which keys were evicted, and this replica's primary \
@@ -259,8 +261,8 @@ async fn connect_to_primary(
 /// Builds a fingerprint from the id of the server's process, a replica's replication id, and the
 /// number of `MIGRATE` calls. They change with a restart, a failover and a key migration.
 fn server_identity(info: &InfoReply) -> String {
-    let primary = if info.text("role") == "slave" { info.text("master_replid") } else { "" };
-    format!("{} {primary} {:?}", info.text("run_id"), info.number("cmdstat_migrate"))
+    let replication_id = if info.text("role") == "slave" { info.text("master_replid") } else { "" };
+    format!("{} {replication_id} {:?}", info.text("run_id"), info.number("cmdstat_migrate"))
 }
 
 /// Parses one element of the reply to `CLUSTER SLOTS`.
@@ -270,6 +272,7 @@ fn parse_slot_range(range: &RedisAnswer) -> Option<SlotRange> {
     let [Int(first), Int(last), List(primary), ..] = &range[..] else { return None };
     let (host, port) = match &primary[..] {
         [Text(host), Int(port), ..] => (String::from_utf8_lossy(host).into_owned(), port),
+        // A nil host stands for the host to which the query was sent.
         [Nil, Int(port), ..] => (String::new(), port),
         _ => return None,
     };

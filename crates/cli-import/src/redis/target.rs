@@ -96,18 +96,19 @@ impl ClusterTarget {
     }
 
     /// Returns, for each name, whether the tenant has the key, even if a suspension hides it.
-    pub async fn has_keys(&mut self, names: &[&Bytes]) -> anyhow::Result<Vec<bool>> {
-        let queries: Vec<_> = names.iter().map(|name| command("EXISTS", name)).collect();
+    pub async fn has_keys(&mut self, key_names: &[&Bytes]) -> anyhow::Result<Vec<bool>> {
+        let queries: Vec<_> = key_names.iter().map(|key_name| command("EXISTS", key_name)).collect();
         let counts = self.query_integers(&queries).await?;
         let mut key_exists: Vec<bool> = counts.into_iter().map(|count| count > 0).collect();
 
         // `EXISTS` doesn't count the keys of suspended users, but `JETON.OWNER` reports them.
         let missing_indexes: Vec<usize> =
-            (0..names.len()).filter(|&index| !key_exists[index]).collect();
+            (0..key_names.len()).filter(|&index| !key_exists[index]).collect();
         let queries: Vec<_> =
-            missing_indexes.iter().map(|&index| command("JETON.OWNER", names[index])).collect();
+            missing_indexes.iter().map(|&index| command("JETON.OWNER", key_names[index])).collect();
         let suspended_reply = RedisAnswer::Text("SUSPENDED".into());
         for (index, reply) in missing_indexes.into_iter().zip(self.pipeline(&queries).await?) {
+            // The reply alternates field names and values. Index 1 is the key's state.
             key_exists[index] = matches!(
                 reply,
                 RedisAnswer::List(fields) if fields.get(1) == Some(&suspended_reply)
@@ -128,10 +129,10 @@ impl ClusterTarget {
         }
 
         let [RedisAnswer::List(page)] = &replies[..] else { bail!("SCAN failed: {replies:?}") };
-        if let [RedisAnswer::Text(next), names] = &page[..]
-            && let Some(names) = into_strings(names.clone())
+        if let [RedisAnswer::Text(next_cursor), key_names] = &page[..]
+            && let Some(key_names) = into_strings(key_names.clone())
         {
-            return Ok(((next != "0").then(|| next.clone()), names));
+            return Ok(((next_cursor != "0").then(|| next_cursor.clone()), key_names));
         }
         bail!("the node doesn't list its keys")
     }
@@ -140,15 +141,16 @@ impl ClusterTarget {
     pub async fn has_any_key(&mut self) -> anyhow::Result<bool> {
         let mut cursor = Some(Bytes::from("0"));
         while let Some(current) = cursor {
-            let (next, names) = self.scan(&current).await?;
-            if !names.is_empty() {
+            let (next_cursor, key_names) = self.scan(&current).await?;
+            if !key_names.is_empty() {
                 return Ok(true);
             }
-            cursor = next;
+            cursor = next_cursor;
         }
         Ok(false)
     }
 
+    /// Sends the pipeline once. If there is no connection, logs in and selects the database first.
     async fn try_once<W: AsRef<[u8]>>(
         &mut self,
         commands: &[Vec<W>],

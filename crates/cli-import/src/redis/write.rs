@@ -10,7 +10,8 @@ use super::keys::{command, read_commands};
 /// The maximum number of arguments with which one command adds elements to a collection. It stays
 /// below Lua's limit of 8,000 for `unpack`.
 const ARGUMENTS_MAX: usize = 4_000;
-/// The temporary key in which a collection is built. Other clients never see it.
+/// The temporary key in which a collection is built. Other clients never see it, because it exists
+/// only within one script or transaction.
 const DRAFT_KEY: &str = "jeton:import:draft";
 
 /// Adds the last elements to the draft `KEYS[2]`, and renames it to the target `KEYS[1]`. Discards
@@ -42,8 +43,9 @@ const ADOPT_SCRIPT: &str =
     "redis.pcall('JETON.ADOPT', KEYS[1], ARGV[1]) return redis.call(unpack(ARGV, 2))";
 
 /// Wraps a `SET` from [`write_commands`] in a script that calls `JETON.ADOPT` first. A plain `SET`
-/// fails if the user is suspended, or if the cluster has blocked the key's name because an earlier
-/// copy has ended. The script works in both cases, but is slower, so only retries use it.
+/// fails if the user is suspended, or if the cluster has blocked the key's name because the session
+/// in an earlier copy has ended. The script works in both cases, but is slower, so only retries use
+/// it.
 pub fn with_adoption(set: &[Bytes], login_time: UnixMs) -> Vec<Bytes> {
     // The script takes one key, whose name is the first argument of the `SET`.
     let script: [Bytes; 5] = [
@@ -68,7 +70,7 @@ pub fn encode_value(value: &KeyValue) -> (&'static str, Vec<Bytes>) {
         KeyValue::Text(text) => ("SET", vec![text.clone()]),
         KeyValue::List(list) => ("RPUSH", list.iter().cloned().collect()),
         KeyValue::Set(set) => ("SADD", set.iter().cloned().collect()),
-        KeyValue::Hash(hash) => ("HSET", hash.iter().flat_map(|(a, b)| [a, b]).cloned().collect()),
+        KeyValue::Hash(hash) => ("HSET", hash.iter().flat_map(|(field, value)| [field, value]).cloned().collect()),
         KeyValue::Sorted(sorted) => {
             let pairs = sorted.iter().map(|(member, score)| {
                 [format!("{score:?}").trim_end_matches(".0").to_owned().into(), member.clone()]
@@ -85,7 +87,7 @@ pub fn encode_value(value: &KeyValue) -> (&'static str, Vec<Bytes>) {
 /// The last reply is `OK` if the key was written, and nil if it was skipped. For a transaction, the
 /// last reply is an array that ends with that result.
 pub fn write_commands(
-    name: &Bytes,
+    key_name: &Bytes,
     value: &KeyValue,
     expiry: Option<Instant>,
     login_time: UnixMs,
@@ -97,11 +99,12 @@ pub fn write_commands(
     // arguments.
     let element_count = match value {
         KeyValue::Text(_) => {
-            let mut set_command = command(add_command, name);
+            let mut set_command = command(add_command, key_name);
             set_command.extend(arguments);
             if let Some(ttl) = ttl {
                 set_command.extend([Bytes::from("PX"), ttl]);
             }
+            // `XX` writes only if the key exists, and `NX` only if it doesn't.
             set_command.push(Bytes::from(if is_update { "XX" } else { "NX" }));
             return vec![set_command];
         }
@@ -118,7 +121,7 @@ pub fn write_commands(
         REPLACE_SCRIPT.into(),
         // The two keys.
         "2".into(),
-        name.clone(),
+        key_name.clone(),
         DRAFT_KEY.into(),
         // The arguments, as listed at `REPLACE_SCRIPT`.
         u8::from(is_update).to_string().into(),

@@ -83,19 +83,21 @@ struct ColumnStats {
 #[derive(Default)]
 pub struct ColumnSurvey {
     columns: Vec<ColumnStats>,
+    /// Each column's index in `columns`, by its name.
     indexes: HashMap<Arc<str>, usize>,
-    rows: u64,
+    row_count: u64,
     date_orders: BTreeSet<DateOrder>,
 }
 
 /// The meanings of a file's columns.
 #[derive(Default)]
 pub struct Columns {
+    /// The field that each column is read as, by the column's name.
     pub fields: BTreeMap<Arc<str>, Field>,
     /// Columns that the import doesn't read.
     pub unused: BTreeSet<String>,
-    /// The token-type columns in which at least one row says "refresh token". Rows with another
-    /// value in such a column are not treated as refresh tokens.
+    /// The token-type columns in which at least one row says "refresh token". A row with an
+    /// unrecognized value in such a column is an error.
     pub type_columns: BTreeSet<Arc<str>>,
     pub framework: Option<&'static Framework>,
     /// Whether the file also contains access tokens, so that a row may have no refresh token.
@@ -106,9 +108,10 @@ pub struct Columns {
 
 impl ColumnSurvey {
     pub fn add(&mut self, row: &Row, overrides: &ColumnOverrides<'_>) -> Result<(), String> {
-        self.rows += 1;
+        self.row_count += 1;
         let mut mapped_columns = Vec::with_capacity(row.cells.len());
         for (name, value) in &row.cells {
+            // Rows of JSON may differ in their members, so any row can introduce a new column.
             let index = *self.indexes.entry(Arc::clone(name)).or_insert(self.columns.len());
             if index == self.columns.len() {
                 self.columns.push(ColumnStats::new(name, overrides.classify_column(name)));
@@ -148,7 +151,7 @@ impl ColumnSurvey {
         let names: Vec<_> = self.columns.iter().map(|column| &*column.name).collect();
         let is_absent =
             |column: &str| !names.iter().any(|name| normalize(name) == normalize(column));
-        if self.rows == 0 {
+        if self.row_count == 0 {
             return Ok(Columns::default());
         }
         if let Some((field, column)) =
@@ -200,7 +203,7 @@ impl ColumnSurvey {
 
         // Refuse the file if a column that won't be read may mark tokens as revoked or expired.
         unused_columns
-            .retain(|(column, meaning)| column.may_end_tokens(meaning, &columns, self.rows));
+            .retain(|(column, meaning)| column.may_mark_revoked_or_expired(meaning, &columns, self.row_count));
         let unresolved_names: Vec<_> =
             unused_columns.iter().map(|(column, _)| &*column.name).collect();
         let Some(first_unresolved_name) = unresolved_names.first() else { return Ok(columns) };
@@ -331,6 +334,7 @@ impl ColumnStats {
         framework: Option<&Framework>,
         overrides: &ColumnOverrides<'_>,
     ) -> ColumnKind {
+        // For a nested JSON member such as `user.id`, the top-level column decides.
         let name = normalize(self.name.split('.').next().unwrap_or_default());
         let is_set_by_flag = overrides.ignored.iter().any(|ignored| normalize(ignored) == name)
             || matches!(self.meaning, ColumnKind::Field(_, ColumnMatchRank::Explicit));
@@ -348,7 +352,7 @@ impl ColumnStats {
     }
 
     /// Returns whether this unused column may mark tokens as revoked or expired.
-    fn may_end_tokens(&self, meaning: &ColumnKind, columns: &Columns, rows: u64) -> bool {
+    fn may_mark_revoked_or_expired(&self, meaning: &ColumnKind, columns: &Columns, row_count: u64) -> bool {
         let name = normalize(&self.name);
         let is_reason_or_actor =
             ["reason", "by", "byip", "byuser"].iter().any(|suffix| name.ends_with(suffix))
@@ -364,14 +368,14 @@ impl ColumnStats {
             // A date column that is empty in some rows may hold revocation times. If the file has
             // no known expiry column, any date column may hold the expiry.
             ColumnKind::Unknown if self.has_dates => {
-                self.non_empty_count < rows || !columns.has_expiry()
+                self.non_empty_count < row_count || !columns.has_expiry()
             }
             ColumnKind::Unknown => {
                 // If some rows, but not all, contain "refresh token", the column may distinguish
                 // refresh tokens from other tokens. That doesn't apply to a grant-type column,
                 // because several grant types issue refresh tokens.
                 let has_types =
-                    (1..rows).contains(&self.refresh_type_count) && !name.contains("grant");
+                    (1..row_count).contains(&self.refresh_type_count) && !name.contains("grant");
                 self.has_states || has_types
             }
             ColumnKind::Field(..) | ColumnKind::Irrelevant => false,

@@ -50,11 +50,12 @@ pub fn next_row(
     separator: char,
 ) -> Result<Option<CsvRow>, String> {
     let mut row = RowBuilder::default();
-    let mut line = lines.number;
+    let mut first_line = lines.number;
     let mut row_bytes = 0;
     while let Some(text) = lines.next_line()? {
         row.push_line(&text, separator);
         row_bytes += text.len();
+        // Give up on an unclosed quote before it has read the whole file into one cell.
         if row.is_inside_quotes && row_bytes > LINE_BYTES_MAX {
             break;
         }
@@ -63,15 +64,15 @@ pub fn next_row(
         if !row.is_inside_quotes {
             let cells = std::mem::take(&mut row).finish();
             if !is_decoration(&cells) {
-                return Ok(Some(CsvRow { line, cells, is_terminated: text.ends_with('\n') }));
+                return Ok(Some(CsvRow { line: first_line, cells, is_terminated: text.ends_with('\n') }));
             }
-            line = lines.number;
+            first_line = lines.number;
             row_bytes = 0;
         }
     }
 
     if row.is_inside_quotes {
-        Err(format!("the quotation mark in line {line} is never closed"))
+        Err(format!("the quotation mark in line {first_line} is never closed"))
     } else {
         Ok(None)
     }
@@ -109,6 +110,7 @@ impl RowBuilder {
                     other => self.cell.push(other),
                 }
             } else if character == '"' && self.cell.trim_end().is_empty() {
+                // A quote is special only at the start of a cell. Drop any whitespace before it.
                 self.cell.clear();
                 self.is_inside_quotes = true;
             } else if character == separator {

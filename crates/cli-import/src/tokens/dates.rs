@@ -1,5 +1,6 @@
-//! Parses timestamps from databases, programs and spreadsheets. The parser resolves an ambiguity by
-//! guessing only if the possible error is within the timestamp's precision.
+//! Parses timestamps from databases, programs and spreadsheets. An ambiguous timestamp is reported,
+//! not guessed. The exception is a date without a time, which is read as midnight UTC, because its
+//! time zone changes it by less than a day.
 
 use chrono::{DateTime, NaiveDate, NaiveTime};
 use clap::ValueEnum;
@@ -116,7 +117,7 @@ fn parse_date_time(text: &str, order: Option<DateOrder>) -> Result<(i64, bool), 
     let offset = match (zone_words.next(), zone_words.next()) {
         (None, _) => return Ok((local_time.and_utc().timestamp_millis(), false)),
         (Some("UTC" | "GMT"), None) => "Z",
-        (Some(offset), name) if !name.is_some_and(|name| name.contains(':')) => offset,
+        (Some(offset), zone_name) if !zone_name.is_some_and(|name| name.contains(':')) => offset,
         _ => return Err(FORMAT_ERROR),
     };
 
@@ -155,7 +156,8 @@ fn parse_date(text: &str, order: Option<DateOrder>) -> Result<NaiveDate, &'stati
     NaiveDate::from_ymd_opt(year.cast_signed(), month, day).ok_or(FORMAT_ERROR)
 }
 
-/// Splits a text into its date and the rest.
+/// Splits a timestamp into its date and the rest, at the first whitespace or ISO 8601 `T`. A `T`
+/// counts only before a digit, so that `15-OCT-27` stays whole.
 fn split_date(text: &str) -> (&str, &str) {
     let precedes_digit = |index: usize| text[index + 1..].starts_with(|c: char| c.is_ascii_digit());
     let is_separator = |(index, c): &(usize, char)| {
@@ -169,7 +171,7 @@ fn split_date(text: &str) -> (&str, &str) {
     }
 }
 
-/// Parses exactly three numbers that are divided by any of `separators`.
+/// Parses exactly three numbers that are separated by any of `separators`.
 fn parse_date_numbers(date: &str, separators: &[char]) -> Option<[u32; 3]> {
     let mut parts = date.split(separators);
     let mut numbers = [0; 3];

@@ -52,8 +52,8 @@ impl DuplicateFinder {
         Self { partitions: partitions.collect(), owner_hasher: RandomState::new() }
     }
 
-    pub fn add(&mut self, index: usize, content: &RowContent) -> io::Result<()> {
-        let (digest, expiry, issued, owner) = match content {
+    pub fn add(&mut self, row_index: usize, content: &RowContent) -> io::Result<()> {
+        let (digest, expiry, issued, owner_hash) = match content {
             RowContent::Active(entry) => (
                 entry.digest,
                 entry.expires_at.unwrap_or(NEVER).0,
@@ -69,7 +69,7 @@ impl DuplicateFinder {
         let partition = &mut self.partitions[usize::from(digest[0]) % PARTITION_COUNT];
         partition.write_all(&digest[..])?;
         partition
-            .write_all([expiry, issued, owner, index as u64].map(u64::to_be_bytes).as_flattened())
+            .write_all([expiry, issued, owner_hash, row_index as u64].map(u64::to_be_bytes).as_flattened())
     }
 
     pub fn finish(self) -> io::Result<Duplicates> {
@@ -102,27 +102,29 @@ impl Duplicates {
     /// duplicates. If the token is active and the rows disagree about its subject, client or
     /// device, marks the first row too.
     fn resolve(&mut self, rows: &[SortKey]) {
-        let [[_, _, expiry, _, owner, _], others @ ..] = rows else { return };
-        let (reason, overridden) = if u64::from_be_bytes(*expiry) == ENDED_ROW_EXPIRY {
+        // The first row has the earliest expiry. See `SortKey` for the order of the fields.
+        let [[_, _, expiry, _, owner_hash, _], others @ ..] = rows else { return };
+        let (reason, dropped_rows) = if u64::from_be_bytes(*expiry) == ENDED_ROW_EXPIRY {
             (DuplicateKind::Ended, others)
-        } else if others.iter().all(|[.., other, _]| other == owner) {
+        } else if others.iter().all(|[.., other_owner_hash, _]| other_owner_hash == owner_hash) {
             (DuplicateKind::Repeated, others)
         } else {
             (DuplicateKind::OtherOwner, rows)
         };
 
-        for index in overridden.iter().map(|[.., index]| u64::from_be_bytes(*index) as usize) {
-            self.0.resize(self.0.len().max(index + 1), None);
-            self.0[index] = Some(reason);
+        for row_index in dropped_rows.iter().map(|[.., row_index]| u64::from_be_bytes(*row_index) as usize) {
+            self.0.resize(self.0.len().max(row_index + 1), None);
+            self.0[row_index] = Some(reason);
         }
     }
 
-    /// Returns the content of the row at `index`, changed to skipped if the row is a duplicate.
-    /// Fails if another row has the same token with different owners.
-    pub fn apply(&self, index: usize, content: RowContent) -> Result<RowContent, String> {
-        let Some(kind) = self.0.get(index).copied().flatten() else { return Ok(content) };
+    /// Returns the content of the row at `row_index`, changed to skipped if the row is a duplicate.
+    /// Fails if another row has the same token with a different subject, client or device.
+    pub fn apply(&self, row_index: usize, content: RowContent) -> Result<RowContent, String> {
+        let Some(kind) = self.0.get(row_index).copied().flatten() else { return Ok(content) };
         if let RowContent::Skipped(reason, _) = content {
-            // Drop the digest, so that only the first of the token's ended rows revokes it.
+            // Drop the digest, so that only the first of the token's revoked or expired rows
+            // triggers a revocation.
             return Ok(RowContent::Skipped(reason, None));
         }
 

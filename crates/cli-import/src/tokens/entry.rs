@@ -124,6 +124,7 @@ impl RowParser {
         }
 
         // Skip rows that don't describe a refresh token.
+        // An error in `digest` is reported later, and only if the row isn't skipped.
         let digest = self.digest(&cells);
         let has_other_type = cells
             .iter()
@@ -137,7 +138,7 @@ impl RowParser {
             TokenState::Ended(reason) => {
                 return Ok(RowContent::Skipped(reason, digest.ok().flatten()));
             }
-            TokenState::ValidUntil(end) => end,
+            TokenState::ValidUntil(valid_until) => valid_until,
         };
 
         let issued_at = self.issued_at(&cells)?;
@@ -169,6 +170,7 @@ impl RowParser {
         Ok(RowContent::Active(Box::new(entry)))
     }
 
+    /// Hashes the row's token, or parses its digest column. Returns `None` if both are empty.
     fn digest(&self, cells: &[Cell<'_>]) -> Result<Option<OpaqueDigest>, String> {
         let is_blob = self.columns.has_quirk(FrameworkQuirk::Blobs);
         match unique_value(cells, &Field::Token)? {
@@ -239,20 +241,21 @@ impl RowParser {
             }
         }
 
-        let mut earliest_end = NEVER;
+        let mut earliest_expiry = NEVER;
         for state in states {
-            if let TokenState::ValidUntil(end) = state? {
-                earliest_end = earliest_end.min(end);
+            if let TokenState::ValidUntil(valid_until) = state? {
+                earliest_expiry = earliest_expiry.min(valid_until);
             }
         }
-        Ok(TokenState::ValidUntil(earliest_end))
+        Ok(TokenState::ValidUntil(earliest_expiry))
     }
 
     /// Returns the time of an active token's scheduled revocation, or [`NEVER`].
     fn scheduled_revocation(&self, mut cells: Vec<Cell<'_>>) -> Result<UnixMs, String> {
+        // Without the `Expired` columns, only a revocation time can limit the validity.
         cells.retain(|cell| *cell.field != Field::Expired);
         match self.evaluate_states(&cells)? {
-            TokenState::ValidUntil(end) => Ok(end),
+            TokenState::ValidUntil(valid_until) => Ok(valid_until),
             TokenState::Ended(_) => Ok(self.now),
         }
     }
@@ -289,7 +292,7 @@ impl RowParser {
     }
 
     /// Evaluates a cell of the field `Revoked`, `Expired` or `ReplacedBy`. The cell may contain a
-    /// boolean, a time or a successor.
+    /// boolean, a time, or a reference to the token that replaced this one.
     fn evaluate_end_marker(&self, cell: Cell<'_>) -> Result<TokenState, String> {
         let Cell { field, value, .. } = cell;
         if let Some(has_ended) = values::parse_bool(value) {
@@ -327,7 +330,8 @@ impl RowParser {
         Err(cell.unknown_value_error("write true, false or a time from 2001 on, or leave it empty"))
     }
 
-    /// Returns the row's earliest issue time, and its column.
+    /// Returns the row's earliest issue time, with the name of its column for error messages. Falls
+    /// back to `--issued-at`.
     fn issued_at<'a>(
         &self,
         cells: &[Cell<'a>],
@@ -348,6 +352,8 @@ impl RowParser {
             .or(self.issued_at.map(|timestamp| ("--issued-at", ParsedTimestamp::Exact(timestamp)))))
     }
 
+    /// Returns the earliest time in the row's expiry columns, or else the end of its lifetime, or
+    /// else [`NEVER`]. `issued_at` includes the name of its column, for error messages.
     fn expires_at(
         &self,
         cells: &[Cell<'_>],
@@ -355,8 +361,8 @@ impl RowParser {
     ) -> Result<UnixMs, String> {
         let expiry_times =
             non_empty_cells(cells, &Field::ExpiresAt).map(|cell| self.parse_time(cell));
-        if let Some(end) = expiry_times.collect::<Result<Vec<_>, _>>()?.into_iter().min() {
-            return Ok(end);
+        if let Some(valid_until) = expiry_times.collect::<Result<Vec<_>, _>>()?.into_iter().min() {
+            return Ok(valid_until);
         }
 
         // If the row has no expiry time, compute one: the issue time plus the row's lifetime or

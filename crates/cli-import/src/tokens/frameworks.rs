@@ -5,7 +5,8 @@ use super::names::normalize;
 /// Describes the token table of an OAuth framework: how to recognise it, and how to import it.
 pub struct Framework {
     pub name: &'static str,
-    /// The space-separated column names that identify the table.
+    /// The columns that a table must all have to be recognised, separated by spaces. Names here and
+    /// in `ignored_columns` are in the form that [`normalize`] returns: `userid` for `user_id`.
     signature: &'static str,
     /// Columns that look like a refresh token's state or expiry, but are not.
     pub ignored_columns: &'static [&'static str],
@@ -123,13 +124,13 @@ static FRAMEWORKS: [Framework; 10] = [
 pub fn recognize(names: &[impl AsRef<str>]) -> Option<&'static Framework> {
     let names: Vec<String> = names.iter().map(|name| normalize(name.as_ref())).collect();
     let has_column = |name: &str| names.iter().any(|column| column == name);
-    let has_tokens = has_column("token") || has_column("refreshtoken") || has_column("digest");
+    let has_token_column = has_column("token") || has_column("refreshtoken") || has_column("digest");
 
     FRAMEWORKS.iter().find(|framework| {
         let signature_has_token = framework.signature.split(' ').any(|column| column == "token");
         // Don't report a table as unsupported if the export query has added a token column to it,
         // because the tokens can then be imported.
-        let has_added_tokens = has_tokens && !signature_has_token;
+        let has_added_tokens = has_token_column && !signature_has_token;
         if framework.unsupported_reason.is_some() && has_added_tokens {
             return false;
         }

@@ -51,11 +51,11 @@ impl<R: BufRead> LineReader<R> {
         String::from_utf8(line).map(Some).map_err(encoding_error)
     }
 
-    /// Skips whitespace and the bytes in `skipped`. Returns the next byte without consuming it.
-    pub fn skip(&mut self, skipped: &[u8]) -> Result<Option<u8>, String> {
+    /// Skips whitespace and the bytes in `separators`. Returns the next byte without consuming it.
+    pub fn skip(&mut self, separators: &[u8]) -> Result<Option<u8>, String> {
         loop {
             match self.buffered()?.first().copied() {
-                Some(byte) if byte.is_ascii_whitespace() || skipped.contains(&byte) => {
+                Some(byte) if byte.is_ascii_whitespace() || separators.contains(&byte) => {
                     self.skip_byte()?;
                 }
                 next => return Ok(next),
@@ -73,6 +73,7 @@ impl<R: BufRead> LineReader<R> {
     }
 }
 
+/// Lets the JSON parser read bytes directly, while the line number stays correct.
 impl<R: BufRead> Read for LineReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.reader.read(buffer)?;

@@ -3,6 +3,9 @@
 use std::fmt;
 
 /// The meaning of a column.
+///
+/// Don't rename variants: their `Debug` form is part of the stored digest that marks a file as
+/// already imported.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Field {
     /// The token's text.
@@ -18,11 +21,11 @@ pub enum Field {
     IssuedAt,
     /// The token's lifetime in seconds.
     Lifetime,
-    /// Holds true or a timestamp if the token was revoked or spent.
+    /// Holds true or a timestamp if the token was revoked, or already used for a refresh.
     Revoked,
     /// Holds either a boolean that is true if the token has expired, or the expiry time.
     Expired,
-    /// Refers to the token's successor. Any value means that the token was spent.
+    /// Refers to the token's successor. Any value means that the token was already used.
     ReplacedBy,
     /// The token is valid only if this column is not empty. An example is a foreign key that is
     /// cleared on revocation.
@@ -110,6 +113,7 @@ pub enum ColumnMatchRank {
     /// The column's name is unambiguous. For example, `refresh_token` is preferred to `token`, and
     /// `client_id` to `application_id`.
     Exact,
+    /// The column has one of the field's usual names.
     Common,
 }
 
@@ -183,6 +187,8 @@ pub fn classify(name: &str) -> ColumnKind {
     }
 
     let normalized_name = normalize(name);
+    // A lifetime column counts only with the prefix `refresh`, as in `refresh_token_expires_in`. A
+    // bare `expires_in` may belong to the access token.
     let after_refresh = normalized_name.strip_prefix("refresh");
     let matched_field = match after_refresh.map(|rest| rest.trim_start_matches("token")) {
         Some("expiresin" | "ttl" | "lifetime") => Some(Field::Lifetime),
@@ -210,6 +216,8 @@ pub fn classify(name: &str) -> ColumnKind {
     }
 }
 
+/// Matches a normalized column name against [`FIELDS`]. For example, `tokenexpiresatutc` loses the
+/// unit `utc`, the suffix `at` and the prefix `token`, which leaves `expires`.
 fn find_field(normalized: &str) -> Option<Field> {
     let without_unit =
         UNIT_SUFFIXES.iter().find_map(|unit| normalized.strip_suffix(unit)).unwrap_or(normalized);
@@ -218,8 +226,8 @@ fn find_field(normalized: &str) -> Option<Field> {
     // Strip prefixes and suffixes from a column's name only to match a time, state or digest field.
     // Otherwise the column `user_date` would be read as `user`.
     let allows_affixes = |field: &Field| {
-        let is_validity = field.is_state() && *field != Field::Type;
-        is_validity || matches!(field, Field::ExpiresAt | Field::IssuedAt | Field::Digest)
+        let describes_validity = field.is_state() && *field != Field::Type;
+        describes_validity || matches!(field, Field::ExpiresAt | Field::IssuedAt | Field::Digest)
     };
     let name_variants: Vec<&str> = ([without_unit].into_iter().chain(stems))
         .flat_map(|stem| NAME_PREFIXES.iter().filter_map(|prefix| stem.strip_prefix(prefix)))

@@ -41,15 +41,17 @@ pub struct ImportReport {
     /// The number of rows that the file marks as revoked or expired. If an earlier import stored
     /// the token of such a row, this import must revoke it.
     pub revocation_candidates: usize,
+    /// The number of rows that were skipped because the file shows their token as revoked or used.
     revoked_count: usize,
     pub imported: usize,
-    existing_count: usize,
-    /// The number of tokens in `existing_count` whose families are revoked or expired in the
-    /// cluster.
-    existing_ended: usize,
+    already_imported_count: usize,
+    /// The number of tokens in `already_imported_count` whose families are revoked or expired.
+    already_imported_inactive_count: usize,
     expired_count: usize,
     no_refresh_token: usize,
     duplicate_count: usize,
+    /// The number of tokens that were skipped because a later revocation in the cluster covers
+    /// them.
     logged_out: usize,
     /// The number of previously imported tokens that this import has revoked.
     newly_revoked: usize,
@@ -59,10 +61,11 @@ pub struct ImportReport {
     /// Whether a token's expiry in the file becomes the expiry of its whole family, which happens
     /// without `--idle`.
     pub expiry_limits_family: bool,
+    /// The number of rows with an error, including those that the cluster refused.
     pub invalid: usize,
-    problems: Vec<RowError>,
+    row_errors: Vec<RowError>,
     counts_by_reason: BTreeMap<String, usize>,
-    first_rows: Vec<Printout>,
+    preview_rows: Vec<Printout>,
     /// Whether any active token has a client id that is not just a number.
     has_named_client: bool,
     /// Whether any active token has no issue time.
@@ -77,8 +80,8 @@ impl ImportReport {
         if matches!(content, Ok(RowContent::Skipped(_, Some(_)))) {
             self.revocation_candidates += 1;
         }
-        if self.first_rows.len() < PREVIEW_ROWS {
-            self.first_rows.push(preview_row(line, content.as_ref().ok().copied()));
+        if self.preview_rows.len() < PREVIEW_ROWS {
+            self.preview_rows.push(preview_row(line, content.as_ref().ok().copied()));
         }
 
         match content {
@@ -92,7 +95,7 @@ impl ImportReport {
             Ok(RowContent::Skipped(SkipReason::Revoked, _)) => self.revoked_count += 1,
             Ok(RowContent::Skipped(SkipReason::NoRefreshToken, _)) => self.no_refresh_token += 1,
             Ok(RowContent::Skipped(SkipReason::Repeated, _)) => self.duplicate_count += 1,
-            Err(reason) => self.add_problem(line, reason),
+            Err(reason) => self.add_row_error(line, reason),
         }
     }
 
@@ -101,31 +104,31 @@ impl ImportReport {
         match outcome {
             TokenOutcome::Imported => self.imported += 1,
             TokenOutcome::AlreadyImported { has_ended } => {
-                self.existing_count += 1;
-                self.existing_ended += usize::from(has_ended);
+                self.already_imported_count += 1;
+                self.already_imported_inactive_count += usize::from(has_ended);
             }
             TokenOutcome::Expired => self.expired_count += 1,
             TokenOutcome::LoggedOut => self.logged_out += 1,
-            TokenOutcome::Ended => self.newly_revoked += 1,
-            TokenOutcome::Refused(reason) => self.add_problem(line, reason),
+            TokenOutcome::NewlyRevoked => self.newly_revoked += 1,
+            TokenOutcome::Refused(reason) => self.add_row_error(line, reason),
         }
     }
 
-    fn add_problem(&mut self, line: usize, reason: String) {
+    fn add_row_error(&mut self, line: usize, reason: String) {
         self.invalid += 1;
         if self.counts_by_reason.len() < REASONS_MAX || self.counts_by_reason.contains_key(&reason)
         {
             *self.counts_by_reason.entry(reason.clone()).or_default() += 1;
         }
-        if self.problems.len() < JSON_ERRORS_MAX {
-            self.problems.push(RowError { line, reason });
+        if self.row_errors.len() < JSON_ERRORS_MAX {
+            self.row_errors.push(RowError { line, reason });
         }
     }
 
     /// Returns whether no row failed, and at least one token was imported, already existed, or was
     /// revoked.
     pub fn is_success(&self) -> bool {
-        self.invalid == 0 && self.imported + self.existing_count + self.newly_revoked > 0
+        self.invalid == 0 && self.imported + self.already_imported_count + self.newly_revoked > 0
     }
 
     /// Prints the errors of individual rows to standard error, and then the report. Returns the
@@ -140,13 +143,13 @@ impl ImportReport {
         // instead.
         match outcome {
             ImportOutcome::Stopped => self.imported = self.active,
-            ImportOutcome::AlreadyImported => self.existing_count = self.active,
+            ImportOutcome::AlreadyImported => self.already_imported_count = self.active,
             ImportOutcome::Imported | ImportOutcome::DryRun => {}
         }
 
-        self.problems.sort_by_key(|problem| problem.line);
+        self.row_errors.sort_by_key(|problem| problem.line);
         if format == Format::Table {
-            for RowError { line, reason } in self.problems.iter().take(TABLE_ERRORS_MAX) {
+            for RowError { line, reason } in self.row_errors.iter().take(TABLE_ERRORS_MAX) {
                 print_stderr(&escape::line(&format!("line {line}: {reason}")));
             }
             if self.invalid > TABLE_ERRORS_MAX {
@@ -159,7 +162,7 @@ impl ImportReport {
         let mut printout = self.printout(outcome, columns);
         if outcome == ImportOutcome::DryRun {
             let headings = ["LINE", "SUBJECT", "CLIENT", "ISSUED", "EXPIRES", "IN THE FILE"];
-            let rows = Printout::with_headings(headings).parts("first_rows", self.first_rows);
+            let rows = Printout::with_headings(headings).parts("first_rows", self.preview_rows);
             if format == Format::Table && self.rows > 0 {
                 format.print(&rows.clone().note(""))?;
             }
@@ -201,12 +204,12 @@ impl ImportReport {
             ImportOutcome::Imported if !self.is_success() => {
                 ("NONE_ACTIVE", nothing_imported("the file contains no active refresh token"))
             }
-            ImportOutcome::Imported if self.existing_ended > 0 => (
+            ImportOutcome::Imported if self.already_imported_inactive_count > 0 => (
                 "IMPORTED",
                 format!(
                     "{imported} of {rows} rows were imported. {} were there before and have ended \
                      in Jeton, so they stay ended.",
-                    self.existing_ended
+                    self.already_imported_inactive_count
                 ),
             ),
             ImportOutcome::Imported => {
@@ -217,9 +220,10 @@ impl ImportReport {
 
     fn printout(&self, outcome: ImportOutcome, columns: &Columns) -> Printout {
         let is_dry_run = matches!(outcome, ImportOutcome::DryRun | ImportOutcome::Stopped);
+        // Each entry is a JSON name, a table label and a count.
         let counts = [
             ("imported", if is_dry_run { "would be imported" } else { "imported" }, self.imported),
-            ("there_before", "there before", self.existing_count),
+            ("there_before", "there before", self.already_imported_count),
             ("expired", "expired", self.expired_count),
             ("revoked", "revoked or spent", self.revoked_count),
             ("logged_out", "logged out since", self.logged_out),
@@ -228,16 +232,17 @@ impl ImportReport {
         ];
 
         let (result, mut last_line) = self.summarize(outcome);
-        let ended = self.newly_revoked;
-        if ended > 0 {
+        let revoked = self.newly_revoked;
+        if revoked > 0 {
             let verb = if is_dry_run { "would be" } else { "are now" };
             last_line += &format!(
-                " {ended} imported tokens {verb} revoked, since the file shows them as ended."
+                " {revoked} imported tokens {verb} revoked, since the file shows them as ended."
             );
         }
 
         let mut printout = Printout::result(result);
         for (name, label, count) in counts {
+            // JSON reports the count of a dry run as `would_import` instead.
             let json_count = if name == "imported" && is_dry_run { 0 } else { count };
             printout = printout.row(label, count.to_string()).json(name, json_count);
         }
@@ -251,11 +256,11 @@ impl ImportReport {
             .notes(self.notes(is_dry_run, columns))
             .note(last_line)
             .json_if("would_import", is_dry_run.then_some(self.imported))
-            .json("there_ended", self.existing_ended)
+            .json("there_ended", self.already_imported_inactive_count)
             .json("ended", self.newly_revoked)
             .json("repeated", self.duplicate_count)
             .json("shortened", self.shortened)
-            .json("problems", self.problems.iter().map(format_row_error).collect::<Json>())
+            .json("problems", self.row_errors.iter().map(format_row_error).collect::<Json>())
             .json("columns", meanings.collect::<serde_json::Value>())
             .json("not_taken", columns.unused.iter().cloned().collect::<Vec<_>>())
     }
@@ -327,6 +332,7 @@ impl ImportReport {
 
         for (name, _) in columns.fields.iter().filter(|(_, field)| **field == Field::Client) {
             let name = normalize(name);
+            // These columns are usually foreign keys, and not OAuth client ids.
             let has_numeric_client_ids = name == "applicationid" && !self.has_named_client;
             add_note_if(
                 self.active > 0 && (has_numeric_client_ids || name == "registeredclientid"),

@@ -19,7 +19,8 @@ pub struct Row {
     /// Pairs of column name and value. A null value is an empty string. Nested JSON members have
     /// names like `user.id`.
     pub cells: Vec<(Arc<str>, String)>,
-    /// Whether the file ends within the row's last cell, which may therefore be truncated.
+    /// Whether the row's last cell is empty and no line break follows it. The file may then have
+    /// been cut off just before the cell's value.
     pub may_be_truncated: bool,
 }
 
@@ -38,7 +39,7 @@ enum FileFormat {
         /// The number of elements read so far. Errors use it in place of a line number.
         index: usize,
         /// Whether the reader is outside an array: before a `[`, or after a `]`.
-        is_closed: bool,
+        is_outside_array: bool,
     },
     Csv {
         separator: char,
@@ -50,7 +51,7 @@ enum FileFormat {
 /// only that row, and the outer error means that the rest of the file can't be read.
 pub struct Rows<R> {
     lines: LineReader<R>,
-    layout: FileFormat,
+    file_format: FileFormat,
 }
 
 impl<R: BufRead> Rows<R> {
@@ -62,11 +63,11 @@ impl<R: BufRead> Rows<R> {
         // Find the first byte that isn't whitespace, without consuming any input: a leading tab may
         // be a column separator in a CSV header.
         let first_bytes = lines.buffered()?.trim_ascii_start();
-        let layout = match first_bytes.first() {
+        let file_format = match first_bytes.first() {
             None => FileFormat::JsonLines,
             Some(b'{') if is_json_lines(first_bytes) => FileFormat::JsonLines,
             Some(b'{') => FileFormat::JsonObjects,
-            Some(b'[') => FileFormat::JsonArray { index: 0, is_closed: true },
+            Some(b'[') => FileFormat::JsonArray { index: 0, is_outside_array: true },
             Some(_) => {
                 let (separator, names) = csv::find_header(&mut lines, is_header)?.ok_or(
                     "no line names a column \"token\" (or \"digest\"): a CSV file needs a header \
@@ -76,25 +77,26 @@ impl<R: BufRead> Rows<R> {
                 FileFormat::Csv { separator, names: names.into_iter().map(Arc::from).collect() }
             }
         };
-        Ok(Self { lines, layout })
+        Ok(Self { lines, file_format })
     }
 
     fn next_row(&mut self) -> Result<Option<Result<Row, RowError>>, String> {
         let lines = &mut self.lines;
-        match &mut self.layout {
+        match &mut self.file_format {
             FileFormat::JsonLines => {
+                // Skip blank lines.
                 lines.skip(b"")?;
                 let line = lines.number;
                 Ok(lines.next_line()?.map(|text| parse_json_line(line, &text)))
             }
             FileFormat::JsonObjects if lines.skip(b",")?.is_none() => Ok(None),
             FileFormat::JsonObjects => next_object(lines, lines.number, "JSON"),
-            FileFormat::JsonArray { index, is_closed } => loop {
+            FileFormat::JsonArray { index, is_outside_array } => loop {
                 match lines.skip(b",")? {
-                    None if *is_closed => return Ok(None),
+                    None if *is_outside_array => return Ok(None),
                     // Enter or leave an array. A file may contain several arrays.
-                    Some(b'[') if *is_closed => *is_closed = false,
-                    Some(b']') if !*is_closed => *is_closed = true,
+                    Some(b'[') if *is_outside_array => *is_outside_array = false,
+                    Some(b']') if !*is_outside_array => *is_outside_array = true,
                     _ => {
                         *index += 1;
                         return next_object(lines, *index, "a JSON array of objects");
@@ -149,6 +151,8 @@ fn parse_json_line(line: usize, text: &str) -> Result<Row, RowError> {
     Err(RowError { line, reason })
 }
 
+/// Parses the next JSON object as the row numbered `line`. A syntax error aborts the file, because
+/// the start of the next object is then unknown. `expected` names the format in errors.
 fn next_object(
     lines: &mut LineReader<impl BufRead>,
     line: usize,
@@ -205,17 +209,19 @@ impl JsonMembers {
     }
 }
 
+/// Appends a JSON member to `cells`, with one cell for each nested member. For example, `"user":
+/// {"id": 7}` becomes the cell `user.id` with the value `7`.
 fn flatten(name: &str, value: Value, cells: &mut Vec<(Arc<str>, String)>) {
     match value {
         Value::Object(members) => {
-            for (inner, value) in members {
+            for (member_name, value) in members {
                 match name {
                     // MongoDB wraps dates and ids: {"$date": …}.
-                    _ if inner.starts_with('$') => flatten(name, value, cells),
+                    _ if member_name.starts_with('$') => flatten(name, value, cells),
                     // Django's `dumpdata` nests a row's columns under `fields`.
-                    "fields" => flatten(&inner, value, cells),
-                    "attributes" => flatten(&format!("attribute.{inner}"), value, cells),
-                    _ => flatten(&format!("{name}.{inner}"), value, cells),
+                    "fields" => flatten(&member_name, value, cells),
+                    "attributes" => flatten(&format!("attribute.{member_name}"), value, cells),
+                    _ => flatten(&format!("{name}.{member_name}"), value, cells),
                 }
             }
         }

@@ -34,6 +34,7 @@ impl ExportReader {
         if path == Path::new("-") {
             return Self::from_reader(spool(io::stdin())?);
         }
+        // This guard logs a warning if the file blocks for long, as a named pipe can.
         let _wait = Wait::for_file(path);
         let file = std::fs::OpenOptions::new().read(true).open(path)?;
         Self::from_reader(if file.metadata()?.is_file() { Box::new(file) } else { spool(file)? })
@@ -49,6 +50,7 @@ impl ExportReader {
         let binary_error =
             |description: &str| Err(io::Error::other(format!("it is {description}")));
         let (start_offset, decode_unit): (_, Option<Utf16UnitDecoder>) = match first_bytes[..] {
+            // The magic numbers of gzip and zip.
             [0x1f, 0x8b, ..] => {
                 return binary_error("compressed: unpack it, or pipe it through zcat");
             }
@@ -79,6 +81,7 @@ impl ExportReader {
     }
 }
 
+/// Copies a stream that can be read only once, such as a pipe, into a seekable buffer.
 fn spool(mut reader: impl Read) -> io::Result<Box<dyn SeekableText>> {
     let mut spool_file = SpooledTempFile::new(MEMORY_BYTES_MAX);
     io::copy(&mut reader, &mut spool_file)?;

@@ -21,6 +21,7 @@ pub enum TokenOutcome {
     Imported,
     /// The token was imported earlier.
     AlreadyImported {
+        /// Whether its family has since been revoked or has expired.
         has_ended: bool,
     },
     /// The token expired during the import.
@@ -28,8 +29,10 @@ pub enum TokenOutcome {
     /// The token is not imported, because a revocation in the cluster covers the token, and
     /// happened after the token was issued.
     LoggedOut,
-    /// The token was imported earlier, and is now revoked because the file marks it as ended.
-    Ended,
+    /// The token was imported earlier, and is now revoked because the file marks it as revoked or
+    /// expired.
+    NewlyRevoked,
+    /// The token can't be imported, for the given reason.
     Refused(String),
 }
 
@@ -49,7 +52,8 @@ pub struct TokenImporter {
 }
 
 impl TokenImporter {
-    /// Imports or revokes a row's token. Returns the row's line number and the outcome.
+    /// Imports or revokes a row's token. Returns the row's line number and the outcome, which is
+    /// `None` if there was nothing to do.
     pub async fn send_row(
         self: Arc<Self>,
         row: anyhow::Result<(usize, RowContent)>,
@@ -64,6 +68,8 @@ impl TokenImporter {
     }
 
     async fn import(&self, entry: &TokenEntry) -> anyhow::Result<TokenOutcome> {
+        // A refusal concerns only this token, and becomes its outcome. Other failures, such as a
+        // timeout, abort the import.
         match self.try_import(entry).await {
             Ok(outcome) => Ok(outcome),
             Err(Error::Refused(Refusal::AlreadyExists | Refusal::DigestInUse)) => {
@@ -113,10 +119,10 @@ impl TokenImporter {
 
         // The request takes a lifetime instead of an expiry time, so subtract the cluster's current
         // time from the expiry.
-        if let Some(end) = entry.expires_at {
+        if let Some(expiry) = entry.expires_at {
             let (cluster_time, read_at) = self.clock;
             let remaining =
-                Duration::from_millis(end.since(cluster_time).0).saturating_sub(read_at.elapsed());
+                Duration::from_millis(expiry.since(cluster_time).0).saturating_sub(read_at.elapsed());
             if remaining.as_millis() == 0 {
                 return Ok(TokenOutcome::Expired);
             }
@@ -172,6 +178,7 @@ impl TokenImporter {
 
         // With `--idle`, each refresh starts a new lifetime. So once the family has been refreshed
         // in Jeton, the expiry in the file no longer applies.
+        // A family's generation counts its refreshes.
         let is_renewed = self.idle.is_some() && family.generation.0 > 0;
         let is_expiry_outdated = skip_reason == SkipReason::Expired && is_renewed;
         if has_ended(&family) || is_expiry_outdated {
@@ -184,7 +191,7 @@ impl TokenImporter {
                 self.tenant.revoke_family(self.family_id(digest), reason, self.timeout);
             revocation.await.map_err(with_resume_hint)?;
         }
-        Ok(Some(TokenOutcome::Ended))
+        Ok(Some(TokenOutcome::NewlyRevoked))
     }
 
     /// Returns the outcome for a token that was imported before, or `None` if it wasn't. Refuses

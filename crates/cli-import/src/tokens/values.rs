@@ -16,10 +16,16 @@ use jeton_cli_base::input::secret_args::bare_token;
 const TRUE_WORDS: &str = "true t yes y on 1 -1 1.0 \u{1} 0x01 b'1' wahr vrai verdadero vero waar";
 const FALSE_WORDS: &str = "false f no n off 0 0.0 \0 \\0 0x00 b'0' falsch faux falso onwaar";
 const ACTIVE_WORDS: &str = "active valid enabled ok live alive current issued approved unused";
+/// Status words that count as revoked.
 const ENDED_WORDS: &str = "revoked deleted removed disabled blocked blacklisted invalid \
     invalidated inactive deactivated canceled cancelled terminated ended loggedout compromised \
     rejected used consumed spent redeemed rotated replaced superseded suspended locked archived \
     logout retired denied";
+/// The start of a value that Rails' Active Record has encrypted.
+const RAILS_CIPHERTEXT_PREFIX: &str = "{\"p\":";
+/// The start of a value that Laravel has encrypted: `{"iv":` in base64.
+const LARAVEL_CIPHERTEXT_PREFIX: &str = "eyJpdiI6";
+
 /// Prefixes of salted hashes, which only the originating framework can verify.
 const SALTED_HASH_PREFIXES: [&str; 7] =
     ["$2a$", "$2b$", "$2y$", "$argon2", "$scrypt", "$pbkdf2", "pbkdf2_"];
@@ -28,7 +34,7 @@ const SALTED_HASH_PREFIXES: [&str; 7] =
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SkipReason {
     Expired,
-    /// The token was revoked or spent.
+    /// The token was revoked, or already used for a refresh.
     Revoked,
     /// The row is about another kind of token, or its grant has no refresh token.
     NoRefreshToken,
@@ -111,6 +117,7 @@ pub fn decode_blob(text: &str, allows_bare_hex: bool) -> Cow<'_, str> {
     let digits_after_prefix =
         ["\\x", "\\\\x", "0x"].into_iter().find_map(|prefix| text.strip_prefix(prefix));
 
+    // MySQL writes a blob in JSON as `base64:typeN:DATA`.
     let base64 = text.strip_prefix("base64:type").and_then(|rest| rest.split_once(':'));
     let bytes = if let Some((_, encoded)) = base64 {
         decode_base64(encoded)
@@ -145,7 +152,7 @@ pub fn digest_token(token: &str) -> Result<OpaqueDigest, String> {
         "binary data, perhaps encrypted"
     } else if is_wrapped(token) {
         "wrapped in the exporting program's syntax, as in b'…'"
-    } else if token.starts_with("{\"p\":") || token.starts_with("eyJpdiI6") {
+    } else if token.starts_with(RAILS_CIPHERTEXT_PREFIX) || token.starts_with(LARAVEL_CIPHERTEXT_PREFIX) {
         "encrypted by Rails or Laravel"
     } else {
         let token = OpaqueToken::new(token).map_err(|error| error.to_string())?;
@@ -195,11 +202,11 @@ fn decode_base64(text: &str) -> Option<Vec<u8>> {
 
 /// Returns whether an id was mangled into a float, such as `7.0` or `1.23457E+15`.
 pub fn is_mangled_number(text: &str) -> bool {
-    let Some((number, power)) = text.split_once(['E', 'e']) else {
+    let Some((number, exponent)) = text.split_once(['E', 'e']) else {
         return text.strip_suffix(".0").is_some_and(is_digits);
     };
     let (whole, fraction) = number.split_once(['.', ',']).unwrap_or((number, "0"));
-    power.strip_prefix('+').is_some_and(is_digits) && is_digits(whole) && is_digits(fraction)
+    exponent.strip_prefix('+').is_some_and(is_digits) && is_digits(whole) && is_digits(fraction)
 }
 
 #[cfg(test)]

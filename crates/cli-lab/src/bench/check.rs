@@ -29,8 +29,8 @@ use jeton_cli_base::output::{Format, Printout, print_stderr};
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The number of concurrent requests while the benchmark writes its revocations.
 const CONCURRENCY: usize = 1_024;
-/// Every n-th revocation in the benchmark is a cutoff of a subject, where n is this constant. Each
-/// other revocation revokes one access token.
+/// One in this many revocations is a cutoff of a subject. Each other revocation revokes one access
+/// token.
 const ENTRIES_PER_CUTOFF: usize = 4;
 /// The number of checks between two readings of the clock. It is large, so that reading the clock
 /// doesn't distort the result.
@@ -58,10 +58,10 @@ pub async fn run(args: CheckArgs, format: Format) -> Result<Exit> {
     let tenant = client.tenant(TENANT)?;
 
     let started_at = Instant::now();
-    revoke(&tenant, args.entries as usize).await?;
+    write_revocations(&tenant, args.entries as usize).await?;
     let seconds = started_at.elapsed().as_secs_f64();
     print_stderr(&format!("{} revocations in {seconds:.1} s", args.entries));
-    // Write one final revocation as a marker. Once the view has reached its position, the view
+    // Write one final revocation as a marker. Once the view has reached its log position, the view
     // contains all earlier revocations.
     let last_position = tenant.revoke_where(Cut::of_subject("last"), STEP_TIMEOUT).await?;
 
@@ -71,6 +71,7 @@ pub async fn run(args: CheckArgs, format: Format) -> Result<Exit> {
     // Tolerate a long lag, so that checks on a busy machine don't fail because the view is stale.
     let options = ViewOptions { max_staleness: STEP_TIMEOUT, ..ViewOptions::default() };
     let view = tenant.view(options)?;
+    // Wait until the view has caught up with the marker.
     view.fresh(last_position, SNAPSHOT_TIMEOUT).await?;
     let load_time = started_at.elapsed();
 
@@ -87,11 +88,11 @@ pub async fn run(args: CheckArgs, format: Format) -> Result<Exit> {
         duration: Duration::from_secs(args.seconds),
         last_position,
     };
-    let bytes = bench.view.bytes();
+    let table_bytes = bench.view.bytes();
     let times = bench.measure().await?;
     cluster.stop_all(Duration::from_secs(20)).await?;
 
-    format.print(&printout(&times, entry_count, bytes, memory_growth, load_time))?;
+    format.print(&printout(&times, entry_count, table_bytes, memory_growth, load_time))?;
     Ok(Exit::Ok)
 }
 
@@ -146,7 +147,7 @@ fn printout(
     printout.json("one_look_per_hash_map", rounded(times.single_lookup_ns / times.hash_map_ns))
 }
 
-async fn revoke(tenant: &Tenant, entries: usize) -> Result<()> {
+async fn write_revocations(tenant: &Tenant, entries: usize) -> Result<()> {
     let revocations = (0..entries).map(|number| async move {
         if number % ENTRIES_PER_CUTOFF == 0 {
             let cut = Cut::of_subject(format!("user-{number}"));
@@ -177,6 +178,8 @@ struct PreparedClaims {
 
 impl PreparedClaims {
     fn new(entries: usize) -> Self {
+        // Skip the numbers that were used for cutoffs. For each remaining number, only the `jti`
+        // from `jti_for_number` is revoked, and the subject is not.
         let revoked_numbers: Vec<_> =
             spread(entries).filter(|number| number % ENTRIES_PER_CUTOFF != 0).collect();
         let with_prefix = |prefix: &str| -> Vec<_> {
@@ -195,8 +198,8 @@ struct Bench {
     view: RevocationView,
     prepared_claims: PreparedClaims,
     duration: Duration,
-    /// The position of the benchmark's last revocation. The checked tokens claim this position, so
-    /// that they are not older than any cutoff, and no cutoff revokes them.
+    /// The log position of the benchmark's last revocation. The checked tokens claim this position,
+    /// so that they are not older than any cutoff, and no cutoff revokes them.
     last_position: Position,
 }
 

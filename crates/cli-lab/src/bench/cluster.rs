@@ -22,7 +22,8 @@ use jeton_cli_base::input::flags::Connection;
 use jeton_cli_base::output::Format;
 use jeton_cli_base::output::exit::{Exit, UsageError};
 
-/// The tenant of the benchmark. All its logins are revoked at the end, so nobody else may use it.
+/// The tenant of the benchmark. All its token families are revoked at the end, so nobody else may
+/// use it.
 const TENANT: &str = "jeton-bench";
 /// How long the load runs before each measurement.
 const WARMUP: Duration = Duration::from_secs(1);
@@ -33,7 +34,8 @@ pub struct ClusterArgs {
     /// How to reach the cluster.
     #[command(flatten)]
     pub connection: Connection,
-    /// Rotations per second, at even intervals. Several numbers make several steps of one run.
+    /// Rotations per second, at even intervals. With several numbers, each is measured in a step of
+    /// its own.
     #[arg(long, value_name = "PER_SECOND,…", value_delimiter = ',', default_value = "100,500")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub rate: Vec<u32>,
@@ -78,6 +80,7 @@ impl Nodes for RemoteNodes {
         Ok(self.0.clone())
     }
 
+    /// Remote processes can't be inspected, so the meter reads the CPU time from their status.
     fn cpu_time(&self) -> Option<Duration> {
         None
     }
@@ -133,6 +136,7 @@ pub async fn run(args: ClusterArgs, format: Format) -> Result<Exit> {
     .print(format, None)
 }
 
+/// Returns the tenant setting that disables the rate limit for rotations: 0 means unlimited.
 fn no_rotation_limit() -> SettingsChange {
     SettingsChange::new().rotations_per_s(0)
 }

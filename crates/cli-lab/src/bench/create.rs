@@ -1,6 +1,8 @@
-//! `jeton bench create`: creates families in a closed loop until there are as many as requested.
+//! `jeton bench create`: creates the requested number of token families. Each caller sends its next
+//! request as soon as it has a response.
 //!
-//! Reports the throughput separately for the first and the last tenth of the families.
+//! Reports the throughput separately for the first and the last tenth of the families, to show
+//! whether creation slows down as the store grows.
 
 use anyhow::Result;
 use clap::Args;
@@ -52,6 +54,7 @@ pub async fn run(args: CreateArgs, format: Format) -> Result<Exit> {
 
     let (first_tenth_rate, last_tenth_rate) = fill_result.first_and_last_tenth_per_s();
     let measurement = Measurement { latencies: fill_result.latencies()?, usage };
+    // Nothing was rotated, so this checks that every family exists and is active.
     rotate::verify_generations(&tenants, Family::from_fill(fill_result), None).await?;
     footprint.record_end(&cluster, args.families as usize)?;
     let durability = args.nodes.durability(&cluster);

@@ -40,7 +40,8 @@ pub fn default_family(number: u32) -> NewFamily {
 }
 
 /// Creates `family_count` families with `caller_count` concurrent callers. Stops early at
-/// `deadline`.
+/// `deadline`. `tenants` are handles to one tenant over separate connections, and are used
+/// round-robin.
 pub async fn create_families(
     tenants: &[Tenant],
     family_count: u32,
@@ -96,15 +97,15 @@ impl FillResult {
 
 /// Returns two rates in responses per second: for the first 10 % of the responses, and for the last
 /// 10 %.
-fn first_and_last_tenth_rates(mut completions: Vec<Duration>) -> (f64, f64) {
-    completions.sort_unstable();
-    let tenth_of_count = completions.len().div_ceil(10);
+fn first_and_last_tenth_rates(mut completion_times: Vec<Duration>) -> (f64, f64) {
+    completion_times.sort_unstable();
+    let tenth_of_count = completion_times.len().div_ceil(10);
     // Returns the time at which `count` responses had arrived.
     let time_after = |count: usize| match count {
         0 => Duration::ZERO,
-        count => completions[count - 1],
+        count => completion_times[count - 1],
     };
-    let total_count = completions.len();
+    let total_count = completion_times.len();
     let first_tenth_time = time_after(tenth_of_count);
     let last_tenth_time = time_after(total_count) - time_after(total_count - tenth_of_count);
 
@@ -122,12 +123,12 @@ mod tests {
     fn throughput_is_reported_for_the_start_and_end_of_family_creation() {
         // 50 responses arrive at ten per second, and then 50 at one per second. Reverse them,
         // because the input need not be sorted.
-        let mut completions: Vec<_> =
+        let mut completion_times: Vec<_> =
             (1..=50).map(|tenth| Duration::from_millis(tenth * 100)).collect();
-        completions.extend((1..=50).map(|second| Duration::from_secs(5 + second)));
-        completions.reverse();
+        completion_times.extend((1..=50).map(|second| Duration::from_secs(5 + second)));
+        completion_times.reverse();
 
-        assert_eq!(first_and_last_tenth_rates(completions), (10.0, 1.0));
+        assert_eq!(first_and_last_tenth_rates(completion_times), (10.0, 1.0));
         assert_eq!(first_and_last_tenth_rates(vec![Duration::from_secs(2)]), (0.5, 0.5));
         assert_eq!(first_and_last_tenth_rates(Vec::new()), (0.0, 0.0));
     }

@@ -4,7 +4,8 @@
 //!
 //! The callers rotate families at a steady rate, from 127.0.0.1. The flood comes from 127.0.0.2, so
 //! that nodes treat it as another caller, and has a thread of its own. It keeps the configured
-//! number of operations in flight, and retries refused operations without backoff.
+//! number of operations in flight, and replaces a refused operation with a new one at once, without
+//! backoff.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -29,7 +30,7 @@ use tonic::transport::Endpoint;
 use super::nodes::{self, NodesArgs, TENANT};
 use super::operations::Caller;
 use super::operations::rotate::{self, Family};
-use super::report::{as_f64, rounded_ratio};
+use super::report::{SIGNIFICANT_DIGITS, as_f64, rounded_ratio};
 use super::{fill, load};
 use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::numbers::format_latency;
@@ -65,7 +66,7 @@ pub struct FloodArgs {
     /// Flood with reads instead of writes.
     #[arg(long)]
     pub reads: bool,
-    /// How often the flood runs.
+    /// Number of rounds. Each measures once without the flood, and once with it.
     #[arg(long, value_name = "COUNT", default_value_t = 2)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub turns: u32,
@@ -121,8 +122,8 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
     .await?;
 
     let mut families = Family::from_fill(fill_result);
-    let mut baseline_latencies = Histogram::new(3)?;
-    let mut flood_latencies = Histogram::new(3)?;
+    let mut baseline_latencies = Histogram::new(SIGNIFICANT_DIGITS)?;
+    let mut flood_latencies = Histogram::new(SIGNIFICANT_DIGITS)?;
     let mut flood_totals = FloodTotals::default();
 
     // Alternate between measuring with and without the flood, so that other load on the machine
@@ -290,6 +291,7 @@ fn next_operation(shared: &FloodState, reads: bool) -> v1::Operation {
         Request::PutRecord(v1::PutRecordRequest {
             tenant,
             kind,
+            // The request id, by which the cluster recognises a retry.
             request: Some(v1::RequestName { id: key.clone(), age_ms: 0 }),
             key,
             value: vec![7; VALUE_BYTES].into(),

@@ -36,17 +36,17 @@ impl Footprint {
     }
 
     /// Records memory and disk space at the end of the run.
-    pub fn record_end(&mut self, cluster: &Cluster, families: usize) -> Result<()> {
-        self.set_final_usage(memory_per_node(cluster), cluster.disk_bytes()?, families);
+    pub fn record_end(&mut self, cluster: &Cluster, family_count: usize) -> Result<()> {
+        self.set_final_usage(memory_per_node(cluster), cluster.disk_bytes()?, family_count);
         Ok(())
     }
 
-    fn set_final_usage(&mut self, memory: Vec<Option<u64>>, disk: Vec<u64>, families: usize) {
-        let per_family = |bytes: u64| rounded_ratio(as_f64(bytes), as_f64(families as u64)).round();
+    fn set_final_usage(&mut self, memory: Vec<Option<u64>>, disk: Vec<u64>, family_count: usize) {
+        let per_family = |bytes: u64| rounded_ratio(as_f64(bytes), as_f64(family_count as u64)).round();
         let mut growth_per_node = Vec::new();
-        for (end, empty) in memory.iter().zip(&self.memory_empty_bytes) {
-            if let (Some(end), Some(empty)) = (end, empty) {
-                growth_per_node.push(end.saturating_sub(*empty));
+        for (end_bytes, empty) in memory.iter().zip(&self.memory_empty_bytes) {
+            if let (Some(end_bytes), Some(empty)) = (end_bytes, empty) {
+                growth_per_node.push(end_bytes.saturating_sub(*empty));
             }
         }
         self.memory_bytes_per_family = growth_per_node.into_iter().max().map(per_family);
@@ -96,11 +96,11 @@ fn memory_per_node(cluster: &Cluster) -> Vec<Option<u64>> {
     cluster.memory().into_iter().map(|memory| Some(memory?.now_bytes)).collect()
 }
 
-fn format_mebibytes(nodes: &[Option<u64>]) -> String {
+fn format_mebibytes(bytes_per_node: &[Option<u64>]) -> String {
     let format_node = |bytes: &Option<u64>| {
         or_dash(bytes.map(|bytes| format!("{:.0}", as_f64(bytes) / as_f64(1 << 20))))
     };
-    nodes.iter().map(format_node).collect::<Vec<_>>().join(", ") + " MiB"
+    bytes_per_node.iter().map(format_node).collect::<Vec<_>>().join(", ") + " MiB"
 }
 
 #[cfg(test)]

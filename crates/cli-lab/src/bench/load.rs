@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::meter::{Nodes, ResourceUsage, UsageMeter};
-use super::report::{as_f64, micros};
+use super::report::{SIGNIFICANT_DIGITS, as_f64, micros};
 use jeton_cli_base::runtime::progress::with_timer_bar;
 
 /// The requests that one caller of a benchmark sends, one after another.
@@ -64,8 +64,8 @@ impl<W: Workload> LoadGenerator<W> {
         let started_at = Instant::now();
 
         let mut tasks = JoinSet::new();
-        for (number, work) in callers.into_iter().enumerate() {
-            let schedule = rate.map(|rate| Schedule::new(number, count, rate, started_at));
+        for (caller_index, work) in callers.into_iter().enumerate() {
+            let schedule = rate.map(|rate| Schedule::new(caller_index, count, rate, started_at));
             tasks.spawn(run_caller(work, schedule, stage.subscribe()));
         }
         Self { callers: tasks, stage }
@@ -102,7 +102,7 @@ impl<W: Workload> LoadGenerator<W> {
         self.stage.send_replace(Stage::Stopped);
 
         let mut callers = Vec::new();
-        let mut latencies = Histogram::new(3)?;
+        let mut latencies = Histogram::new(SIGNIFICANT_DIGITS)?;
         while let Some(caller) = self.callers.join_next().await {
             let caller = caller.context("a caller panicked")??;
             for latency in caller.latencies {
@@ -139,7 +139,8 @@ async fn run_caller<W: Workload>(
 }
 
 /// A caller's fixed send schedule, independent of response times. The callers' schedules are evenly
-/// staggered.
+/// staggered. For example, with 4 callers at 100 requests per second, each sends every 40 ms, and
+/// they start at 0, 10, 20 and 30 ms.
 #[derive(Debug)]
 struct Schedule {
     next_due: Instant,
@@ -147,13 +148,13 @@ struct Schedule {
 }
 
 impl Schedule {
-    /// Creates the schedule for the caller with index `number`, out of `callers` callers that
+    /// Creates the schedule for the caller with index `caller_index`, out of `callers` callers that
     /// together send `rate` requests per second.
-    fn new(number: usize, callers: usize, rate: u32, started_at: Instant) -> Self {
+    fn new(caller_index: usize, callers: usize, rate: u32, started_at: Instant) -> Self {
         let time_for_requests =
             |count: usize| Duration::from_secs_f64(as_f64(count as u64) / f64::from(rate));
         Self {
-            next_due: started_at + time_for_requests(number),
+            next_due: started_at + time_for_requests(caller_index),
             interval: time_for_requests(callers),
         }
     }

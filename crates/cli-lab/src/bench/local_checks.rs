@@ -1,5 +1,6 @@
 //! `jeton bench local-checks`: compares the latency of calls at every node with local checks on and
-//! off. With local checks, a node serves checks from its own state without contacting the leader.
+//! off. With local checks, a node answers whether a token or session is active from its own state
+//! without contacting the leader.
 
 mod calls;
 
@@ -40,11 +41,11 @@ pub struct LocalChecksArgs {
     #[arg(long, value_name = "PER_SECOND")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub rate: Option<u32>,
-    /// How long the checks of one turn take, in seconds.
+    /// How long checks are measured in each round and setting, in seconds.
     #[arg(long, value_name = "SECONDS", default_value_t = 4)]
     #[arg(value_parser = clap::value_parser!(u64).range(2..=60))]
     pub seconds: u64,
-    /// How often each setting is measured.
+    /// Number of rounds. Each measures once without local checks, and once with them.
     #[arg(long, value_name = "COUNT", default_value_t = 3)]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=99))]
     pub turns: u8,
@@ -88,6 +89,7 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
         }
     }
 
+    // The last round has left local checks on, which the partition measurement below relies on.
     let mut printout = latency_table(latencies, tenants.len())
         .json("leader_node", leader + 1)
         .note(format!("\nMedians and 99th percentiles in ms; node {} leads.", leader + 1));
@@ -109,7 +111,7 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
 async fn start(args: &LocalChecksArgs) -> Result<(Cluster, usize)> {
     let mut cluster = args.nodes.start_with_latency(args.round_trips.clone()).await?;
     let leader =
-        args.round_trips.as_ref().map_or(0, |trips| best_leader_index(trips, cluster.len()));
+        args.round_trips.as_ref().map_or(0, |round_trip_times| best_leader_index(round_trip_times, cluster.len()));
     let tenants = nodes::connect_tenants(&cluster, 1, |config| config).await?;
     calls::log_in(&tenants[0]).await?;
     drop(tenants);
@@ -120,7 +122,7 @@ async fn start(args: &LocalChecksArgs) -> Result<(Cluster, usize)> {
         let learner = cluster.grow()?;
         sleep(WARMUP).await;
         let address = cluster.peer_address(learner);
-        cluster.client(leader)?.admin().add_member(&address, false, STEP_TIMEOUT).await?;
+        let as_voter = false; cluster.client(leader)?.admin().add_member(&address, as_voter, STEP_TIMEOUT).await?;
         cluster.wait_ready(STEP_TIMEOUT).await?;
     }
     Ok((cluster, leader))

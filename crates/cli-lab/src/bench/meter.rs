@@ -43,6 +43,7 @@ impl Nodes for Cluster {
     }
 
     fn cpu_time(&self) -> Option<Duration> {
+        // This calls the inherent method of `Cluster`, as does `dir` below.
         Some(self.cpu_time())
     }
 
@@ -59,7 +60,7 @@ pub struct UsageMeter {
     file_counts: Arc<Mutex<Vec<FileCounts>>>,
     /// The polling tasks, which are aborted on drop.
     _pollers: JoinSet<()>,
-    probe: StallProbe,
+    scheduling_probe: StallProbe,
     disk_probe: Option<StallProbe>,
     initial_cpu_time: Duration,
     started_at: Instant,
@@ -112,7 +113,7 @@ impl UsageMeter {
             ));
         }
 
-        let probe = StallProbe::for_machine()?;
+        let scheduling_probe = StallProbe::for_machine()?;
         let disk_probe = nodes.dir().map(StallProbe::for_disk).transpose()?;
 
         // Read the CPU time last, so that the status requests above are not part of the
@@ -126,7 +127,7 @@ impl UsageMeter {
             initial_statuses,
             file_counts,
             _pollers: pollers,
-            probe,
+            scheduling_probe,
             disk_probe,
             initial_cpu_time,
             started_at: Instant::now(),
@@ -138,7 +139,7 @@ impl UsageMeter {
         let elapsed = self.started_at.elapsed();
         // Read local nodes' CPU time first, so that it excludes the status requests below.
         let local_cpu_time = nodes.cpu_time();
-        let max_stall = self.probe.stop()?;
+        let max_stall = self.scheduling_probe.stop()?;
         let max_disk_stall = self.disk_probe.map(StallProbe::stop).transpose()?;
         let file_counts = self.file_counts.lock().clone();
 
@@ -204,6 +205,8 @@ async fn count_files(
         let Ok(status) = fetch_status(&client).await else { continue };
 
         let count = &mut counts.lock()[node];
+        // The status has the log index of the newest file of each kind, so a change means a new
+        // file.
         if status.checkpoint_index != previous.checkpoint_index {
             count.checkpoints += 1;
         }

@@ -13,7 +13,7 @@ use jeton_harness::distances::RoundTrips;
 use jeton_cli_base::input::parse::setting;
 use jeton_cli_base::output::print_stderr;
 
-/// Timeout for any step of a benchmark.
+/// Timeout for a single request or wait in a benchmark.
 pub const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for stopping the nodes, which first write their possibly large state to disk.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(120);
@@ -117,6 +117,7 @@ pub async fn connect_tenants(
     let mut tenants = Vec::new();
     for _ in 0..connections {
         let client = Client::connect(configure(cluster.config(cluster.endpoints()))).await?;
+        // Only the first client creates the tenant.
         if tenants.is_empty() {
             let no_rotation_limit = SettingsChange::new().rotations_per_s(0);
             client.admin().create_tenant(TENANT, no_rotation_limit, STEP_TIMEOUT).await?;

@@ -40,14 +40,15 @@ pub struct LoadArgs {
     /// The nodes.
     #[command(flatten)]
     pub nodes: NodesArgs,
-    /// Number of callers, each of which waits for one answer at a time. Several numbers make
-    /// several steps of one run.
+    /// Number of callers, each of which waits for one answer at a time. With several numbers, each
+    /// is measured in a step of its own.
     #[arg(long, value_name = "COUNT,…", value_delimiter = ',', default_value = "256")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub in_flight: Vec<u32>,
     /// Send this many operations per second, at even intervals, instead of each after the last
     /// answer. Latencies then count from when an operation was due, so that a pause of the nodes
-    /// affects all operations that it delays. Several numbers make several steps of one run.
+    /// affects all operations that it delays. With several numbers, each is measured in a step of
+    /// its own.
     #[arg(long, value_name = "PER_SECOND,…", value_delimiter = ',')]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     pub rate: Vec<u32>,
@@ -102,7 +103,8 @@ pub trait OperationTarget: Send + 'static {
     ) -> impl Future<Output = Result<()>> + Send;
 }
 
-/// A caller that uses its items round-robin.
+/// A simulated client with one request in flight. It runs the operation on its items (families,
+/// records or locks) round-robin, and must have at least one.
 #[derive(Debug)]
 pub struct Caller<I: OperationTarget> {
     tenant: Tenant,
@@ -179,10 +181,11 @@ impl LoadArgs {
     }
 
     /// Validates the options before the slow setup begins, and prepares the plot file, if any.
-    /// `items` is the number of items, and `flag` names the flag that sets it.
-    fn validate(&self, items: u32, flag: &str) -> Result<Option<PlotFile>> {
+    /// `item_count` is the number of families, records or locks, and `flag` names the flag that
+    /// sets it.
+    fn validate(&self, item_count: u32, flag: &str) -> Result<Option<PlotFile>> {
         self.load_steps()?;
-        if self.in_flight.iter().any(|callers| *callers > items) {
+        if self.in_flight.iter().any(|callers| *callers > item_count) {
             let problem = format!("--{flag} must be at least --in-flight: one for each caller");
             return Err(UsageError::error(problem));
         }

@@ -2,10 +2,12 @@
 //! whole set evenly.
 
 /// Returns the numbers `0..count` in a scattered order. Any contiguous part of the result is spread
-/// evenly over the whole range.
+/// evenly over the whole range. For example, `spread(10)` steps by 7, and yields 0, 7, 4, 1, 8, 5,
+/// 2, 9, 6, 3.
 pub fn spread(count: usize) -> impl Iterator<Item = usize> {
-    // Stepping by `count` times 0.618 (the golden ratio) keeps the gaps between visited numbers
-    // small. The step must be coprime with `count`, so that every number is visited.
+    // Stepping by `count` times 0.618 (the inverse of the golden ratio) keeps the gaps between
+    // visited numbers small. The step must be coprime with `count`, so that every number is
+    // visited.
     let golden_step = count * 618_034 / 1_000_000;
     let step = (golden_step.max(1)..).find(|step| are_coprime(*step, count)).unwrap_or(1);
     std::iter::successors(Some(0), move |last| Some((last + step) % count)).take(count)

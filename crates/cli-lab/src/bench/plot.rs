@@ -21,6 +21,8 @@ const HEADER_HEIGHT: f64 = 66.0;
 const PANEL_HEIGHT: f64 = 230.0;
 /// The vertical space between panels. It holds the x axis' labels and the next panel's title.
 const PANEL_GAP: f64 = 84.0;
+/// Added to a y coordinate to centre text on it, because SVG positions text by its baseline.
+const TEXT_BASELINE_OFFSET: f64 = 4.5;
 /// The minimum vertical distance between two labels.
 const LINE_HEIGHT: f64 = 17.0;
 /// The minimum distance between the centres of two x-axis labels.
@@ -36,7 +38,8 @@ text{font:13px system-ui,-apple-system,'Segoe UI',Roboto,'DejaVu Sans',sans-seri
 .grid{stroke:#2a313c}.axis{stroke:#656c76}\
 .line0{stroke:#58a6ff}.dot0{fill:#58a6ff}.line1{stroke:#f0883e}.dot1{fill:#f0883e}\
 .line2{stroke:#3fb950}.dot2{fill:#3fb950}.line3{stroke:#bc8cff}.dot3{fill:#bc8cff}}";
-const COLOURS: usize = 4;
+/// The number of `.lineN` and `.dotN` classes in `STYLE`.
+const COLOUR_COUNT: usize = 4;
 
 /// A figure with one or more charts.
 #[derive(Debug)]
@@ -152,6 +155,7 @@ impl Panel {
         let (x_values, y_values): (Vec<f64>, Vec<f64>) = points.copied().unzip();
         let x_axis = Axis::new(x_values.iter().copied(), self.x_log, left, right);
         let x_axis = x_axis.with_ticks(x_values);
+        // SVG's y coordinates grow downwards, so this axis runs from `bottom` to `top`.
         let y_axis = Axis::new(y_values.into_iter(), self.y_log, bottom, top);
 
         let title = escape_xml(&self.title);
@@ -175,7 +179,7 @@ impl Panel {
                 "<path class=\"grid\" d=\"M{left} {pixel:.1}H{right}\"/>\
                  <text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"end\">{text}</text>",
                 left - 9.0,
-                pixel + 4.5
+                pixel + TEXT_BASELINE_OFFSET
             );
         }
 
@@ -208,7 +212,7 @@ impl Panel {
             if line.points.is_empty() {
                 continue;
             }
-            let colour = colour % COLOURS;
+            let colour = colour % COLOUR_COUNT;
             let pixels = line.points.iter().map(|&(x, y)| (x_axis.to_pixel(x), y_axis.to_pixel(y)));
             let pixels: Vec<(f64, f64)> = pixels.collect();
             let coordinates: Vec<_> =
@@ -231,22 +235,22 @@ impl Panel {
             Some(LineEnd {
                 x: x.to_pixel(*end_x),
                 y: y.to_pixel(*end_y),
-                colour: colour % COLOURS,
+                colour: colour % COLOUR_COUNT,
                 name: line.name,
             })
         });
         let mut line_ends: Vec<_> = line_ends.collect();
         line_ends.sort_by(|a, b| a.y.total_cmp(&b.y));
 
-        let label_heights = spread_labels(line_ends.iter().map(|end| end.y).collect(), bottom);
+        let label_positions = spread_labels(line_ends.iter().map(|end| end.y).collect(), bottom);
         for (LineEnd { x: end_x, colour, name, .. }, height) in
-            line_ends.into_iter().zip(label_heights)
+            line_ends.into_iter().zip(label_positions)
         {
             let _ = writeln!(
                 svg,
                 "<text class=\"dot{colour}\" x=\"{:.1}\" y=\"{:.1}\">{}</text>",
                 end_x + 11.0,
-                height + 4.5,
+                height + TEXT_BASELINE_OFFSET,
                 escape_xml(name)
             );
         }
@@ -263,24 +267,26 @@ struct LineEnd {
 
 /// Takes the sorted y coordinates of labels, and moves labels down until none overlap. If that
 /// pushes labels below `bottom`, moves them back up into the panel.
-fn spread_labels(mut heights: Vec<f64>, bottom: f64) -> Vec<f64> {
-    for index in 1..heights.len() {
-        heights[index] = heights[index].max(heights[index - 1] + LINE_HEIGHT);
+fn spread_labels(mut label_ys: Vec<f64>, bottom: f64) -> Vec<f64> {
+    for index in 1..label_ys.len() {
+        label_ys[index] = label_ys[index].max(label_ys[index - 1] + LINE_HEIGHT);
     }
 
     let mut lower_label_y = bottom + LINE_HEIGHT;
-    for height in heights.iter_mut().rev() {
+    for height in label_ys.iter_mut().rev() {
         *height = height.min(lower_label_y - LINE_HEIGHT);
         lower_label_y = *height;
     }
-    heights
+    label_ys
 }
 
 /// Maps an axis's values to pixels, and holds its ticks.
 #[derive(Debug)]
 struct Axis {
     is_logarithmic: bool,
+    /// The lowest value, which is drawn at `from_pixel`.
     from: f64,
+    /// The highest value, which is drawn at `to_pixel`.
     to: f64,
     from_pixel: f64,
     to_pixel: f64,
@@ -299,6 +305,7 @@ impl Axis {
         let (min, max) =
             values.fold((f64::MAX, 0.0_f64), |(min, max), value| (min.min(value), max.max(value)));
         let ticks = if max <= 0.0 {
+            // There is no positive value, so any range will do.
             vec![1.0, 10.0]
         } else if is_logarithmic {
             log_ticks(min, max)
@@ -314,12 +321,12 @@ impl Axis {
     /// Uses `values` as ticks instead of round numbers, skipping those that would overlap.
     fn with_ticks(mut self, mut values: Vec<f64>) -> Self {
         values.sort_by(f64::total_cmp);
-        let mut next_free = f64::MIN;
+        let mut next_free_pixel = f64::MIN;
         values.retain(|value| {
             let pixel = self.to_pixel(*value);
-            let tick_fits = pixel >= next_free;
+            let tick_fits = pixel >= next_free_pixel;
             if tick_fits {
-                next_free = pixel + LABEL_WIDTH;
+                next_free_pixel = pixel + LABEL_WIDTH;
             }
             tick_fits
         });
@@ -338,8 +345,7 @@ impl Axis {
     }
 }
 
-/// Returns ticks from 0 to at least `max`, in four to eight steps of 1, 2 or 5 times a power of
-/// ten.
+/// Returns ticks from 0 to at least `max`, in four to ten steps of 1, 2 or 5 times a power of ten.
 fn linear_ticks(max: f64) -> Vec<f64> {
     let power = 10_f64.powf((max / 4.0).log10().floor());
     let step =

@@ -33,13 +33,14 @@ impl StallProbe {
         Self::start(move || file.write_all_at(&[0], 0).and_then(|()| file.sync_data()))
     }
 
-    fn start(step: impl Fn() -> io::Result<()> + Send + 'static) -> Result<Self> {
+    fn start(probe_action: impl Fn() -> io::Result<()> + Send + 'static) -> Result<Self> {
         let (stop_sender, stop_receiver) = mpsc::channel();
         let measure_stalls = move || {
             let mut longest_stall = Duration::ZERO;
             let mut last_wakeup = Instant::now();
             loop {
-                step()?;
+                probe_action()?;
+                // This is the sleep. It ends early if the sender is dropped.
                 let is_running =
                     stop_receiver.recv_timeout(PROBE_INTERVAL) == Err(RecvTimeoutError::Timeout);
 

@@ -38,7 +38,8 @@ pub struct RegionsArgs {
     /// take the regions in turn, so five nodes in three regions are 2 + 2 + 1.
     #[arg(long, value_name = "MS,…", default_value = "65,80,140")]
     pub round_trips: RoundTrips,
-    /// The region of the leader. Default: the centre, to which the leader would move by itself.
+    /// The region of the leader. Default: the region with the lowest total latency, to which the
+    /// leader would move by itself.
     #[arg(long, value_name = "REGION", value_parser = clap::value_parser!(u8).range(1..))]
     pub leader: Option<u8>,
     /// Calls per second in each region.
@@ -49,8 +50,8 @@ pub struct RegionsArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = 15)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=600))]
     pub seconds: u64,
-    /// Afterwards, let the leader's region fall silent this often, and measure how long calls in
-    /// the other regions wait.
+    /// Afterwards, freeze the nodes of the leader's region this many times, and measure how long
+    /// calls in the other regions wait.
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     pub outages: u8,
 }
@@ -58,10 +59,12 @@ pub struct RegionsArgs {
 /// Runs the benchmark.
 pub async fn run(args: RegionsArgs, format: Format) -> Result<Exit> {
     let round_trips = &args.round_trips;
-    let count = usize::from(args.nodes.nodes);
+    let node_count = usize::from(args.nodes.nodes);
+    // Nodes are assigned to regions round-robin, so a region's zero-based index is also the index
+    // of its first node. `leader` serves as both.
     let leader = match args.leader {
         Some(region) => usize::from(region) - 1,
-        None => best_leader_index(round_trips, count),
+        None => best_leader_index(round_trips, node_count),
     };
     validate_args(&args, leader)?;
 
@@ -159,12 +162,12 @@ async fn simulate_users(
 ) -> Result<Vec<Vec<Duration>>> {
     let started_at = Instant::now();
     // `rate` counts calls, and each user makes all `CALLS`, so divide to get the number of users.
-    let count = (duration * rate).as_secs().div_ceil(CALLS.len() as u64);
-    let visits = (0..count).map(async |_| {
-        let number = random_seed()?;
+    let user_count = (duration * rate).as_secs().div_ceil(CALLS.len() as u64);
+    let visits = (0..user_count).map(async |_| {
+        let random = random_seed()?;
         // Each simulated user arrives at a random time during the run.
-        sleep_until(started_at + duration / 10_000 * (number % 10_000) as u32).await;
-        region.simulate_user(&format!("{TENANT}-{number}-{}", random_seed()?)).await
+        sleep_until(started_at + duration / 10_000 * (random % 10_000) as u32).await;
+        region.simulate_user(&format!("{TENANT}-{random}-{}", random_seed()?)).await
     });
     let visits = try_join_all(visits).await?;
 

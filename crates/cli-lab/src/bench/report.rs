@@ -6,6 +6,9 @@ use super::load::Measurement;
 use jeton_cli_base::output::Printout;
 use jeton_cli_base::output::numbers::format_latency;
 
+/// The precision of latency histograms.
+pub const SIGNIFICANT_DIGITS: u8 = 3;
+
 /// The throughput, latencies and resource usage of one measurement.
 #[derive(Debug)]
 pub struct LoadSummary {
@@ -31,7 +34,7 @@ pub struct LoadSummary {
     pub commands_per_entry: f64,
     /// Number of checkpoints that each node finished during the measurement.
     pub checkpoints: Vec<u32>,
-    /// Number of base files that each node finished during the measurement.
+    /// Number of snapshot (base) files that each node finished during the measurement.
     pub bases: Vec<u32>,
 }
 
@@ -57,6 +60,7 @@ impl LoadSummary {
 
     /// Formats the summary. `operation_name` labels the throughput row.
     pub fn printout(&self, operation_name: &str) -> Printout {
+        // Each entry is a JSON name, a table label and a value in microseconds.
         let mut latencies = vec![
             ("p50_us", "p50", self.p50_us),
             ("p99_us", "p99", self.p99_us),

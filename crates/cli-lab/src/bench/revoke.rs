@@ -1,5 +1,5 @@
 //! `jeton bench revoke`: revokes an address range under load, and verifies that the revocation
-//! takes effect exactly at its position.
+//! takes effect exactly at its position in the Raft log.
 //!
 //! After a warm-up, the benchmark measures three periods: before it revokes 10.0.0.0/8, from then
 //! until the revocation's sweep ends, and afterwards. Finally it checks every family. The *sweep*
@@ -78,6 +78,7 @@ pub struct RevokeArgs {
 struct RunResult {
     timeline: Timeline,
     samples: Vec<Sample>,
+    /// The log position of the revocation, which also identifies it.
     revocation: Position,
     sweep: SweepProgress,
     /// Duration of the sweep, by the cluster's clock.
@@ -232,20 +233,20 @@ async fn wait_for_sweep(
     loop {
         let progress =
             tenant.revocation(revocation, Consistency::Linearizable, STEP_TIMEOUT).await?;
-        let RevocationProgress { at, sweep, .. } = progress.value;
+        let RevocationProgress { at: revoked_at, sweep, .. } = progress.value;
         let sweep = sweep.context("a revocation by address has no sweep")?;
-        let SweepProgress { looked, rows_estimate, families, .. } = sweep;
+        let SweepProgress { looked: rows_scanned, rows_estimate, families, .. } = sweep;
 
         if let Some(done_at) = sweep.done_at {
             print_stderr(&format!("swept: {families} families marked"));
-            return Ok((sweep, Duration::from_millis(done_at.0.saturating_sub(at.0))));
+            return Ok((sweep, Duration::from_millis(done_at.0.saturating_sub(revoked_at.0))));
         }
 
         ensure!(Instant::now() < deadline, "the sweep does not end: {sweep:?}");
         if Instant::now() >= print_at {
             print_at = Instant::now() + PROGRESS_INTERVAL;
             print_stderr(&format!(
-                "sweeping: {looked} of about {rows_estimate} rows, {families} marked"
+                "sweeping: {rows_scanned} of about {rows_estimate} rows, {families} marked"
             ));
         }
         sleep(SWEEP_POLL_INTERVAL).await;

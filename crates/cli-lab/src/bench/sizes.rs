@@ -67,7 +67,7 @@ pub struct SizesArgs {
     /// How long the load runs before the measurement, in seconds.
     #[arg(long, value_name = "SECONDS", default_value_t = 2)]
     pub warmup: u64,
-    /// How often each size is measured; the median counts.
+    /// Number of measurements for each size. The median is reported.
     #[arg(long, value_name = "COUNT", default_value_t = 3)]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=99))]
     pub turns: u8,
@@ -90,8 +90,10 @@ struct SizedCluster {
     cluster: Cluster,
     tenants: Vec<Tenant>,
     callers: Vec<Caller<Family>>,
+    /// The number of families created. It is below the requested size if `--fill-seconds` ran out.
     family_count: usize,
     creation_summary: LoadSummary,
+    /// The creation rate of the last tenth of the families, when the cluster was nearly full.
     last_tenth_per_s: f64,
     footprint: Footprint,
     /// The results of the rounds in which callers rotate as fast as they can.
@@ -188,9 +190,9 @@ async fn wait_until_idle(clusters: &[SizedCluster]) {
 
 impl SizedCluster {
     async fn start_and_fill(args: &SizesArgs, families: u32) -> Result<Self> {
-        let mut nodes = args.nodes.clone();
-        nodes.dir = nodes.dir.map(|dir| dir.join(format!("families-{families}")));
-        let cluster = nodes.start().await?;
+        let mut nodes_args = args.nodes.clone();
+        nodes_args.dir = nodes_args.dir.map(|dir| dir.join(format!("families-{families}")));
+        let cluster = nodes_args.start().await?;
         let tenants =
             nodes::connect_tenants(&cluster, 1, |config| config.prefer_leader(true)).await?;
 

@@ -20,13 +20,14 @@ impl Copier<'_> {
     /// Saves a journal entry for each key that is about to be copied for the first time, so that a
     /// crash can't leave a copy that the journal doesn't list.
     pub(super) async fn record_intents(&mut self, changes: &[ChangedKey<'_>]) -> Result<()> {
+        // Passes are numbered from 1, so 0 means that no earlier pass has seen the key.
         let is_new = |change: &&ChangedKey<'_>| {
             change.previous.state == CopyState::Missing && change.previous.last_seen_pass == 0
         };
-        for ChangedKey { key, value, subject, previous } in changes.iter().filter(is_new) {
+        for ChangedKey { key, value_hash: new_hash, subject, previous } in changes.iter().filter(is_new) {
             let subject_hash = subject.as_ref().map(|user| user_hash(&key.name, user.as_str()));
             let copy = TrackedRedisKey {
-                value: *value,
+                value_hash: *new_hash,
                 subject_hash,
                 copy_expiry: key.expiry,
                 ..*previous
@@ -61,8 +62,8 @@ impl Copier<'_> {
         let expiry = key.copy_expiry.map(|expiry| self.journal.clock.time_at(expiry));
         CopyRecord {
             stage,
-            value: key.value,
-            subject: key.subject_hash,
+            value_hash: key.value_hash,
+            subject_hash: key.subject_hash,
             expiry,
             incarnation: self.incarnation(key.shard),
         }
@@ -96,8 +97,8 @@ impl Copier<'_> {
 
         let names: Vec<_> = journaled_keys.iter().map(|(key, _)| &key.name).collect();
         let copy_exists = self.target.has_keys(&names).await?;
-        for ((key, old), has_copy) in journaled_keys.into_iter().zip(copy_exists) {
-            if let Some(known) = self.reconcile_key(key, page.shard, old, has_copy, counts) {
+        for ((key, journal_entry), has_copy) in journaled_keys.into_iter().zip(copy_exists) {
+            if let Some(known) = self.reconcile_key(key, page.shard, journal_entry, has_copy, counts) {
                 self.known_keys.insert(key.name.clone(), known);
             }
         }
@@ -112,58 +113,58 @@ impl Copier<'_> {
         let adopt_command = format!("JETON.ADOPT {}", self.previous_pass_start.0);
         let mut commands = Vec::new();
         let mut updates = Vec::new();
-        for (key, old) in journaled {
-            if old.subject.is_none()
+        for (key, journal_entry) in journaled {
+            if journal_entry.subject_hash.is_none()
                 && let Ok(value) = &key.value
                 && let Some(subject) = self.owner_resolver.subject(&key.name, value)
             {
                 commands.push(command(&adopt_command, &key.name));
                 // Record the user for the copy only if the value in Redis hasn't changed since it
                 // was copied. Otherwise the copy holds an older value, which may name no user.
-                let has_same_value = value_hash(key, value) == old.value;
-                updates.push((old, has_same_value.then(|| user_hash(&key.name, subject.as_str()))));
+                let has_same_value = value_hash(key, value) == journal_entry.value_hash;
+                updates.push((journal_entry, has_same_value.then(|| user_hash(&key.name, subject.as_str()))));
             }
         }
 
-        for ((old, subject), reply) in
+        for ((journal_entry, subject), reply) in
             updates.into_iter().zip(self.target.pipeline(&commands).await?)
         {
             if reply == RedisAnswer::Ok {
-                old.subject = subject;
+                journal_entry.subject_hash = subject;
             }
         }
         Ok(())
     }
 
-    /// Derives a key's state from `old`, the journal entry of an earlier run. Returns `None` if the
-    /// key should be copied like a new one.
+    /// Derives a key's state from the journal entry of an earlier run. Returns `None` if the key
+    /// should be copied like a new one.
     fn reconcile_key(
         &self,
         key: &Key,
         shard: usize,
-        old: CopyRecord,
+        journal_entry: CopyRecord,
         has_copy: bool,
         counts: &mut CopyPassCounts,
     ) -> Option<TrackedRedisKey> {
-        let mut value = old.value;
-        let mut subject_hash = old.subject;
+        let mut current_hash = journal_entry.value_hash;
+        let mut subject_hash = journal_entry.subject_hash;
         if let Ok(current) = &key.value {
             let subject = self.owner_resolver.subject(&key.name, current);
-            value = value_hash(key, current);
+            current_hash = value_hash(key, current);
             subject_hash = subject.map(|user| user_hash(&key.name, user.as_str()));
         }
         let clock = self.journal.clock;
-        let has_same_value = value == old.value;
+        let has_same_value = current_hash == journal_entry.value_hash;
 
         // A restart may have rolled Redis back to older data. So treat Redis as newer than the copy
         // only if Redis hasn't restarted since the key was copied, or if `--again` is set.
-        let is_same_redis_run =
-            old.incarnation.is_some() && old.incarnation == self.incarnation(shard);
-        let is_source_trusted = self.recreates_copies || is_same_redis_run;
+        let is_same_redis_process =
+            journal_entry.incarnation.is_some() && journal_entry.incarnation == self.incarnation(shard);
+        let is_source_trusted = self.recreates_copies || is_same_redis_process;
 
         // Expiry times are measured over the network, so two runs of the import never get exactly
         // the same time. Treat a small difference as no change.
-        let mut expiry = old.expiry.map(|time| clock.to_instant(time));
+        let mut expiry = journal_entry.expiry.map(|time| clock.to_instant(time));
         if let Some(recorded) = expiry
             && let Some(current) = key.expiry
             && recorded.max(current) - recorded.min(current) < SHORTEN_TOLERANCE
@@ -173,8 +174,9 @@ impl Copier<'_> {
 
         let restored_entry = TrackedRedisKey {
             state: if has_copy { CopyState::Copied } else { CopyState::Foreign },
-            value: old.value,
-            subject_hash: old.subject,
+            value_hash: journal_entry.value_hash,
+            subject_hash: journal_entry.subject_hash,
+            // Without a previous expiry, the copy's lifetime can be extended but not shortened.
             expiry: if is_source_trusted { expiry } else { None },
             copy_expiry: expiry,
             existed_in_cluster: true,
@@ -185,10 +187,10 @@ impl Copier<'_> {
         // and `JETON.ADOPT` has not assigned the copy to that user. Only rewriting the copy can set
         // its owner. With `--again`, force the rewrite by recording 0 as the value's hash, so that
         // the value seems to have changed.
-        let has_new_owner = subject_hash.is_some() && subject_hash != old.subject;
+        let has_new_owner = subject_hash.is_some() && subject_hash != journal_entry.subject_hash;
         if has_copy && has_same_value && has_new_owner {
             if self.recreates_copies {
-                return Some(TrackedRedisKey { value: 0, ..restored_entry });
+                return Some(TrackedRedisKey { value_hash: 0, ..restored_entry });
             }
             counts.uncertain += 1;
             return Some(restored_entry);
@@ -204,11 +206,11 @@ impl Copier<'_> {
         // indicates a logout.
         if has_copy {
             counts.uncertain += 1;
-            let may_be_logout = old.subject.is_some() && subject_hash.is_none();
+            let may_be_logout = journal_entry.subject_hash.is_some() && subject_hash.is_none();
             // An entry with the current hash makes the key look unchanged, so the copy stays.
             // `restored_entry` has the old hash, so it causes an overwrite.
             let unchanged_entry = TrackedRedisKey {
-                value,
+                value_hash: current_hash,
                 subject_hash,
                 existed_in_cluster: false,
                 ..restored_entry
@@ -217,21 +219,21 @@ impl Copier<'_> {
         }
 
         // In all remaining cases, the key's copy no longer exists in the cluster.
-        let was_recreated_in_redis = old.stage == KeyImportStage::Deleted && is_source_trusted;
+        let was_recreated_in_redis = journal_entry.stage == KeyImportStage::Deleted && is_source_trusted;
         if self.recreates_copies || was_recreated_in_redis {
             return None;
         }
 
         // The key disappeared from the cluster before its expiry time, so it must have been deleted
         // or revoked there.
-        if old.stage == KeyImportStage::Copied && has_same_value && !old.has_expired(clock.now()) {
+        if journal_entry.stage == KeyImportStage::Copied && has_same_value && !journal_entry.has_expired(clock.now()) {
             counts.ended += 1;
             return Some(restored_entry);
         }
 
         // It is unknown whether the copy has expired or was deleted by a logout. So that no logout
         // is undone, copy the key again only if it can't be a session.
-        if !self.may_be_session(subject_hash.or(old.subject)) {
+        if !self.may_be_session(subject_hash.or(journal_entry.subject_hash)) {
             return None;
         }
         counts.uncertain += 1;
@@ -246,6 +248,8 @@ impl Copier<'_> {
         counts: &mut CopyPassCounts,
     ) -> Result<()> {
         counts.vanished = 0;
+        // The journal holds only hashes of key names, so scan the cluster to find the names. `SCAN`
+        // starts at cursor 0.
         let mut cursor = self.journal.has_unseen_keys().then(|| Bytes::from("0"));
         while let Some(current) = cursor {
             let (next, mut vanished_names) = self.target.scan(&current).await?;

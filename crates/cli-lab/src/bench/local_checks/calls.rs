@@ -53,13 +53,13 @@ pub async fn log_in(tenant: &Tenant) -> Result<()> {
     Ok(())
 }
 
-/// Times one check: of the access token if `nth` is even, and of the session otherwise. Fails
+/// Times one check: of the access token if `sequence` is even, and of the session otherwise. Fails
 /// unless the result is "active".
-pub async fn check(tenant: &Tenant, nth: u32, timeout: Duration) -> Result<Sample> {
+pub async fn check(tenant: &Tenant, sequence: u32, timeout: Duration) -> Result<Sample> {
     let started_at = Instant::now();
     let consistency = Consistency::default();
     let user = Some(USER);
-    let (call, is_active) = if nth.is_multiple_of(2) {
+    let (call, is_active) = if sequence.is_multiple_of(2) {
         let client = Some(CLIENT);
         let claims =
             [Claims { subject: user, session: user, jti: user, client, ..Claims::default() }];
@@ -78,7 +78,8 @@ pub async fn check(tenant: &Tenant, nth: u32, timeout: Duration) -> Result<Sampl
     Ok((call, started_at.elapsed()))
 }
 
-/// Runs checks for `duration`, and returns the latencies at each node.
+/// Runs checks for `duration`, and returns the latencies at each node. `nodes` has one tenant
+/// handle per node, pinned to that node. `rate` is in checks per second and node.
 pub async fn time_checks(
     nodes: &[Tenant],
     rate: Option<u32>,
@@ -103,11 +104,11 @@ pub async fn time_checks(
 
     // With a rate, check at all nodes concurrently, and stagger their calls evenly.
     let node_runs = (0..).zip(nodes).map(|(index, node)| {
-        let calls = (0..duration.as_secs() as u32 * rate).map(move |nth| async move {
-            let slot = nth * node_count + index;
+        let calls = (0..duration.as_secs() as u32 * rate).map(move |sequence| async move {
+            let slot = sequence * node_count + index;
             let slots_per_s = rate * node_count;
             sleep_until(started_at + Duration::from_secs(1) * slot / slots_per_s).await;
-            check(node, nth, STEP_TIMEOUT).await
+            check(node, sequence, STEP_TIMEOUT).await
         });
         calls.collect::<FuturesUnordered<_>>().try_collect()
     });
@@ -129,6 +130,8 @@ pub async fn time_logins(nodes: &[Tenant]) -> Result<Vec<Vec<Sample>>> {
     .await
 }
 
+/// Logs in at least [`LOGINS_PER_ROUND`] new users, and rotates each one's token once. Returns the
+/// users' names and the latencies.
 async fn log_in_and_rotate(tenant: &Tenant) -> Result<(Vec<String>, Vec<Sample>)> {
     let started_at = Instant::now();
     let mut users = Vec::new();

@@ -32,18 +32,22 @@ pub async fn run(load: LoadArgs, format: Format) -> Result<Exit> {
     let mut cluster = load.nodes.start().await?;
     let tenants = load.connect_tenants(&cluster).await?;
 
+    // The number of records needed depends on the cluster's speed, so create records for a fixed
+    // time instead of a fixed number.
     let creation_time =
         Duration::from_secs(load.warmup + load.seconds).mul_f64(SURPLUS_FACTOR) * step_count;
     let deadline = Instant::now() + creation_time;
     let mut numbers = create_records(&tenants, 0, UNLIMITED_PARTS, Some(deadline)).await?;
 
-    // However slow the nodes are, each caller has one more request in flight when a step ends.
+    // Add one spare record for each caller of each step: however slow the nodes are, each caller
+    // still has a request in flight when its step ends.
     let caller_count: u32 = load_steps.iter().map(|step| step.in_flight).sum();
     let next_number = numbers.iter().max().map_or(0, |last| last + 1);
     numbers.extend(create_records(&tenants, next_number, caller_count, None).await?);
     let count = u32::try_from(numbers.len())?;
 
     let queue = Arc::new(RecordQueue::new(&numbers));
+    // `measure` deals out items to the callers. Here every item is a handle to the same queue.
     let queue_handles = vec![queue; caller_count as usize];
     let (_, steps) = load.measure(&cluster, &tenants, queue_handles).await?;
     let durability = load.nodes.durability(&cluster);
@@ -63,7 +67,7 @@ async fn create_records(
     deadline: Option<Instant>,
 ) -> Result<Vec<u32>> {
     let tenants = tenants.to_vec();
-    let put = move |index: u32| {
+    let create_record = move |index: u32| {
         let number = first_number + index;
         let tenant = tenants[number as usize % tenants.len()].clone();
         async move {
@@ -71,7 +75,7 @@ async fn create_records(
             Ok(number)
         }
     };
-    parallel::run_all("creating records", count, parallel::BULK_CALLERS, deadline, put).await
+    parallel::run_all("creating records", count, parallel::BULK_CALLERS, deadline, create_record).await
 }
 
 /// Creates a one-time record under the digest of `name`, with `name` as its value.

@@ -1,5 +1,6 @@
 //! A typical load of an authorization server. Of 100 operations, 80 are rotations, 10 create a
-//! family, 5 validate a token, 4 are for codes (2 put, 2 consume), and 1 revokes a family.
+//! family, 5 validate a token, 4 are for authorization codes (2 put, 2 consume), and 1 revokes a
+//! family.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -20,6 +21,8 @@ pub async fn run(args: FamiliesArgs, format: Format) -> Result<Exit> {
 /// A counter that makes code names unique across all callers and steps.
 static CODE_COUNTER: AtomicU64 = AtomicU64::new(0);
 
+/// A family that the mix rotates and validates. It is never revoked: revocations use only the
+/// families in [`CreatedItems`].
 #[derive(Debug)]
 struct MixedItem(Family);
 

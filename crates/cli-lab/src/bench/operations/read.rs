@@ -24,6 +24,7 @@ impl OperationTarget for ReadItem {
         let Family { token, rotations } = &self.0;
         let read =
             tenant.get_family(token.family(), Consistency::Linearizable, STEP_TIMEOUT).await?;
+        // A family's generation counts its rotations.
         ensure!(read.value.generation.0 == *rotations, "a read returned an unexpected generation");
         Ok(())
     }

@@ -38,6 +38,7 @@ pub struct LoadReport {
     pub durability: String,
     /// The kind and the number of items that the benchmark used, such as `("families", 10_000)`.
     pub item_count: (&'static str, u32),
+    /// The nodes' memory and disk usage, if the benchmark measured it.
     pub footprint: Option<Footprint>,
 }
 
@@ -90,11 +91,11 @@ impl LoadReport {
         let max_throughput =
             self.steps.iter().map(|step| step.figures.ops_per_s).fold(1.0, f64::max);
         // Round to three significant digits: more would only show noise.
-        let rounding_unit = 10_f64.powf(max_throughput.log10().floor() - 2.0);
+        let throughput_precision = 10_f64.powf(max_throughput.log10().floor() - 2.0);
 
         let build_series = |name, latency: fn(&LoadSummary) -> u64| {
             let to_point = |LoadStepResult { figures, .. }: &LoadStepResult| {
-                let throughput = (figures.ops_per_s / rounding_unit).round() * rounding_unit;
+                let throughput = (figures.ops_per_s / throughput_precision).round() * throughput_precision;
                 (throughput, as_f64(latency(figures)) / 1_000.0)
             };
             Series { name, points: self.steps.iter().map(to_point).collect() }

@@ -21,7 +21,7 @@ pub async fn run(args: FamiliesArgs, format: Format) -> Result<Exit> {
     super::run_on_families(args, format, "rotations", identity, identity).await
 }
 
-/// A family's current token, and how often it was rotated.
+/// A family's current token, and the number of its acknowledged rotations.
 #[derive(Debug)]
 pub struct Family {
     pub token: RefreshToken,
@@ -30,8 +30,8 @@ pub struct Family {
 
 impl Family {
     /// Returns all created families, in the order of their numbers.
-    pub fn from_fill(filled: FillResult) -> Vec<Self> {
-        let mut families = filled.families;
+    pub fn from_fill(fill_result: FillResult) -> Vec<Self> {
+        let mut families = fill_result.families;
         families.sort_unstable_by_key(|family| family.number);
         let family = |token| Self { token, rotations: 0 };
         families.into_iter().map(|created| family(created.issued.token)).collect()

@@ -44,6 +44,7 @@ pub async fn measure(
     leader: usize,
     repetitions: u8,
 ) -> Result<OutageResults> {
+    // A region's index is also the index of its first node.
     let other_regions = (0..round_trips.regions()).filter(|node| *node != leader);
     let other_regions =
         other_regions.map(|node| RegionClients::new(cluster, node)).collect::<Result<Vec<_>>>()?;
@@ -58,6 +59,7 @@ pub async fn measure(
         for region in &other_regions {
             let login = region.tenant.create_family(NewFamily::new("waits", CLIENT), CALL_TIMEOUT);
             calls.push(login.map(|result| result.is_ok()).boxed());
+            // The read asks for the current log position.
             calls.push(region.tenant.position(CALL_TIMEOUT).map(|result| result.is_ok()).boxed());
             for command in [vec!["SET", "waits", "1"], vec!["GET", "waits"]] {
                 let mut redis = region.redis().await?;

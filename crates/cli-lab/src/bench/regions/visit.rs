@@ -17,6 +17,7 @@ use crate::bench::nodes::{CLIENT, STEP_TIMEOUT, TENANT};
 use crate::bench::operations::consume;
 
 /// The names of the calls that each simulated user makes, in order.
+/// [`RegionClients::simulate_user`] must record its latencies in the same order.
 pub const CALLS: [&str; 13] = [
     "create a family",
     "rotate",
@@ -53,8 +54,8 @@ impl RegionClients {
         Ok(RedisConnection::log_in(&self.config, &TenantId::new(TENANT)?).await?)
     }
 
-    /// Makes the [`CALLS`] for the user `name`, and returns their latencies.
-    pub async fn simulate_user(&self, name: &str) -> Result<Vec<Duration>> {
+    /// Makes the [`CALLS`] for the user `user`, and returns their latencies.
+    pub async fn simulate_user(&self, user: &str) -> Result<Vec<Duration>> {
         let tenant = &self.tenant;
         let mut redis = self.redis().await?;
         let mut latencies = Vec::new();
@@ -66,7 +67,7 @@ impl RegionClients {
         };
 
         let first_token =
-            tenant.create_family(NewFamily::new(name, CLIENT), STEP_TIMEOUT).await?.token;
+            tenant.create_family(NewFamily::new(user, CLIENT), STEP_TIMEOUT).await?.token;
         record_latency();
 
         let rotation =
@@ -76,6 +77,7 @@ impl RegionClients {
         };
         record_latency();
 
+        // Present the old token again, as a client does that has lost the response.
         let replay = tenant.rotate(&first_token, RotateContext::new(CLIENT), STEP_TIMEOUT).await?;
         ensure!(matches!(replay, Rotation::Replayed(_)), "a replay returned {replay:?}");
         record_latency();
@@ -84,12 +86,12 @@ impl RegionClients {
         ensure!(matches!(validation, Validation::Active(_)), "a current token is {validation:?}");
         record_latency();
 
-        consume::put(tenant, name.to_owned()).await?;
+        consume::put(tenant, user.to_owned()).await?;
         record_latency();
-        consume::consume(tenant, name).await?;
+        consume::consume(tenant, user).await?;
         record_latency();
 
-        let Acquisition::Granted(lease) = tenant.acquire(NewLease::new(name), STEP_TIMEOUT).await?
+        let Acquisition::Granted(lease) = tenant.acquire(NewLease::new(user), STEP_TIMEOUT).await?
         else {
             bail!("a free lock was not granted")
         };
@@ -97,13 +99,13 @@ impl RegionClients {
         ensure!(lease.release(STEP_TIMEOUT).await?, "a lease was lost while it was held");
         record_latency();
 
-        tenant.log_out(name, None, STEP_TIMEOUT).await?;
+        tenant.log_out(user, None, STEP_TIMEOUT).await?;
         record_latency();
 
         let commands = [
-            vec!["SET", name, "1", "EX", "600"],
-            vec!["GET", name],
-            vec!["EVAL", RATE_LIMIT_SCRIPT, "1", name],
+            vec!["SET", user, "1", "EX", "600"],
+            vec!["GET", user],
+            vec!["EVAL", RATE_LIMIT_SCRIPT, "1", user],
             vec!["EVAL", RATE_LIMIT_SCRIPT, "1", "shared"],
         ];
         for command in commands {

@@ -1,7 +1,7 @@
 //! The callers of `jeton bench revoke`, and the responses that they record for each family.
 //!
 //! The responses are verified after the run, because verifying them requires the revocation's
-//! position.
+//! position in the Raft log: no rotation of a revoked family may have a later position.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::bench::nodes::{CLIENT, STEP_TIMEOUT};
 
-/// After the revocation, every n-th rotation of a family from outside the revoked IP range uses an
-/// address inside that range, where n is this constant.
+/// After the revocation, one in this many rotations of the families from outside the revoked IP
+/// range uses an address inside that range.
 const ROTATIONS_PER_MOVE: usize = 4;
 /// Delay between two requests of a caller that rotates families inside the revoked range.
 const INSIDE_ROTATION_DELAY: Duration = Duration::from_millis(10);
@@ -85,7 +85,7 @@ pub struct Family {
     position: Position,
     /// The revocation's position, as reported when a rotation was refused. Every refusal must
     /// report the same position.
-    revoked_at: Option<Position>,
+    revocation_position: Option<Position>,
     /// The number of refused rotations.
     pub refused: u64,
     /// Whether the family was rotated from an address inside the revoked range after the
@@ -100,7 +100,7 @@ impl Family {
             token: issued.token,
             rotations: 0,
             position: issued.position,
-            revoked_at: None,
+            revocation_position: None,
             refused: 0,
             moved_in: false,
         }
@@ -127,10 +127,10 @@ impl Family {
             }
             Rotation::Refused(Refusal::Revoked(by)) => {
                 let position = predicate_position(&by)?;
-                let first_revoked_at = *self.revoked_at.get_or_insert(position);
+                let first_position = *self.revocation_position.get_or_insert(position);
                 ensure!(
-                    first_revoked_at == position,
-                    "revoked at {first_revoked_at}, and again at {position}"
+                    first_position == position,
+                    "revoked at {first_position}, and again at {position}"
                 );
                 self.refused += 1;
                 Ok(false)
@@ -140,6 +140,8 @@ impl Family {
     }
 }
 
+/// Returns the revocation's log position. Fails unless it is a revocation by predicate, as the
+/// benchmark's revocation of an IP range is.
 fn predicate_position(by: &RevokedBy) -> Result<Position> {
     ensure!(by.cause == RevocationCause::Predicate, "revoked by something else: {by:?}");
     Ok(by.position)
@@ -176,15 +178,15 @@ pub async fn rotate_outside_families(
         }
 
         let family = &mut families[number];
-        let moves_in = state.is_revoked() && sequence.is_multiple_of(ROTATIONS_PER_MOVE);
-        let address = u32::try_from(number)?;
-        let ip = if moves_in { inside_ip(address) } else { outside_ip(address) };
+        let enters_revoked_range = state.is_revoked() && sequence.is_multiple_of(ROTATIONS_PER_MOVE);
+        let host_number = u32::try_from(number)?;
+        let ip = if enters_revoked_range { inside_ip(host_number) } else { outside_ip(host_number) };
 
         let started_at = state.elapsed();
         if family.rotate(&tenant, &ip).await? {
             let completed_at = state.elapsed();
             samples.push(Sample { completed_at, latency: completed_at - started_at });
-            family.moved_in |= moves_in;
+            family.moved_in |= enters_revoked_range;
         }
     }
     Ok(RotationResults { families, samples })
@@ -201,8 +203,8 @@ pub async fn rotate_inside_families(
             break;
         }
 
-        let address = u32::try_from(number)?;
-        let ip = if state.is_revoked() { outside_ip(address) } else { inside_ip(address) };
+        let host_number = u32::try_from(number)?;
+        let ip = if state.is_revoked() { outside_ip(host_number) } else { inside_ip(host_number) };
         families[number].rotate(&tenant, &ip).await?;
         sleep(INSIDE_ROTATION_DELAY).await;
     }
@@ -221,8 +223,8 @@ pub async fn verify_revoked(
     if family.position > revocation {
         return Ok(Some(format!("{id} was rotated at {}, after it was revoked", family.position)));
     }
-    if family.revoked_at.is_some_and(|position| position != revocation) {
-        return Ok(Some(format!("{id} was revoked at {:?}", family.revoked_at)));
+    if family.revocation_position.is_some_and(|position| position != revocation) {
+        return Ok(Some(format!("{id} was revoked at {:?}", family.revocation_position)));
     }
 
     let context = RotateContext::new(CLIENT).ip(&outside_ip(0));
@@ -236,7 +238,7 @@ pub async fn verify_revoked(
 /// violation if the family was ever refused as revoked, or has lost a rotation.
 pub async fn verify_active(tenant: &Tenant, family: &Family) -> Result<Option<String>> {
     let id = family.token.family();
-    if let Some(position) = family.revoked_at {
+    if let Some(position) = family.revocation_position {
         return Ok(Some(format!("{id} was refused as revoked at {position}")));
     }
 

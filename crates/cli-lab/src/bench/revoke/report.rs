@@ -17,7 +17,7 @@ const PRINTED_ERRORS_MAX: usize = 10;
 /// The times of the benchmark's steps, relative to the start of the run.
 #[derive(Debug, Clone, Copy)]
 pub struct Timeline {
-    /// The measurement began.
+    /// When the measurement began.
     pub measurement_start: Duration,
     /// When the revocation request was sent.
     pub requested_at: Duration,
@@ -25,7 +25,7 @@ pub struct Timeline {
     pub acknowledged_at: Duration,
     /// When the benchmark saw that the revocation's sweep had finished.
     pub swept_at: Duration,
-    /// The measurement ended.
+    /// When the measurement ended.
     pub end: Duration,
 }
 
@@ -99,6 +99,7 @@ impl WindowStats {
         let end_index = samples.partition_point(|sample| sample.completed_at < to);
         let samples = &samples[start_index..end_index];
 
+        // The histogram keeps three significant digits.
         let mut latencies = Histogram::<u64>::new(3)?;
         let mut longest_gap = Duration::ZERO;
         let mut previous_completion = from;
@@ -157,9 +158,9 @@ pub fn printout(
     // revocation's sweep finishes.
     let stats_during_sweep = WindowStats::new(&samples, requested_at, swept_at)?;
     let stats_after_sweep = WindowStats::new(&samples, swept_at, end)?;
-    let during_per_before =
+    let throughput_ratio_during =
         rounded_ratio(stats_during_sweep.rotations_per_s, stats_before_revocation.rotations_per_s);
-    let after_per_before =
+    let throughput_ratio_after =
         rounded_ratio(stats_after_sweep.rotations_per_s, stats_before_revocation.rotations_per_s);
 
     let revoked_count = result.families_in_range.len();
@@ -179,11 +180,11 @@ pub fn printout(
         .part("before", stats_before_revocation.printout("before"))
         .part("during", stats_during_sweep.printout("during"))
         .part("after", stats_after_sweep.printout("after"))
-        .json("during_per_before", during_per_before)
-        .json("after_per_before", after_per_before)
+        .json("during_per_before", throughput_ratio_during)
+        .json("after_per_before", throughput_ratio_after)
         .note(format!(
-            "Speed during the sweep: {during_per_before:.2} of before; after it: \
-             {after_per_before:.2}."
+            "Speed during the sweep: {throughput_ratio_during:.2} of before; after it: \
+             {throughput_ratio_after:.2}."
         ))
         .json("revoke_ms", revoke_ms)
         .json("sweep_s", sweep_s)
