@@ -107,13 +107,15 @@ pub struct IssuedCertificate {
 
 /// An authority that can issue certificates.
 pub struct Authority {
+    /// The PEM text of [`CA_CERTIFICATE_FILE`], including any revocation lists.
     certificate: String,
     issuer: Issuer<'static, KeyPair>,
     expires_at_unix_s: i64,
 }
 
 impl Authority {
-    /// Creates an authority called `name` that is valid for `lifetime`.
+    /// Creates an authority called `name` that is valid for `lifetime`. Also returns its
+    /// self-signed certificate and key, for the caller to save.
     ///
     /// # Errors
     /// Returns [`PkiError::Generate`] if key generation or signing fails.
@@ -179,7 +181,8 @@ impl Authority {
         Ok(Self { certificate: certificate.to_string(), issuer, expires_at_unix_s })
     }
 
-    /// Returns the authority's certificate as PEM text.
+    /// Returns the authority's certificate as PEM text, with any other certificates and revocation
+    /// lists that its file contains.
     #[must_use]
     pub fn certificate(&self) -> &str {
         &self.certificate
@@ -296,6 +299,7 @@ fn split_ca_file(authority: &Authority, ca_path: &Path) -> Result<CaFile, PkiErr
     let mut revoked_by_serial = BTreeMap::new();
     let pem_header = format!("-----BEGIN {CRL_PEM_LABEL}-----");
     let pem_footer = format!("-----END {CRL_PEM_LABEL}-----");
+    // Each part is other PEM text followed by one revocation list. The last part may have no list.
     for part in authority.certificate().split_inclusive(&pem_footer) {
         let Some((before, text)) = part.split_once(&pem_header) else {
             other_pem.push_str(part);

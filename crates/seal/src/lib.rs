@@ -13,7 +13,8 @@
 //! seal    = 0x01 ‖ nonce (24) ‖ XChaCha20-Poly1305(key, nonce, aad, successor's secret (32))
 //! ```
 //!
-//! An opaque token's successor is sealed in the same way, but as text of any length. The context
+//! That is the format for native tokens, which have Jeton's own structure. An opaque token is
+//! arbitrary text. Its successor is sealed in the same way, but as text of any length. The context
 //! contains only the presented token's digest, because the client that rotates it knows neither
 //! family nor generation.
 //!
@@ -49,9 +50,9 @@ const VERSION: u8 = 1;
 /// HKDF's `info` parameter for the seals of native tokens.
 const NATIVE_HKDF_INFO: &[u8] = b"jeton/seal/1";
 /// The version byte at the start of an opaque token's seal.
-const TEXT_VERSION: u8 = 2;
+const OPAQUE_VERSION: u8 = 2;
 /// HKDF's `info` parameter for the seals of opaque tokens.
-const TEXT_HKDF_INFO: &[u8] = b"jeton/seal/2";
+const OPAQUE_HKDF_INFO: &[u8] = b"jeton/seal/2";
 /// Length of a secret in bytes.
 pub const SECRET_BYTES: usize = 32;
 /// Length of a native token's seal in bytes.
@@ -154,13 +155,13 @@ impl TextSealContext<'_> {
     fn sealer(&self) -> Sealer {
         let mut salt = encode_names(&[self.tenant.as_str()]);
         salt.extend_from_slice(&self.digest.0);
-        Sealer::new(self.presented, TEXT_HKDF_INFO, salt, &encode_names(&[self.client.as_str()]))
+        Sealer::new(self.presented, OPAQUE_HKDF_INFO, salt, &encode_names(&[self.client.as_str()]))
     }
 }
 
 /// Seals the text of an opaque successor, so that only holders of the presented token can open it.
 pub fn seal_text(context: TextSealContext<'_>, text: &[u8], nonce: &[u8; NONCE_BYTES]) -> Bytes {
-    context.sealer().seal_versioned(TEXT_VERSION, nonce, text)
+    context.sealer().seal_versioned(OPAQUE_VERSION, nonce, text)
 }
 
 /// Decrypts a seal made by [`seal_text`], and returns the successor's text.
@@ -172,7 +173,7 @@ pub fn open_text(
     seal: &[u8],
 ) -> Result<Zeroizing<String>, SealError> {
     let plaintext =
-        context.sealer().open_versioned(TEXT_VERSION, .., seal).map_err(|error| match error {
+        context.sealer().open_versioned(OPAQUE_VERSION, .., seal).map_err(|error| match error {
             // The seals of opaque tokens have no fixed length. So report a truncated seal as an
             // authentication failure, like any other altered seal.
             SealError::Length { .. } => SealError::Authentication,
@@ -195,7 +196,8 @@ pub struct DerivedFamily {
 }
 
 /// Derives a family's id and first secret from the caller's request id, so that a retry yields the
-/// same family. The cluster stores only the derived request id, never the caller's.
+/// same family. The cluster stores only the derived request id, never the caller's. `pepper` is a
+/// secret of the tenant, so the request id alone doesn't reveal the token.
 #[must_use]
 pub fn derive_family(pepper: &[u8; 32], tenant: &TenantId, request_id: RequestId) -> DerivedFamily {
     let mut output = Zeroizing::new([0; 64]);
@@ -204,6 +206,7 @@ pub fn derive_family(pepper: &[u8; 32], tenant: &TenantId, request_id: RequestId
         .expand(b"jeton/mint/1", &mut output[..])
         .expect("64 bytes are below HKDF's limit of 8,160");
 
+    // output = request id (16) ‖ family id (16) ‖ secret (32)
     let mut request = [0; 16];
     let mut family = [0; 16];
     let mut secret = Zeroizing::new([0; 32]);

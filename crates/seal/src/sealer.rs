@@ -16,7 +16,7 @@ use crate::SealError;
 pub const NONCE_BYTES: usize = 24;
 /// Length of a Poly1305 tag in bytes.
 pub const TAG_BYTES: usize = 16;
-/// Bytes of a seal in addition to the message: version, nonce and tag.
+/// The number of bytes that [`Sealer::seal_versioned`] adds to a message: version, nonce and tag.
 pub const OVERHEAD_BYTES: usize = 1 + NONCE_BYTES + TAG_BYTES;
 /// Length of a key in bytes.
 pub const KEY_BYTES: usize = 32;
@@ -76,7 +76,8 @@ impl Sealer {
         [&[version], &self.seal(nonce, message)[..]].concat().into()
     }
 
-    /// Opens a seal made by [`Self::seal_versioned`], if its message's length is in `lengths`.
+    /// Decrypts a seal made by [`Self::seal_versioned`], if its message's length is in
+    /// `allowed_lengths`.
     ///
     /// # Errors
     /// [`SealError`] if the seal was altered, has an unexpected length or version, or was made with
@@ -84,7 +85,7 @@ impl Sealer {
     pub fn open_versioned(
         &self,
         version: u8,
-        lengths: impl RangeBounds<usize>,
+        allowed_lengths: impl RangeBounds<usize>,
         seal: &[u8],
     ) -> Result<Zeroizing<Vec<u8>>, SealError> {
         let length_error = SealError::Length { len: seal.len() };
@@ -94,7 +95,7 @@ impl Sealer {
         }
 
         let message_len = seal.len().checked_sub(OVERHEAD_BYTES).ok_or(length_error)?;
-        if !lengths.contains(&message_len) {
+        if !allowed_lengths.contains(&message_len) {
             return Err(length_error);
         }
         self.open(sealed).ok_or(SealError::Authentication)

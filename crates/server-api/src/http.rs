@@ -9,8 +9,9 @@
 //!          └─ the routers of other protocols, such as OAuth
 //! ```
 //!
-//! This module contains no rule of the state machine, and no request may make it panic. Responses
-//! and log lines never echo a caller's tokens or secrets.
+//! This module only translates requests and responses: all rules about tokens belong in the state
+//! machine. No request may make it panic. Responses and log lines never echo a caller's tokens or
+//! secrets.
 
 mod batch;
 pub mod body;

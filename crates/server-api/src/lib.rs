@@ -13,7 +13,7 @@
 // The memory limit for large gRPC and JSON requests.
 pub mod request_memory;
 
-// The services of the .proto files.
+// The gRPC services that the .proto files define.
 pub mod grpc;
 
 // The JSON form of the services, and the other HTTP endpoints.

@@ -21,7 +21,7 @@ use tonic::Code;
 
 /// A request of up to this many bytes needs no reservation.
 pub const SMALL_REQUEST_BYTES: usize = 64 * 1024;
-/// The pool of request memory is divided by this number to get the most that one caller may use.
+/// One caller may use at most `1 / SHARE_COUNT` of the pool.
 const SHARE_COUNT: u32 = 3;
 /// The minimum number of maximum-size requests that must fit into the memory that one caller may
 /// use.
@@ -31,6 +31,7 @@ const RESERVATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The memory for large requests, and each caller's share of it.
 pub struct RequestMemory {
+    /// The whole pool, with one permit per KiB.
     free_kib: Arc<Semaphore>,
     /// Each caller's share in KiB, keyed by `Requester::caller_id`.
     callers: PerOwnerSemaphores<u64>,
@@ -64,8 +65,8 @@ impl RequestMemory {
     ) -> Result<MemoryReservation, Failure> {
         let acquire = async {
             let share_permit = self.callers.acquire(&caller, to_kib(bytes)).await;
-            let units = u32::try_from(share_permit.num_permits()).ok()?;
-            let pool_permit = Arc::clone(&self.free_kib).acquire_many_owned(units).await.ok()?;
+            let granted_kib = u32::try_from(share_permit.num_permits()).ok()?;
+            let pool_permit = Arc::clone(&self.free_kib).acquire_many_owned(granted_kib).await.ok()?;
             Some([share_permit, pool_permit])
         };
 

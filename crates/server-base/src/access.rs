@@ -17,8 +17,8 @@
 //! from the leader. Methods that are missing from the permission table are refused.
 //!
 //! The OAuth endpoints authenticate OAuth clients themselves, and store the authenticated client in
-//! the [`Caller`]. A call without credentials is anonymous. Protocols get their permission to act
-//! from `admission`, which calls this module.
+//! the [`Caller`]. A call without credentials is anonymous. The protocol handlers go through
+//! `admission`, which calls this module.
 
 mod directory;
 pub mod leader;
@@ -174,8 +174,8 @@ impl PresentedKey {
 }
 
 /// Returns the caller of a request, or an anonymous caller if none is attached.
-pub fn caller(request: &Extensions) -> Arc<Caller> {
-    request.get::<Arc<Caller>>().cloned().unwrap_or_default()
+pub fn caller(extensions: &Extensions) -> Arc<Caller> {
+    extensions.get::<Arc<Caller>>().cloned().unwrap_or_default()
 }
 
 /// Whether there is a method with this path.
@@ -386,6 +386,8 @@ impl Access {
         let deadline = deadline.max(Instant::now() + CATCH_UP_TIMEOUT);
 
         let result = match self.check(path, caller, tenant) {
+            // A local success is final unless this node lags, and so is the refusal of a caller
+            // without credentials. In all other cases, refresh the identity and check again.
             Ok(()) if self.can_identify_locally(caller) => return Ok(()),
             Err(failure) if caller.is_anonymous() => Err(failure),
             local_result => match self.refresh_identity(caller, deadline).await {
@@ -452,7 +454,8 @@ impl Access {
                 caller.identity.lock().from_leader = Some(from_leader);
                 Ok(())
             }
-            // This node lags and won't catch up soon, so don't wait for it. Use its current state.
+            // The leader gave no usable response, and this node won't catch up soon. An expired
+            // deadline keeps the read barrier from waiting.
             None if node.lags() => catch_up(node, Instant::now()).await.map(drop),
             None => catch_up(node, deadline).await.map(drop),
         };

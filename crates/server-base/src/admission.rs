@@ -109,7 +109,7 @@ impl Admission {
         }
 
         let audit = &self.access.audit;
-        let entry = match action.audited_as {
+        let audit_entry = match action.audited_as {
             Some(name) if audit.is_enabled() => {
                 audit.check_writable().map_err(Denial::Unavailable)?;
                 let actor = self.access.actor(caller);
@@ -118,8 +118,9 @@ impl Admission {
             _ => None,
         };
 
+        // The cluster stores this name with a revocation, to show which caller made it.
         let revoker = if action.names_revoker { self.access.actor(caller).name } else { None };
-        Ok(Permit::new(requester.caller_id(), limit_guard, entry).with_revoker(revoker))
+        Ok(Permit::new(requester.caller_id(), limit_guard, audit_entry).with_revoker(revoker))
     }
 
     /// Admits or denies an action definitively. Unlike [`Admission::admit`], it looks up the
@@ -166,6 +167,7 @@ impl Admission {
         tenant: Option<&str>,
         action: Action,
     ) -> Result<(), Failure> {
+        // An OAuth client has rights instead of roles, so the permission table does not apply.
         if let Some(client) = caller.oauth_client() {
             return match action.required_client_right {
                 Some(right) => client.require_right(right),

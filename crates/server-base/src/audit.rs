@@ -80,6 +80,7 @@ fn format_writer_event(writer_event: WriterEvent, clock: &dyn Clock) -> String {
             AuditEvent { count, ..AuditEvent::new(&no_actor, "AuditLogResumed", outcome) }
         }
         WriterEvent::Removed(count) => {
+            // Lines are numbered from 1, so the last removed sequence number is also a count.
             AuditEvent { count, ..AuditEvent::new(&no_actor, "RemoveAuditLines", Outcome::Success) }
         }
     };
@@ -110,13 +111,13 @@ impl Audit {
         file: &Path,
         data_disk: &dyn Disk,
         data_dir: &Path,
-        limits: AuditFileSettings,
+        settings: AuditFileSettings,
         is_required: bool,
         counters: Arc<AuditCounters>,
         clock: Arc<dyn Clock>,
     ) -> std::io::Result<Arc<Self>> {
         let key_path = data_dir.join("AUDIT");
-        let log = AuditFiles::open(Arc::new(RealDisk), file, data_disk, &key_path, limits)?;
+        let log = AuditFiles::open(Arc::new(RealDisk), file, data_disk, &key_path, settings)?;
 
         let writer_clock = Arc::clone(&clock);
         let format_event = move |event| format_writer_event(event, writer_clock.as_ref());
@@ -237,11 +238,13 @@ impl Audit {
         }
     }
 
-    /// Flushes pending lines at shutdown, and sends the last line to the cluster.
+    /// Flushes pending lines at shutdown, and stores the last line's sequence number and MAC in the
+    /// cluster.
     pub async fn close(&self, node: &Node) {
         let Some(writer) = &self.writer else { return };
         self.flush_aggregated();
         writer.flush().await;
+        // No line has the sequence number 0, so this always reports the last line.
         self.report_last_line(node, 0).await;
     }
 

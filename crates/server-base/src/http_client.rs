@@ -1,4 +1,4 @@
-//! Sends messages to receivers of events and to the collector of traces.
+//! The client for outgoing HTTP requests: to event receivers (webhooks) and to the trace collector.
 //!
 //! Receivers choose their own URLs, which could point at internal services. The client therefore
 //! calls only the hosts that this node's settings allow, and never follows redirects. The
@@ -65,10 +65,11 @@ impl AllowedHost {
             Some((host, port)) => (host, AllowedPorts::One(port.parse().ok()?)),
         };
 
+        // Let the URI parser validate the name: it must be the whole host, without a path or user.
         let name = host.strip_prefix("*.").unwrap_or(host);
         let uri: Uri = format!("https://{name}").parse().ok()?;
-        let is_host = uri.host() == Some(name) && !name.contains('*');
-        is_host.then(|| Self { host: host.to_owned(), ports })
+        let is_bare_host = uri.host() == Some(name) && !name.contains('*');
+        is_bare_host.then(|| Self { host: host.to_owned(), ports })
     }
 
     fn allows(&self, uri: &Uri, host: &str) -> bool {

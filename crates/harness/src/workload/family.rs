@@ -1,5 +1,5 @@
-//! A family as its legitimate client sees it: the newest refresh token, and some spent tokens that
-//! a simulated thief may present.
+//! A refresh-token family (one login) as its legitimate client sees it: the newest refresh token,
+//! and some spent tokens that a simulated thief may present.
 
 use std::collections::VecDeque;
 
@@ -17,6 +17,7 @@ pub struct OwnedFamily {
     /// The index of the family's tenant in the workload's list of tenants.
     pub(crate) tenant: usize,
     pub(crate) key: FamilyKey,
+    /// The family's user, client and device. Revoking any of them revokes the family.
     pub(crate) roots: Roots,
     /// The newest refresh token that the family's legitimate client has received.
     pub(crate) token: RefreshToken,
@@ -25,7 +26,8 @@ pub struct OwnedFamily {
 }
 
 impl OwnedFamily {
-    /// Stores a successor that the owner received.
+    /// Makes `token`, which a refresh has returned, the newest token. The previous one becomes
+    /// spent.
     pub(crate) fn store_successor(&mut self, token: RefreshToken) {
         // Concurrent refreshes all return the same successor; store it only once.
         if token.generation() == self.token.generation() {

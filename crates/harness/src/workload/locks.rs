@@ -1,6 +1,7 @@
 //! The workload for locks. Contenders queue for a few locks, hold them briefly or beyond one lease
 //! period, and then release or drop them. A holder writes to the record that its lock protects.
-//! Sometimes it also writes with the stale fence of its previous hold, which must be refused.
+//! Sometimes it also writes with the stale fence (fencing token) of its previous acquisition, which
+//! must be refused.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +36,7 @@ const LONG_HOLD_ONE_IN: u32 = 50;
 const STALE_WRITE_ONE_IN: u32 = 4;
 /// The kind of the records that locks guard.
 const RECORD_KIND: &str = "guarded";
-/// Time between checks whether the lock is still held.
+/// Interval between checks that the lock is still held. Also the pause before each acquisition.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Runs `CONTENDERS` concurrent callers that compete for the locks, until the workload stops.
@@ -54,9 +55,9 @@ async fn contend_for_lock(workload: &Workload, number: usize) {
 
     while !workload.is_stopped() {
         sleep(LEASE_POLL_INTERVAL).await;
-        let new = NewLease::new(&lock).ttl(LEASE_TTL).wait(QUEUE_TIMEOUT);
+        let lease_request = NewLease::new(&lock).ttl(LEASE_TTL).wait(QUEUE_TIMEOUT);
         // Acquiring may fail while nodes are being killed. The next iteration tries again.
-        let Ok(Acquisition::Granted(lease)) = tenant.acquire(new, CALL_TIMEOUT).await else {
+        let Ok(Acquisition::Granted(lease)) = tenant.acquire(lease_request, CALL_TIMEOUT).await else {
             continue;
         };
 
@@ -108,6 +109,7 @@ async fn write_guarded_record(workload: &Workload, tenant: &Tenant, lock: &LockN
     });
 }
 
+/// Returns the version and log position of the written record, or `None` if the write was refused.
 fn written_version(result: &Transacted) -> Option<GuardedVersion> {
     match result.outcome.as_deref() {
         Ok([Performed::RecordPut { version }]) => {
@@ -124,6 +126,7 @@ async fn work_while_lock_is_held(
     work_duration: Duration,
 ) -> Option<Call> {
     let end = Instant::now() + work_duration;
+    // `Call` serves as a plain interval here, from the first successful check to the last.
     let mut held_period = None::<Call>;
     loop {
         // Read the clock before checking the lease. If the check succeeds, the lock was also held

@@ -15,7 +15,7 @@ pub struct Plan {
     pub coverage_timeout: Duration,
     /// Number of users, half of them in each tenant.
     pub users: usize,
-    /// Number of families, spread over the users.
+    /// Number of refresh-token families (logins), spread over the users.
     pub families: usize,
     /// The number of concurrent callers. The families are divided among the callers.
     pub callers: usize,
@@ -82,7 +82,7 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct TenantPlan {
     /// The tenant's name.
     pub name: &'static str,
-    /// The grace period of this tenant's families.
+    /// How long after a rotation the spent token may be presented again without counting as reuse.
     pub grace: Duration,
     /// Whether thieves present this tenant's spent tokens. A tenant without thieves gets bursts of
     /// concurrent refreshes instead.

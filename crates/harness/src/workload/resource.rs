@@ -17,7 +17,7 @@ const VIEW_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Timeout for a revocation to reach the view. It is longer than the time that a cluster is given
 /// to recover from killed nodes.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(80);
-/// A user who is never revoked.
+/// A user who is never revoked, and whose tokens the view must therefore never deny.
 const BYSTANDER: &str = "bystander";
 
 /// A resource server, with a view of each tenant.
@@ -34,9 +34,9 @@ impl ResourceServer {
         Ok(Arc::new(Self { views: views.collect::<Result<_, _>>()? }))
     }
 
-    /// Polls the tenant's view until it denies a token of `subject` that was issued just before
-    /// `position`. Call this as soon as the revocation is acknowledged, because the delay is
-    /// measured from this call.
+    /// Polls the tenant's view until it denies a token of `subject` that was issued just before the
+    /// revocation's log `position`. Call this as soon as the revocation is acknowledged, because
+    /// the delay is measured from this call.
     pub(crate) async fn await_denial(
         &self,
         workload: &Workload,
@@ -45,26 +45,26 @@ impl ResourceServer {
         position: Position,
     ) -> ViewDelay {
         let acknowledged_at = Instant::now();
-        let tick = Tick::now();
+        let acknowledged_tick = Tick::now();
         let view = &self.views[tenant];
 
-        let issued_at = Position(position.0.saturating_sub(1));
+        let issue_position = Position(position.0.saturating_sub(1));
         let claims_for_subject =
-            |subject| Claims { subject, position: Some(issued_at), ..Claims::default() };
+            |subject| Claims { subject, position: Some(issue_position), ..Claims::default() };
         let revoked_claims = claims_for_subject(Some(subject.as_str()));
         let bystander_claims = claims_for_subject(Some(BYSTANDER));
 
         let mut wrongly_allowed = 0;
         let denied_after = loop {
-            // Read the view's staleness before checking the token against the view. The view can
-            // only become more recent in between, so the check sees every revocation that the
-            // staleness guarantees.
+            // A staleness of `age` promises that the view includes every revocation acknowledged
+            // before `now - age`. Read it before checking the token: the view can only get fresher
+            // in between, so the promise still holds for the check.
             let now = Instant::now();
-            let must_know_revocation =
+            let view_claims_to_include_revocation =
                 view.staleness().is_some_and(|age| now - age > acknowledged_at);
             match view.check(&revoked_claims) {
                 Verdict::Denied(_) => break Some(acknowledged_at.elapsed()),
-                Verdict::Active => wrongly_allowed += u64::from(must_know_revocation),
+                Verdict::Active => wrongly_allowed += u64::from(view_claims_to_include_revocation),
                 Verdict::Stale(_) => {}
             }
 
@@ -80,7 +80,7 @@ impl ResourceServer {
             tenant,
             subject,
             position,
-            acknowledged: tick,
+            acknowledged: acknowledged_tick,
             denied_after,
             wrongly_allowed,
             wrongly_denied,

@@ -1,5 +1,5 @@
-//! The revoker: logs users out everywhere, or on one device, while their families rotate. A
-//! resource server checks that each revocation reaches its local view.
+//! The revoker: logs users out everywhere, or on one device, while other tasks refresh their
+//! tokens. A resource server checks that each revocation reaches its local view.
 
 use std::sync::Arc;
 
@@ -26,6 +26,8 @@ pub(crate) async fn run(workload: Arc<Workload>, resource: Arc<ResourceServer>) 
         let user = workload.users[rng.random_range(0..workload.users.len())].clone();
         let device = if rng.random_bool(0.25) { DeviceId::new("phone").ok() } else { None };
         let tenant = &workload.tenants[user.tenant];
+        // `target` describes the revocation for the recorded history. `cutoff_request` is the same
+        // revocation as the client sends it.
         let target = Target::Where {
             tenant: tenant.clone(),
             subject: Some(user.subject.clone()),

@@ -39,6 +39,7 @@ pub fn service(progress: Arc<StartProgress>, started_at: UnixMs) -> LocalService
             pb::InitClusterRequest::PATH => {
                 limits.unary(request, move |request| async move { init(&progress, request).await })
             }
+            // Any other method of the API is unavailable until the node has started.
             path if access::is_method(path) => {
                 let failure = failures::not_started(&progress);
                 Box::pin(async { Ok(Status::from(failure).into_http()) })
@@ -55,10 +56,10 @@ fn status(progress: &StartProgress, started_at: UnixMs) -> pb::GetStatusResponse
         _ => pb::NodeState::Starting,
     };
     // These are the node's cluster id and node id, if it has them yet.
-    let identity = startup.identity;
+    let assigned_ids = startup.identity;
     pb::GetStatusResponse {
-        cluster_id: identity.map_or_else(Bytes::new, |p| Bytes::copy_from_slice(&p.cluster.0)),
-        node_id: identity.map_or(0, |identity| identity.node),
+        cluster_id: assigned_ids.map_or_else(Bytes::new, |ids| Bytes::copy_from_slice(&ids.cluster.0)),
+        node_id: assigned_ids.map_or(0, |ids| ids.node),
         why_not_ready: progress.not_ready_reason(),
         version: release::name().to_owned(),
         started_at_unix_ms: started_at.0,

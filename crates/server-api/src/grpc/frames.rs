@@ -26,6 +26,8 @@ use crate::request_memory::{MemoryReservation, RequestMemory, SMALL_REQUEST_BYTE
 
 /// Length of the header that precedes each message.
 const HEADER_BYTES: usize = 5;
+/// The most bytes that are allocated for a message before its length is known.
+const INITIAL_CAPACITY_MAX: usize = 256;
 /// Timeout for receiving a message for which memory is reserved.
 const LARGE_MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -43,6 +45,7 @@ pub(crate) struct MessageReader {
 /// A message, including its header.
 pub(crate) struct FramedMessage {
     pub(crate) bytes: Bytes,
+    /// `None` for a small message, which needs no reservation.
     pub(crate) reservation: Option<MemoryReservation>,
 }
 
@@ -77,7 +80,7 @@ impl MessageReader {
             return Ok(None);
         }
 
-        let mut bytes = Vec::with_capacity(self.unread_bytes.len().clamp(HEADER_BYTES, 256));
+        let mut bytes = Vec::with_capacity(self.unread_bytes.len().clamp(HEADER_BYTES, INITIAL_CAPACITY_MAX));
         self.fill(&mut bytes, HEADER_BYTES).await?;
         let len = self.parse_length(&bytes)?;
 
@@ -136,6 +139,7 @@ impl MessageReader {
             match poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await {
                 Some(Ok(frame)) => self.unread_bytes = frame.into_data().unwrap_or_default(),
                 Some(Err(status)) if status.code() != Code::Cancelled => return Err(status),
+                // A cancellation by the caller counts as the end of the request.
                 Some(Err(_)) | None => return Ok(false),
             }
         }

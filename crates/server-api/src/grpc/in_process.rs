@@ -44,10 +44,11 @@ impl LocalService {
         (self.0)(request)
     }
 
-    /// Returns a service that acts for the sender of `request`, with that caller's permissions.
-    pub fn on_behalf_of(&self, request: &Extensions) -> Self {
+    /// Returns a service whose calls run with the permissions of the caller recorded in a request's
+    /// `extensions`.
+    pub fn on_behalf_of(&self, extensions: &Extensions) -> Self {
         let service = self.clone();
-        let caller = access::caller(request);
+        let caller = access::caller(extensions);
         Self::from_fn(move |mut request| {
             request.extensions_mut().insert(Arc::clone(&caller));
             service.handle(request)

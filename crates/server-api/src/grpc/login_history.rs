@@ -77,7 +77,8 @@ pub(super) async fn get_login_history(
     // Add the current state of each family in the events, without its payload and attributes.
     let mut families: BTreeSet<_> =
         merged_history.events.iter().map(|event| event.family_id.clone()).collect();
-    // The role `support` can't read a family by its id otherwise, so add it even without events.
+    // Include the requested family even if it has no events: the role `support` has no other way to
+    // read a family by its id.
     if let Whose::FamilyId(family) = selector {
         families.insert(family);
     }
@@ -162,7 +163,7 @@ pub(super) async fn export_events(
     })
 }
 
-/// Queries the login histories of all members, and merges their events in position order. Without a
+/// Queries the login histories of all members, and merges their events in log order. Without a
 /// `subject`, queries the tenant's reuse events.
 pub(super) async fn query_all_members(
     services: &Services,
@@ -194,7 +195,8 @@ pub(super) async fn query_all_members(
     merged
 }
 
-/// Sorts events by position, and removes duplicates. Most events are reported by several members.
+/// Sorts events by log position, and removes duplicates. Most events are reported by several
+/// members.
 fn sort_and_deduplicate(events: &mut Vec<v1::LoginEvent>) {
     events.sort_by_cached_key(|event| (event.position, event.encode_to_vec()));
     events.dedup();
@@ -216,6 +218,8 @@ pub async fn serve_member_query(services: &Services, message: Bytes) -> Result<B
     Ok(response.encode_to_vec().into())
 }
 
+/// Queries this node's history. `since_unix_ms` in the response is the time from which the events
+/// are complete. It is 0 if the node keeps no history, or the query has failed or timed out.
 async fn query_local(
     services: &Services,
     tenant: TenantId,

@@ -94,7 +94,7 @@ impl MethodTable {
         Self { services, limits, by_path: HashMap::new() }
     }
 
-    /// Adds the methods of a service.
+    /// Adds the methods of a service, given its module's `methods` function.
     pub fn register(self, service: impl FnOnce(Self) -> Self) -> Self {
         service(self)
     }
@@ -213,6 +213,7 @@ fn admit_or_relay<'a>(
     Box::pin(async move {
         let (metadata, extensions, message) = request.into_parts();
         let now = Instant::now();
+        // A non-blocking method never waits, so `now` is only a placeholder.
         let deadline = if NON_BLOCKING_METHODS.contains(&path) {
             now
         } else {
@@ -236,7 +237,8 @@ fn admit_or_relay<'a>(
     })
 }
 
-/// Returns whether a method keeps its whole deadline after this node has stalled.
+/// Returns whether a method counts as a read. Only the deadline of a write is shortened after this
+/// node has stalled (see `deadline::for_write`).
 fn is_read(path: &str) -> bool {
     NON_BLOCKING_METHODS.contains(&path)
         || READ_METHOD_PREFIXES.iter().any(|verb| path.contains(verb))

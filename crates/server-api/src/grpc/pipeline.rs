@@ -51,6 +51,7 @@ const FIELD_HEADER_BYTES_MAX: usize = 6;
 /// The service that takes many operations in one stream.
 pub struct PipelineHandler {
     pub dispatcher: Arc<Dispatcher>,
+    /// The number of unanswered operations at which a stream stops reading requests.
     pub outstanding_max: usize,
     pub message_bytes_max: usize,
     pub memory_budget: Arc<RequestMemory>,
@@ -85,6 +86,7 @@ impl PipelineHandler {
         let (outgoing, responses) = mpsc::channel(RESPONSE_CHANNEL_CAPACITY);
         tokio::spawn(read_requests(self.dispatcher.clone(), incoming, queue.clone()));
         tokio::spawn(write_responses(self.dispatcher.clone(), queue, outgoing));
+        // Dropping a message's guard here stops charging its bytes to the caller.
         let response = frames::respond(ReceiverStream::new(responses).map(|(message, _)| message));
         Box::pin(async { Ok(response) })
     }
@@ -206,18 +208,18 @@ async fn write_responses(
 fn take_result_batch(
     results: &mut Peekable<impl Iterator<Item = v1::OperationResult>>,
 ) -> (Vec<v1::OperationResult>, usize) {
-    let mut message = Vec::new();
+    let mut batch = Vec::new();
     let mut bytes = 0;
-    while message.len() < OPERATIONS_MAX {
+    while batch.len() < OPERATIONS_MAX {
         let Some(next) = results.peek() else { break };
         let next_bytes = pipeline::result_len(next);
-        if bytes + next_bytes > RESULT_BYTES_MAX && !message.is_empty() {
+        if bytes + next_bytes > RESULT_BYTES_MAX && !batch.is_empty() {
             break;
         }
         bytes += next_bytes;
-        message.extend(results.next());
+        batch.extend(results.next());
     }
-    (message, bytes)
+    (batch, bytes)
 }
 
 /// Returns the failure for a message with too many operations. None of its operations is executed,

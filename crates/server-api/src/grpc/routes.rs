@@ -34,7 +34,7 @@ pub struct GrpcRoutes {
     services: Arc<HashMap<&'static str, LocalService>>,
 }
 
-/// Whether a method accepts a stream of requests.
+/// Returns whether a method accepts a stream of requests.
 fn is_client_streaming(path: &str) -> bool {
     [pipeline::PIPELINE_PATH, watch::WATCH_PATH].contains(&path)
         || path.starts_with(reflection::REFLECTION_PATH_PREFIX)
@@ -71,8 +71,8 @@ impl GrpcRoutes {
     /// in-process reserves no request memory, because its HTTP request already holds a reservation.
     pub fn handle(&self, request: http::Request<Body>) -> ResponseFuture {
         // Only a request from the network has a connection slot.
-        let is_internal = request.extensions().get::<Arc<ConnectionSlot>>().is_none();
-        if is_internal || is_client_streaming(request.uri().path()) {
+        let is_in_process = request.extensions().get::<Arc<ConnectionSlot>>().is_none();
+        if is_in_process || is_client_streaming(request.uri().path()) {
             self.dispatch(request)
         } else {
             Box::pin(self.clone().read_and_dispatch(request))
@@ -104,6 +104,7 @@ impl GrpcRoutes {
             }
         };
 
+        // Rebuild the request around the buffered message, which still has its gRPC header.
         let body = Body::new(axum::body::Body::from(bytes));
         self.dispatch(http::Request::from_parts(head, body)).await
     }

@@ -28,7 +28,8 @@ use super::method_table::{Call, MethodResult, MethodTable};
 
 /// Time after which a call returns a page token instead of continuing.
 const CALL_TIME_SLICE: Duration = Duration::from_millis(500);
-/// Number of rows that one scan step reads. It is small, because each step blocks the apply thread.
+/// Number of rows that one scan step reads. It is small, because each step blocks the thread that
+/// applies Raft entries.
 const SCAN_BATCH_ROWS: usize = 64;
 /// A page is full when its rows have this many bytes.
 const PAGE_BYTES: usize = 1 << 20;
@@ -72,7 +73,7 @@ async fn export_subject(
 
     let mut exported_rows = Vec::new();
     let mut bytes = 0;
-    let deadline = call.deadline.min(Instant::now() + CALL_TIME_SLICE);
+    let slice_ends_at = call.deadline.min(Instant::now() + CALL_TIME_SLICE);
     loop {
         let (step_rows, next) = read_state(&call.services.node, |tables, _| {
             let (stored_rows, next) =
@@ -87,7 +88,7 @@ async fn export_subject(
         exported_rows.extend(step_rows);
         cursor = next;
 
-        if cursor.is_none() || bytes >= PAGE_BYTES || Instant::now() >= deadline {
+        if cursor.is_none() || bytes >= PAGE_BYTES || Instant::now() >= slice_ends_at {
             break;
         }
         tokio::task::yield_now().await;
@@ -112,7 +113,7 @@ async fn erase_subject(
         Ok((personal_data::is_suspended(rows, &tenant, &subject)?, level::in_force(rows)?))
     });
     let (still_suspended, level) = suspension_query.await?;
-    // The level is the feature version that all members support.
+    // Below this feature level, erasing a subject also lifts its suspension.
     let would_lift_suspension = still_suspended && level < Level::OF_LASTING_SUSPENSIONS;
     let is_first_call = cursor.is_none();
     if would_lift_suspension && is_first_call {

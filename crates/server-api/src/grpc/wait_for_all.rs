@@ -1,4 +1,5 @@
-//! `RevocationService.WaitForAll`: waits until all members have applied a revocation.
+//! `RevocationService.WaitForAll`: waits until all members have applied the log position of a
+//! revocation. If the wait times out, the response lists the members that have not.
 
 use std::time::Duration;
 

@@ -55,6 +55,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const WATCH_START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Rows in one message of a snapshot.
 const SNAPSHOT_BATCH_ROWS: usize = 64;
+/// Makes `send_new_events` send the available events, without a log position that it must reach.
+const NO_MIN_POSITION: Position = Position(0);
 
 pub(crate) const WATCH_PATH: &str = "/jeton.v1.WatchService/Watch";
 const SNAPSHOT_PATH: &str = "/jeton.v1.WatchService/SnapshotRevocations";
@@ -199,7 +201,8 @@ async fn send_snapshot(
     }
 }
 
-/// The position up to which a watcher was sent all events, and the cluster's time at that position.
+/// The log position up to which all events have been sent to a watcher, and the cluster's time at
+/// that position.
 struct WatchCursor {
     position: Position,
     at: UnixMs,
@@ -285,7 +288,7 @@ impl Watcher {
         let mut feed_updates = self.feed.subscribe();
         let mut pending_heartbeats = FuturesUnordered::new();
         let mut is_input_open = true;
-        self.send_new_events(Position::default()).await?;
+        self.send_new_events(NO_MIN_POSITION).await?;
 
         loop {
             let services = self.services.clone();
@@ -294,7 +297,7 @@ impl Watcher {
                 () = channel.closed() => return Ok(()),
                 // `changed` fails only if its sender is dropped. That can't happen, because the
                 // revocation feed owns the sender, and this watcher holds the feed.
-                _ = feed_updates.changed() => self.send_new_events(Position::default()).await?,
+                _ = feed_updates.changed() => self.send_new_events(NO_MIN_POSITION).await?,
                 message = incoming.message(), if is_input_open => match message {
                     Ok(Some(message)) => {
                         let nonce = probe_nonce(&message)?;
@@ -341,10 +344,10 @@ impl Watcher {
         // Check whether a sweep is still running, and only then send the events. In this order, if
         // the heartbeat response reports that no sweep is running, the watcher has already received
         // all events of the last sweep.
-        let (incomplete, position) = read_state(&self.services.node, |tables, meta| {
+        let (is_sweep_running, applied_position) = read_state(&self.services.node, |tables, meta| {
             Ok((feed::is_incomplete(tables, &self.tenant)?, meta.position))
         })?;
-        self.send_new_events(point.position.max(position)).await?;
+        self.send_new_events(point.position.max(applied_position)).await?;
 
         let node = &self.services.node;
         // The API calls the start of the retained revocation history the "horizon".
@@ -359,7 +362,7 @@ impl Watcher {
             horizon_unix_ms: horizon.issued_at.0,
             formed_unix_ms: formed_at.0,
             horizon_position: horizon.position.0,
-            incomplete,
+            incomplete: is_sweep_running,
         };
         self.send(v1::watch_response::Response::Echo(heartbeat_response)).await
     }

@@ -46,7 +46,8 @@ pub(super) async fn call(
     Ok(v1::PipelineResponse { results })
 }
 
-/// Checks the operations, and fills in missing tags and deadlines.
+/// Checks the operations, and fills in missing deadlines. A tag is the number that pairs a result
+/// with its operation. If the caller has set no tags, the operations are numbered from 0.
 fn prepare(operations: &mut [v1::Operation], timeout_ms: u64) -> Result<(), Violation> {
     let len = operations.len();
     if !(1..=OPERATIONS_MAX).contains(&len) {

@@ -20,6 +20,8 @@ pub enum BodyError {
 
 /// Timeout for reading a body, even if the caller's deadline is later.
 const BODY_READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// The smallest buffer that is allocated, unless the size limit is lower.
+const BUFFER_BYTES_MIN: usize = 512;
 
 /// Whether the body has this content type. Parameters such as `; charset=utf-8` don't matter.
 pub fn has_content_type(headers: &HeaderMap, expected: &str) -> bool {
@@ -35,6 +37,7 @@ pub async fn read(
     deadline: Instant,
 ) -> Result<Zeroizing<Vec<u8>>, BodyError> {
     let mut body = BodyReader::new(body, max, deadline);
+    // More than `max` bytes are an error, so this either reads to the end or fails.
     body.read_beyond(max).await?;
     Ok(body.bytes)
 }
@@ -82,7 +85,7 @@ impl BodyReader {
             return Err(BodyError::TooLarge);
         }
         if len > self.bytes.capacity() {
-            self.grow((2 * len).max(512).min(self.max));
+            self.grow((2 * len).max(BUFFER_BYTES_MIN).min(self.max));
         }
         self.bytes.extend_from_slice(frame);
         Ok(())

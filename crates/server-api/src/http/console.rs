@@ -17,8 +17,8 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 
 /// Embeds the console's files in the program. Each entry is `"content type": "file" "file" …;`.
 macro_rules! files {
-    ($($kind:literal: $($file:literal)*;)*) => {
-        &[$($(($file, $kind, include_str!(concat!("../../console/", $file))),)*)*]
+    ($($content_type:literal: $($file:literal)*;)*) => {
+        &[$($(($file, $content_type, include_str!(concat!("../../console/", $file))),)*)*]
     };
 }
 
@@ -46,6 +46,7 @@ pub(super) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
             (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         ];
         let handler = get(async move || (headers, text).into_response());
+        // `index.html` is served as `/console`.
         router = router.route(path.trim_end_matches("/index.html"), handler);
     }
     router

@@ -17,7 +17,7 @@ const STRING_CRITERIA: [&str; 6] = ["subject", "client", "device", "session", "r
 
 type Criteria = Map<String, Value>;
 
-/// A request with several operations.
+/// The part of a JSON `PipelineRequest` that this check needs. All other fields are ignored.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Batch {
@@ -39,6 +39,7 @@ pub(super) fn check(request: &Request, json: &[u8]) -> Result<(), Violation> {
     if !may_match_whole_tenant(request) {
         return Ok(());
     }
+    // The body has already been parsed as a request, so malformed JSON is reported elsewhere.
     let Ok(criteria) = serde_json::from_slice::<Criteria>(json) else { return Ok(()) };
     check_criteria(&criteria)
 }

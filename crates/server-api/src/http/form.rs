@@ -35,7 +35,7 @@ impl Form {
             let name = decode(encoded_name).ok_or(UrlEncodedFormError::Encoding)?;
             let value = decode(encoded_value).ok_or(UrlEncodedFormError::Encoding)?;
 
-            if parameters.iter().any(|(known, _)| *known == name) {
+            if parameters.iter().any(|(earlier_name, _)| *earlier_name == name) {
                 return Err(UrlEncodedFormError::Duplicate);
             }
             parameters.push((name, value));
@@ -50,7 +50,7 @@ impl Form {
 
     /// Returns a parameter's value. An empty value counts as absent (RFC 6749 §3.1).
     pub fn get(&self, name: &str) -> Option<&str> {
-        let parameter = self.0.iter().find(|(known, _)| known.as_str() == name);
+        let parameter = self.0.iter().find(|(candidate, _)| candidate.as_str() == name);
         parameter.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
     }
 }

@@ -68,8 +68,11 @@ pub(crate) struct JsonMethodHandler {
 /// How a method is dispatched.
 #[derive(Clone, Copy)]
 enum Route {
+    /// A single operation, such as `Rotate`, which goes to the dispatcher.
     Operation(Kind),
+    /// The pipeline method, whose operations go to the dispatcher together.
     Batch,
+    /// Any other method, which goes to its gRPC service.
     Service,
 }
 
@@ -165,6 +168,7 @@ impl JsonMethodHandler {
             .inspect_err(|failure| services.metrics.over_limit.count_failure("", failure))?;
 
         body.grow(reserved_bytes);
+        // Read to the end: more than `max` bytes are an error.
         body.read_beyond(*max).await.map_err(to_problem)?;
         Ok((body.bytes, Some(reservation)))
     }
@@ -177,7 +181,8 @@ impl JsonMethodHandler {
     ) -> Result<Vec<u8>, Failure> {
         let mut request = operation::request_from_bytes(kind, parsed.bytes.into())?;
         empty_criteria::check(&request, call.json)?;
-        request_id::fill_operation(&mut request, call.headers, 0)?;
+        let index_in_batch = 0;
+        request_id::fill_operation(&mut request, call.headers, index_in_batch)?;
 
         let dispatcher = &self.api.dispatcher;
         let queue = dispatcher.queue(1, &call.extensions());
@@ -223,6 +228,7 @@ impl JsonMethodHandler {
 /// The context of a JSON request: everything except its decoded message.
 pub(crate) struct JsonRequestContext<'a> {
     pub(crate) headers: &'a HeaderMap,
+    /// The request body, as the caller sent it.
     pub(crate) json: &'a [u8],
     caller: Arc<Caller>,
     pub(crate) received_at: Instant,

@@ -90,9 +90,12 @@ fn schema_reference(schema: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{schema}") })
 }
 
+/// Describes one API method as an OpenAPI operation, and adds its messages to `schemas`.
 fn operation(method: &MethodDescriptor, comments: &Comments, schemas: &mut Schemas) -> Value {
     let service = method.parent_service();
     let mut parameters = vec![json!({ "$ref": "#/components/parameters/Deadline" })];
+    // The field `request` holds the request id, which can be derived from `Idempotency-Key`
+    // instead.
     if method.input().get_field_by_name("request").is_some() {
         parameters.push(json!({ "$ref": "#/components/parameters/IdempotencyKey" }));
     }
@@ -103,6 +106,7 @@ fn operation(method: &MethodDescriptor, comments: &Comments, schemas: &mut Schem
         "operationId": format!("{}_{}", service.name(), method.name()),
         "tags": [service.name()],
         "description": comments.at(method.path()),
+        // In OpenAPI, the empty alternative makes the API key optional.
         "security": [{ "bearer": [] }, {}],
         "parameters": parameters,
         "requestBody": {
@@ -187,7 +191,7 @@ fn fixed_paths() -> Map<String, Value> {
     let liveness_responses = json!({ "200": text("It answers.") });
     let readiness_responses =
         json!({ "200": text("It serves."), "503": text("It doesn't serve, and why.") });
-    let page_responses = json!({ "200": text("The page.") });
+    let metrics_responses = json!({ "200": text("The page.") });
     let document_response = json!({ "200": {
         "description": "This document.",
         "content": { "application/json": { "schema": { "type": "object" } } },
@@ -209,7 +213,7 @@ fn fixed_paths() -> Map<String, Value> {
                 readiness_responses,
             ),
         ),
-        ("/metrics", describe_get_endpoint("metrics", "Metrics, for Prometheus.", page_responses)),
+        ("/metrics", describe_get_endpoint("metrics", "Metrics, for Prometheus.", metrics_responses)),
         ("/openapi.json", describe_get_endpoint("openapi", "This document.", document_response)),
         (super::server_sent_events::PATH, watch_path()),
     ];

@@ -1,6 +1,6 @@
 //! Derives the HTTP paths of all unary methods from their descriptors, so a new method needs no
-//! code here.
-//! The pipeline has a path, too, for [several operations](super::batch) in one request.
+//! code here. The streaming pipeline method also gets a path, for [batches](super::batch) of
+//! operations.
 //!
 //! ```text
 //!  jeton.v1.TokenService.Rotate             /v1/TokenService/Rotate

@@ -1,7 +1,7 @@
 //! Renders failures as problem details (RFC 9457), for all HTTP endpoints except those of OAuth.
 //!
-//! The type is always `about:blank`. Programs compare `reason`, which is the same as in gRPC
-//! failures.
+//! The `type` member is always `about:blank`. Clients should match on `reason`, which is the same
+//! as in gRPC failures.
 
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{Method, StatusCode};
@@ -14,6 +14,8 @@ use tonic::Code;
 
 /// The `Retry-After` value of a 503 response whose failure has no retry delay.
 const DEFAULT_RETRY_AFTER_SECS: u64 = 1;
+/// The longest unknown path that an error message quotes.
+const ECHOED_PATH_BYTES_MAX: usize = 128;
 
 /// The HTTP error response for a failed request.
 #[derive(Debug)]
@@ -39,8 +41,8 @@ impl Problem {
     pub fn unknown_path(path: &str) -> Self {
         let hint = "/openapi.json lists all paths";
         // Only short paths in plain ASCII are repeated in the message.
-        let is_printable = path.len() <= 128 && path.bytes().all(|b| b.is_ascii_graphic());
-        let displayed_path = if is_printable { path } else { "this path" };
+        let is_safe_to_echo = path.len() <= ECHOED_PATH_BYTES_MAX && path.bytes().all(|b| b.is_ascii_graphic());
+        let displayed_path = if is_safe_to_echo { path } else { "this path" };
         let message = format!("there is nothing at {displayed_path}: {hint}");
         Self::new(StatusCode::NOT_FOUND, Code::Unimplemented, reason::NOT_FOUND, message)
     }

@@ -1,5 +1,5 @@
-//! Generates missing request ids for mutations. In JSON, `request` is optional, so that a plain
-//! `curl` call works.
+//! Generates missing request ids for mutations. The cluster recognizes retries by this id. In JSON,
+//! the field that holds it (`request`) is optional, so that a plain `curl` call works.
 //!
 //! By default the node generates a random id, so a retry is a new request. With the header
 //! `Idempotency-Key`, retries are the same request: the id is derived from the header, the method,
@@ -34,11 +34,11 @@ pub(super) fn fill_operation(
     index: u64,
 ) -> Result<(), Failure> {
     let method = Kind::from_request(request).path().rsplit('/').next().unwrap_or_default();
-    // A request's "name" holds its id. Only mutations have that field.
-    if let Some(name) = operation::name(request)
-        && name.is_none()
+    // `operation::name` returns the field for the request id, which only mutations have.
+    if let Some(id_field) = operation::name(request)
+        && id_field.is_none()
     {
-        *name = Some(generate_id(&format!("jeton.v1.{method}Request"), headers, index)?);
+        *id_field = Some(generate_id(&format!("jeton.v1.{method}Request"), headers, index)?);
     }
     Ok(())
 }
@@ -55,6 +55,7 @@ pub(super) fn fill_message(
 ) -> Result<(), Failure> {
     let Some(number) = schema.missing_field_number(parsed, REQUEST_ID_FIELD) else { return Ok(()) };
     let generated_id = generate_id(schema.name(), headers, 0)?;
+    // Protobuf allows fields in any order, so the id can simply be appended.
     prost::encoding::bytes::encode(number, &generated_id.id, &mut parsed.bytes);
     Ok(())
 }

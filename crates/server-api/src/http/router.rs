@@ -28,6 +28,7 @@ impl HttpRouter {
         let api = Arc::new(api);
         let metrics = Arc::clone(&services.metrics);
 
+        // Each `with_state` supplies the state of the routes added since the previous one.
         let mut router = Router::new()
             .route("/livez", get(probes::handle_liveness_check))
             .route("/readyz", get(probes::handle_readiness_check))

@@ -65,10 +65,12 @@ const PROBE_CHANNEL_CAPACITY: usize = 4;
 /// The parameters of a request.
 struct WatchParameters {
     tenant: String,
+    /// Whether to begin with all revocations in force. Ignored if `from` is set.
     snapshot: bool,
+    /// The feed position after which to resume.
     from: Option<v1::FeedPosition>,
-    /// Whether the start position `from` was given in the URL. If so, the client sends the same
-    /// position again whenever it reconnects.
+    /// Whether `from`, if set, came from the URL rather than from `Last-Event-ID`. A client resends
+    /// its URL unchanged whenever it reconnects.
     is_cursor_in_url: bool,
 }
 
@@ -303,7 +305,7 @@ struct EventWatch {
     next_probe_at: Instant,
     /// Whether an event was sent to the caller since the last heartbeat request. If not, a
     /// keep-alive is due.
-    has_sent: bool,
+    has_sent_since_probe: bool,
 }
 
 impl EventWatch {
@@ -330,7 +332,7 @@ impl EventWatch {
         // and the caller can't rely on its copy of the revocations until that event arrives.
         Ok((
             cursor,
-            Self { requests, responses, started_at, next_probe_at: started_at, has_sent: true },
+            Self { requests, responses, started_at, next_probe_at: started_at, has_sent_since_probe: true },
         ))
     }
 
@@ -347,8 +349,8 @@ impl EventWatch {
                 received = self.responses.message() => received?,
                 () = sleep_until(self.next_probe_at) => {
                     self.send_probe();
-                    let needs_keep_alive = !self.has_sent;
-                    self.has_sent = false;
+                    let needs_keep_alive = !self.has_sent_since_probe;
+                    self.has_sent_since_probe = false;
                     if needs_keep_alive {
                         return Ok(": keep-alive\n\n".to_owned());
                     }
@@ -356,7 +358,7 @@ impl EventWatch {
                 }
             };
 
-            self.has_sent = true;
+            self.has_sent_since_probe = true;
             let reply = received.and_then(|message| message.response);
             return self.format_reply(reply);
         }

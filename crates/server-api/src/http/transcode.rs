@@ -1,5 +1,5 @@
-//! Converts between JSON and encoded protobuf messages in one pass. It uses tables that are made
-//! once from the descriptors.
+//! Converts between JSON and encoded protobuf messages in one pass. It uses a schema for each
+//! message, built once from the protobuf descriptors.
 //!
 //! ```text
 //!  JSON ──parse──▶ bytes ──prost──▶ message        message ──prost──▶ bytes ──print──▶ JSON
@@ -52,7 +52,8 @@ struct Field {
     /// The field's JSON key, ready for printing with quotes and colon, such as `"familyId":`.
     json_key: String,
     repeated: bool,
-    /// Whether the field may be absent. Other fields are printed even if they are 0 or empty.
+    /// Whether protobuf distinguishes an absent field from its default value. Fields without
+    /// presence are printed even if they are 0 or empty.
     has_presence: bool,
     /// Index of the field's oneof. Only one field of a oneof may be present.
     oneof: Option<usize>,

@@ -1,6 +1,6 @@
 //! Looks up identities by certificate or API key, in a cached index of the cluster's identities.
 //! The state counts changes to identities, and the index is rebuilt when that counter has changed.
-//! A lookup therefore reads only one row, from memory.
+//! A lookup therefore normally reads nothing from the state except that counter.
 //!
 //! An *identity* is a named account with certificates, API keys and grants. A *grant* gives it a
 //! role in one tenant or in the whole cluster.
@@ -54,6 +54,7 @@ pub(super) struct IdentityDirectory {
 
 #[derive(Default)]
 struct IdentityIndex {
+    /// The state's counter of identity changes when this index was built.
     change_count: u64,
     by_certificate: HashMap<Arc<str>, CallerIdentity>,
     /// The identity of each API key, and the key's expiry time if it has one.
@@ -165,6 +166,7 @@ impl IdentityDirectory {
             return Ok(identity.clone());
         }
 
+        // A known key that was not accepted above must have expired.
         let is_key_expired = by_key.is_some();
         Err(unauthenticated_failure(credentials, certificate, is_key_expired))
     }

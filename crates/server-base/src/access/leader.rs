@@ -1,5 +1,6 @@
-//! Lets a lagging node, whose rows are stale, look up a caller's identity at the leader. The node
-//! sends the caller's credentials as an `Identity`, and checks the returned permissions itself.
+//! Lets a lagging node, whose replicated state is stale, look up a caller's identity at the leader.
+//! The node sends the caller's credentials as an `Identity`, and checks the returned permissions
+//! itself.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use super::Access;
 use super::directory::{CallerIdentity, Credentials, LeaderResponse};
 use crate::calls::relay;
 
-/// Timeout for the leader's response, after which this node falls back to its own rows.
+/// Timeout for the leader's response, after which this node falls back to its own state.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Requests a caller's identity from the leader. Returns `None` if there is no usable response.
@@ -40,8 +41,8 @@ pub(super) async fn request_identity(
     // at the leader by choosing a short deadline.
     let deadline = Instant::now() + LOOKUP_TIMEOUT;
     match relay::call_leader(node, WhoAmIRequest::PATH, &request.encode_to_vec(), deadline).await? {
-        Ok(caller) => {
-            let caller: WhoAmIResponse = decode_message(caller).ok()?;
+        Ok(encoded_response) => {
+            let caller: WhoAmIResponse = decode_message(encoded_response).ok()?;
             // An empty name means that access control is off at the leader.
             if caller.name.is_empty() {
                 return None;
@@ -89,7 +90,8 @@ pub async fn handle_identity_request(
     Ok(who_am_i_response(identity).encode_to_vec().into())
 }
 
-/// Converts an identity into a `WhoAmI` response.
+/// Converts an identity into a `WhoAmI` response. `None` means that access control is off, and
+/// yields an empty response.
 pub fn who_am_i_response(caller: Option<CallerIdentity>) -> WhoAmIResponse {
     let Some(caller) = caller else { return WhoAmIResponse::default() };
     WhoAmIResponse { name: caller.name.to_string(), grants: identity::grants_to_pb(&caller.grants) }

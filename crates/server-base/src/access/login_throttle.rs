@@ -2,7 +2,7 @@
 //! one address, responses are spaced 100 ms apart, with a delay of at most five seconds.
 //!
 //! Correct secrets are never delayed, even from the same address. They have at least 128 random
-//! bits, so they can't be guessed. The delay only limits noise and work.
+//! bits, so they can't be guessed. The delay only limits log noise and load.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -43,6 +43,7 @@ impl LoginThrottle {
     fn schedule_response(&self, from: IpAddr, now: Instant) -> Instant {
         let mut by_network = self.0.lock();
         let is_expired = |attempts: &FailedAttempts| attempts.last_response_at + FAILURE_TTL <= now;
+        // The closure selects the entries to keep.
         evict_if_full(&mut by_network, |attempts| !is_expired(attempts));
 
         let attempts = by_network

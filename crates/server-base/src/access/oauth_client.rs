@@ -9,9 +9,11 @@ use super::permission_denied;
 /// A permission of an OAuth client. OAuth clients have these rights instead of roles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientRight {
+    /// Revoke the client's own tokens (RFC 7009).
     Revoke,
     /// Revoke the tokens of other clients, too.
     RevokeAny,
+    /// Introspect tokens (RFC 7662).
     Introspect,
     /// Read and poll the client's own Shared Signals streams.
     ReadStreams,

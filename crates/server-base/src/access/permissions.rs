@@ -24,13 +24,13 @@ use Permission::{Authenticated, ClusterWide, InTenant, Public};
 use Role::{Auditor, AuthServer, Backup, Operator, ResourceServer, Support};
 
 /// Permission to use all methods for a tenant's tokens, sessions, records and locks.
-const AUTH: Permission = InTenant(&[AuthServer]);
+const AUTH_SERVER: Permission = InTenant(&[AuthServer]);
 /// Permission to list and count. The responses omit the secrets that callers have stored.
 const LIST: Permission = InTenant(&[AuthServer, Auditor]);
 /// Permission to search for users and their logins.
 const FIND_LOGINS: Permission = InTenant(&[AuthServer, Auditor, Support]);
 /// Permission to revoke a user's logins.
-const END_LOGINS: Permission = InTenant(&[AuthServer, Support]);
+const REVOKE_LOGINS: Permission = InTenant(&[AuthServer, Support]);
 /// Permission to check whether access tokens may be used.
 pub(super) const CHECK_ACCESS: Permission = InTenant(&[AuthServer, ResourceServer]);
 /// Permission to read a tenant's settings.
@@ -43,55 +43,55 @@ pub const REVOKE_WITHOUT_SUBJECT: &str =
     "/jeton.v1.RevocationService/RevokeWhere without a subject";
 
 const METHODS: &[(&str, Permission)] = &[
-    ("/jeton.v1.TokenService/Rotate", AUTH),
-    ("/jeton.v1.TokenService/CreateFamily", AUTH),
-    ("/jeton.v1.TokenService/Touch", AUTH),
-    ("/jeton.v1.TokenService/UpdateFamily", AUTH),
-    ("/jeton.v1.TokenService/Validate", AUTH),
-    ("/jeton.v1.TokenService/GetFamily", AUTH),
+    ("/jeton.v1.TokenService/Rotate", AUTH_SERVER),
+    ("/jeton.v1.TokenService/CreateFamily", AUTH_SERVER),
+    ("/jeton.v1.TokenService/Touch", AUTH_SERVER),
+    ("/jeton.v1.TokenService/UpdateFamily", AUTH_SERVER),
+    ("/jeton.v1.TokenService/Validate", AUTH_SERVER),
+    ("/jeton.v1.TokenService/GetFamily", AUTH_SERVER),
     ("/jeton.v1.TokenService/ListFamilies", FIND_LOGINS),
     ("/jeton.v1.TokenService/CountFamilies", LIST),
-    ("/jeton.v1.RevocationService/RevokeFamily", END_LOGINS),
-    ("/jeton.v1.RevocationService/RevokeToken", AUTH),
-    ("/jeton.v1.RevocationService/RevokeWhere", END_LOGINS),
-    (REVOKE_WITHOUT_SUBJECT, AUTH),
-    ("/jeton.v1.RevocationService/RevokeAccessToken", AUTH),
-    ("/jeton.v1.RevocationService/TrackAccessToken", AUTH),
-    ("/jeton.v1.RevocationService/SendSignal", AUTH),
-    ("/jeton.v1.RevocationService/Suspend", AUTH),
-    ("/jeton.v1.RevocationService/Resume", AUTH),
-    ("/jeton.v1.RevocationService/RequireReauthentication", AUTH),
+    ("/jeton.v1.RevocationService/RevokeFamily", REVOKE_LOGINS),
+    ("/jeton.v1.RevocationService/RevokeToken", AUTH_SERVER),
+    ("/jeton.v1.RevocationService/RevokeWhere", REVOKE_LOGINS),
+    (REVOKE_WITHOUT_SUBJECT, AUTH_SERVER),
+    ("/jeton.v1.RevocationService/RevokeAccessToken", AUTH_SERVER),
+    ("/jeton.v1.RevocationService/TrackAccessToken", AUTH_SERVER),
+    ("/jeton.v1.RevocationService/SendSignal", AUTH_SERVER),
+    ("/jeton.v1.RevocationService/Suspend", AUTH_SERVER),
+    ("/jeton.v1.RevocationService/Resume", AUTH_SERVER),
+    ("/jeton.v1.RevocationService/RequireReauthentication", AUTH_SERVER),
     // This request names no tenant, so the caller may have the required role in any tenant.
-    ("/jeton.v1.RevocationService/WaitForAll", AUTH),
+    ("/jeton.v1.RevocationService/WaitForAll", AUTH_SERVER),
     ("/jeton.v1.RevocationService/GetRevocation", FIND_LOGINS),
     ("/jeton.v1.RevocationService/CheckAccess", CHECK_ACCESS),
-    ("/jeton.v1.SessionService/CreateSession", AUTH),
-    ("/jeton.v1.SessionService/TouchSession", AUTH),
-    ("/jeton.v1.SessionService/EndSession", END_LOGINS),
-    ("/jeton.v1.SessionService/GetSession", AUTH),
+    ("/jeton.v1.SessionService/CreateSession", AUTH_SERVER),
+    ("/jeton.v1.SessionService/TouchSession", AUTH_SERVER),
+    ("/jeton.v1.SessionService/EndSession", REVOKE_LOGINS),
+    ("/jeton.v1.SessionService/GetSession", AUTH_SERVER),
     ("/jeton.v1.SessionService/ListSessions", FIND_LOGINS),
     ("/jeton.v1.SessionService/ListSessionClients", FIND_LOGINS),
-    ("/jeton.v1.RecordService/PutRecord", AUTH),
-    ("/jeton.v1.RecordService/UpdateRecord", AUTH),
-    ("/jeton.v1.RecordService/DeleteRecord", AUTH),
-    ("/jeton.v1.RecordService/DeleteRecords", AUTH),
-    ("/jeton.v1.RecordService/Consume", AUTH),
-    ("/jeton.v1.RecordService/SeenOnce", AUTH),
-    ("/jeton.v1.RecordService/LookUpRecord", AUTH),
-    ("/jeton.v1.RecordService/CollectExpired", AUTH),
-    ("/jeton.v1.RecordService/GetRecord", AUTH),
-    ("/jeton.v1.RecordService/FindRecords", AUTH),
-    ("/jeton.v1.LockService/Acquire", AUTH),
-    ("/jeton.v1.LockService/Renew", AUTH),
-    ("/jeton.v1.LockService/Release", AUTH),
-    ("/jeton.v1.LockService/Withdraw", AUTH),
-    ("/jeton.v1.LockService/Publish", AUTH),
-    ("/jeton.v1.LockService/Await", AUTH),
-    ("/jeton.v1.LockService/GetLock", AUTH),
-    ("/jeton.v1.SubjectService/ExportSubject", AUTH),
-    ("/jeton.v1.SubjectService/EraseSubject", AUTH),
+    ("/jeton.v1.RecordService/PutRecord", AUTH_SERVER),
+    ("/jeton.v1.RecordService/UpdateRecord", AUTH_SERVER),
+    ("/jeton.v1.RecordService/DeleteRecord", AUTH_SERVER),
+    ("/jeton.v1.RecordService/DeleteRecords", AUTH_SERVER),
+    ("/jeton.v1.RecordService/Consume", AUTH_SERVER),
+    ("/jeton.v1.RecordService/SeenOnce", AUTH_SERVER),
+    ("/jeton.v1.RecordService/LookUpRecord", AUTH_SERVER),
+    ("/jeton.v1.RecordService/CollectExpired", AUTH_SERVER),
+    ("/jeton.v1.RecordService/GetRecord", AUTH_SERVER),
+    ("/jeton.v1.RecordService/FindRecords", AUTH_SERVER),
+    ("/jeton.v1.LockService/Acquire", AUTH_SERVER),
+    ("/jeton.v1.LockService/Renew", AUTH_SERVER),
+    ("/jeton.v1.LockService/Release", AUTH_SERVER),
+    ("/jeton.v1.LockService/Withdraw", AUTH_SERVER),
+    ("/jeton.v1.LockService/Publish", AUTH_SERVER),
+    ("/jeton.v1.LockService/Await", AUTH_SERVER),
+    ("/jeton.v1.LockService/GetLock", AUTH_SERVER),
+    ("/jeton.v1.SubjectService/ExportSubject", AUTH_SERVER),
+    ("/jeton.v1.SubjectService/EraseSubject", AUTH_SERVER),
     ("/jeton.v1.SubjectService/GetLoginHistory", FIND_LOGINS),
-    ("/jeton.v1.TransactionService/Transact", AUTH),
+    ("/jeton.v1.TransactionService/Transact", AUTH_SERVER),
     // Each operation in the pipeline is checked separately.
     ("/jeton.v1.PipelineService/Pipeline", Authenticated),
     ("/jeton.v1.WatchService/Watch", CHECK_ACCESS),
@@ -111,7 +111,7 @@ const METHODS: &[(&str, Permission)] = &[
     ("/jeton.admin.v1.BrowseService/ListLogins", FIND_LOGINS),
     ("/jeton.admin.v1.BrowseService/ListEvents", FIND_LOGINS),
     ("/jeton.admin.v1.BrowseService/GetTimeline", FIND_LOGINS),
-    ("/jeton.admin.v1.BrowseService/ListLocks", AUTH),
+    ("/jeton.admin.v1.BrowseService/ListLocks", AUTH_SERVER),
     // Clients use this method to discover the members' addresses.
     ("/jeton.admin.v1.ClusterService/GetStatus", Authenticated),
     ("/jeton.admin.v1.ClusterService/InitCluster", OPERATE),
@@ -145,11 +145,11 @@ const METHODS: &[(&str, Permission)] = &[
     // This path is served over HTTP only. The OAuth endpoints and the health probes need no entry,
     // because they are handled before permissions are checked.
     ("/metrics", Authenticated),
-    // Streams of Shared Signals.
+    // The remaining keys are not real paths. The first two stand for the Shared Signals endpoints.
     ("/ssf", CHECK_ACCESS),
     ("/ssf of a stream's owner", Authenticated),
     // Commands of the Redis protocol.
-    ("/redis", AUTH),
+    ("/redis", AUTH_SERVER),
 ];
 
 static BY_PATH: LazyLock<HashMap<&str, Permission>> =
@@ -163,6 +163,7 @@ pub(super) fn for_method(path: &str) -> Option<Permission> {
 impl Permission {
     /// Whether the grants satisfy this permission in `tenant`, or in any tenant if none is given.
     pub(super) fn is_met_by(self, grants: &[Grant], tenant: Option<&TenantId>) -> bool {
+        // A grant without a tenant applies to the whole cluster.
         let covers_tenant = |grant: &Grant| match (&grant.tenant, tenant) {
             (Some(granted), Some(requested)) => granted == requested,
             _ => true,

@@ -1,8 +1,8 @@
-//! Whether the owner of a stream of Shared Signals may still receive its events.
+//! Decides whether the owner of a Shared Signals stream may still receive its events.
 //!
 //! When the cluster pushes an event, there is no caller whose permission could be checked, so the
-//! stream's owner is looked up in the state instead. Delivery thus stops at the position where the
-//! owner was removed. This works even if the node that handled the removal crashed before it
+//! stream's owner is looked up in the state instead. Delivery thus stops at the log position where
+//! the owner was removed. This works even if the node that handled the removal crashed before it
 //! disabled the owner's streams, and for streams that older releases left enabled.
 
 use jeton_core::identity;
@@ -14,7 +14,8 @@ use super::permissions::CHECK_ACCESS;
 
 /// Returns whether the stream must stop delivering events because of its owner: the owner was
 /// removed or suspended, or no longer has the permission to create the stream. Returns `false` for
-/// a stream that doesn't depend on its owner.
+/// a stream that doesn't depend on its owner: one that an operator created, and whose push URL the
+/// owner has not changed.
 pub fn has_owner_lost_access(
     rows: &dyn ReadTables,
     tenant: &TenantId,

@@ -36,11 +36,13 @@ pub enum LimitPolicy {
 pub struct Action {
     /// The method's path, under which the permission table lists it.
     pub(super) method: &'static str,
+    /// The right that the caller needs if it is an OAuth client.
     pub(super) required_client_right: Option<ClientRight>,
     pub(super) limit_policy: LimitPolicy,
+    /// The action's name in the audit log, or `None` if it is not audited.
     pub(super) audited_as: Option<&'static str>,
     pub(super) is_served_while_draining: bool,
-    /// Whether the cluster stores the caller's identity with what the action revokes.
+    /// Whether the cluster stores the caller's identity with the revocation or suspension.
     pub(super) names_revoker: bool,
 }
 
@@ -95,7 +97,8 @@ impl Action {
         let limit_policy =
             if is_revocation { LimitPolicy::AsRevocation } else { LimitPolicy::Always };
         let method_name = || kind.path().rsplit('/').next().unwrap_or_default();
-        // A token is revoked by its own OAuth client, so the identity would add nothing.
+        // A single token is revoked by its own OAuth client, so there is no need to store the
+        // revoker.
         let revokes_one_token =
             matches!(kind, Kind::RevokeToken | Kind::RevokeAccessToken | Kind::DeleteRecord);
         let lifts_suspension = matches!(kind, Kind::Resume);

@@ -37,7 +37,8 @@ pub struct Permit {
     /// The caller's id for fair scheduling.
     caller_id: u64,
     _limit_guard: Option<Arc<InFlightGuard>>,
-    entry: Option<Arc<AuditEntry>>,
+    /// `None` if the action is not audited.
+    audit_entry: Option<Arc<AuditEntry>>,
     /// The identity that the cluster stores with a revocation or suspension.
     revoker: Option<Arc<str>>,
 }
@@ -48,7 +49,7 @@ impl Permit {
         limit_guard: Option<Arc<InFlightGuard>>,
         entry: Option<AuditEntry>,
     ) -> Self {
-        Self { caller_id, _limit_guard: limit_guard, entry: entry.map(Arc::new), revoker: None }
+        Self { caller_id, _limit_guard: limit_guard, audit_entry: entry.map(Arc::new), revoker: None }
     }
 
     pub(super) fn with_revoker(self, revoker: Option<Arc<str>>) -> Self {
@@ -62,22 +63,22 @@ impl Permit {
 
     /// Whether the action gets a line in the audit log.
     pub fn is_audited(&self) -> bool {
-        self.entry.is_some()
+        self.audit_entry.is_some()
     }
 
     /// Sets the request that the audit line contains.
     pub fn describe(&self, request: Value) {
-        if let Some(entry) = &self.entry {
+        if let Some(entry) = &self.audit_entry {
             entry.details.lock().request = Some(request);
         }
     }
 
     /// Sets the audit line's request and trace from an operation.
     pub(crate) fn describe_operation(&self, request: &Request, traceparent: &str) {
-        let Some(entry) = &self.entry else { return };
+        let Some(entry) = &self.audit_entry else { return };
 
         let mut request = request.clone();
-        // Log only the operations of a transaction that revoke a login.
+        // From a transaction, log only those operations that revoke a login.
         if let Request::Transact(transaction) = &mut request {
             transaction.compare.clear();
             transaction.then.retain(ends_login);
@@ -92,12 +93,13 @@ impl Permit {
     /// Submits a command without waiting for its reply. The code that receives the reply must pass
     /// it to [`Permit::record_reply`]. Otherwise the audit log records the outcome as unknown.
     pub(crate) fn submit(&self, node: &Node, submission: Submission) {
-        if let Some(entry) = &self.entry {
+        if let Some(entry) = &self.audit_entry {
             entry.details.lock().result = Some(ProposalResult::Unknown);
         }
 
         let Submission { mut command, received_at, deadline, tag, sink } = submission;
-        // A revocation must also work during an upgrade, when the identity can't be stored yet.
+        // During an upgrade, the feature level may not allow storing the revoker yet. The
+        // revocation then goes ahead without it.
         if self.revoker.is_some() && can_store_revokers(node) {
             command.caller.clone_from(&self.revoker);
         }
@@ -112,7 +114,7 @@ impl Permit {
 
     /// Writes the outcome of a submitted command to the audit log.
     pub(crate) fn record_reply(&self, result: &Result<Reply, ProposeError>) {
-        let Some(entry) = &self.entry else { return };
+        let Some(entry) = &self.audit_entry else { return };
 
         let mut details = entry.details.lock();
         details.position = result.as_ref().ok().map(|reply| reply.position.0);
@@ -127,7 +129,8 @@ impl Permit {
             Err(error) => Some(ProposalResult::Failed(failures::from_propose_error(error, None))),
         };
 
-        // Only the last attempt of a command is logged.
+        // Only the last attempt of a command is logged. If no retry follows, the line is written
+        // when the `AuditEntry` is dropped.
         let may_be_retried = matches!(
             result,
             Err(ProposeError::NotProposed { .. } | ProposeError::BeyondLevel { .. })

@@ -71,7 +71,7 @@ pub struct AuditFileSettings {
 pub(super) struct AuditFiles {
     disk: Arc<dyn Disk>,
     pub(super) path: PathBuf,
-    limits: AuditFileSettings,
+    settings: AuditFileSettings,
     /// Whether there may be more rotated files than the limit allows. Set at startup and after each
     /// rotation.
     needs_pruning: bool,
@@ -102,7 +102,7 @@ impl AuditFiles {
         path: &Path,
         key_disk: &dyn Disk,
         key_file: &Path,
-        limits: AuditFileSettings,
+        settings: AuditFileSettings,
     ) -> io::Result<Self> {
         if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
             disk.create_dir_all(dir)?;
@@ -122,7 +122,7 @@ impl AuditFiles {
         let mut log = Self {
             disk,
             path,
-            limits,
+            settings,
             needs_pruning: true,
             has_rotation_failed: false,
             end_offset: None,
@@ -169,7 +169,7 @@ impl AuditFiles {
         }
 
         let (mut text, head) = self.chain_lines(lines);
-        if self.limits.encrypt {
+        if self.settings.encrypt {
             text = sealed::seal(&text, &head.key)?;
         }
 
@@ -184,7 +184,7 @@ impl AuditFiles {
         self.end_offset = Some(end);
         self.head = head;
 
-        if end >= self.limits.file_bytes {
+        if end >= self.settings.file_bytes {
             // The lines are durable even if rotation fails. The next append retries the rotation.
             let rotation_error = self.rotate().err();
             if let Some(error) = &rotation_error
@@ -214,6 +214,8 @@ impl AuditFiles {
                 head.sequence, self.chain
             );
             head.mac = audit::line_mac(&head.key, &Sha256::digest(&line).into());
+            // The MAC covers the line up to here. Append it as the last field, and close the
+            // object.
             text += &format!("{line},\"jeton.code\":\"{}\"}}\n", hex::encode(&head.mac.0));
         }
 
@@ -224,22 +226,22 @@ impl AuditFiles {
     /// report as removed when that file is deleted.
     ///
     /// A file is returned only if it is full and contains authentic lines of this log. The sequence
-    /// number is capped below the first line of the next full file. So if somebody plants a copy of
-    /// newer lines as the oldest file, those lines are not reported as removed.
+    /// number is capped below the first line of the next full file. So if an attacker plants a copy
+    /// of newer lines as the oldest file, those lines are not reported as removed.
     pub(super) fn next_file_to_prune(&mut self) -> io::Result<Option<(PathBuf, u64)>> {
-        if !self.needs_pruning || self.limits.files == 0 {
+        if !self.needs_pruning || self.settings.files == 0 {
             return Ok(None);
         }
 
         let mut full_files = Vec::new();
         for (_, file) in rotated_files(self.disk.as_ref(), &self.path)? {
-            if self.disk.open(&file)?.len()? >= self.limits.file_bytes {
+            if self.disk.open(&file)?.len()? >= self.settings.file_bytes {
                 full_files.push(file);
             }
         }
 
         let key = &self.head.key;
-        while full_files.len() > self.limits.files {
+        while full_files.len() > self.settings.files {
             let oldest_file = full_files.remove(0);
             if let Some(last) = last_authentic_line(&self.disk.open(&oldest_file)?.read_all()?, key)
             {
@@ -479,7 +481,7 @@ mod tests {
         log.append(&[line("in clear")]).unwrap();
         for name in ["alice was here", "so was bob"] {
             log = open(&disk, u64::MAX).unwrap();
-            log.limits.encrypt = true;
+            log.settings.encrypt = true;
             log.append(&[line(name), line(name)]).unwrap();
         }
 
@@ -630,7 +632,7 @@ mod tests {
         let disk = MemDisk::new();
         // With a size limit of one byte, every append rotates the file.
         let mut log = open(&disk, 1).unwrap();
-        log.limits.files = 2;
+        log.settings.files = 2;
         for name in ["one", "two"] {
             log.append(&[line(name)]).unwrap();
             assert_eq!(log.next_file_to_prune().unwrap(), None);

@@ -103,7 +103,7 @@ pub(super) fn format_line(event: &AuditEvent<'_>, time: UnixMs, node: Option<u64
         insert_field("jeton.tenant", truncate_field(tenant).into());
     }
     if let Some(position) = event.position {
-        // Positions are strings in all of Jeton's JSON, because a double can't represent every
+        // Log positions are strings in all of Jeton's JSON, because a double can't represent every
         // `u64`.
         insert_field("jeton.position", position.to_string().into());
     }
@@ -115,11 +115,11 @@ pub(super) fn format_line(event: &AuditEvent<'_>, time: UnixMs, node: Option<u64
     }
 
     if let Some(request) = event.request {
-        let bytes = request.to_string().len();
-        let request_json = if bytes <= REQUEST_BYTES_MAX {
+        let json_len = request.to_string().len();
+        let request_json = if json_len <= REQUEST_BYTES_MAX {
             request.clone()
         } else {
-            format!("({bytes} bytes, which is too long for a line)").into()
+            format!("({json_len} bytes, which is too long for a line)").into()
         };
         insert_field("jeton.request", request_json);
     }

@@ -45,6 +45,7 @@ impl Audit {
         request: http::Request<Body>,
         handler: impl FnOnce(http::Request<Body>) -> ResponseFuture + Send + 'static,
     ) -> ResponseFuture {
+        // A disconnect drops the returned future, but does not cancel a spawned task.
         let task = tokio::spawn(Arc::clone(self).handle_and_log(actor, request, handler));
         Box::pin(async move {
             Ok(task.await.unwrap_or_else(|_| {
@@ -79,7 +80,7 @@ impl Audit {
             .and_then(|message| request_json::call_to_json(&path, message));
         let string_field = |name: &str| json.as_ref()?.get(name)?.as_str();
         let tenant = string_field("tenant");
-        let request = json.as_ref().filter(|value| !is_empty(value));
+        let request = json.as_ref().filter(|value| !is_empty_object(value));
         let event =
             |outcome| AuditEvent { tenant, request, ..AuditEvent::new(&actor, action, outcome) };
 
@@ -118,7 +119,8 @@ pub(crate) fn is_refusal(failure: &Failure) -> bool {
     matches!(failure.code, Code::Unauthenticated | Code::PermissionDenied)
 }
 
-/// Converts a failure into an audit outcome.
+/// Converts a failure into an audit outcome. After a timeout, a cancellation or an unknown error,
+/// the call may still have taken effect.
 pub(crate) fn failure_outcome(failure: &Failure) -> Outcome<'_> {
     match failure.code {
         Code::DeadlineExceeded | Code::Unknown | Code::Cancelled => Outcome::Unknown,
@@ -126,6 +128,6 @@ pub(crate) fn failure_outcome(failure: &Failure) -> Outcome<'_> {
     }
 }
 
-fn is_empty(json: &Value) -> bool {
+fn is_empty_object(json: &Value) -> bool {
     json.as_object().is_some_and(serde_json::Map::is_empty)
 }

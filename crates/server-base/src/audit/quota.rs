@@ -1,4 +1,4 @@
-//! Rate-limits the audit lines that callers can cause in any number: lines for refused calls, and
+//! Rate-limits the audit lines that callers can trigger without bound: lines for refused calls, and
 //! for the logouts of individual logins. Beyond the per-second quota, identical events are
 //! aggregated into one line.
 //!
@@ -22,7 +22,8 @@ struct AggregationKey {
     actor: Actor,
     tenant: Option<String>,
     action: String,
-    /// The reason of a failure.
+    /// A failure's reason code. `None` for a success or an unknown outcome, which `is_success`
+    /// tells apart.
     reason: Option<String>,
     is_success: bool,
 }

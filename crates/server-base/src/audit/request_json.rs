@@ -14,8 +14,9 @@ use crate::http_client::redact_url;
 const LOGGED_ID_FIELDS: [&str; 2] = ["request_id", "family_id"];
 /// The string field in which some callers send a complete refresh token. It is never logged.
 const TOKEN_TEXT_FIELD: &str = "jeton.v1.PresentedToken.text";
-/// The field in which `jeton why` tries an argument that may be a family's id or an opaque token.
-/// Only its first [`GUESSED_ID_BYTES`] are logged.
+/// The command `jeton why` sends its argument in this field on the guess that it is a family id.
+/// The argument may really be an opaque token, so only its first [`GUESSED_ID_BYTES`] bytes are
+/// logged.
 const GUESSED_ID_FIELD: &str = "jeton.v1.GetLoginHistoryRequest.family_id";
 const GUESSED_ID_BYTES: usize = 4;
 

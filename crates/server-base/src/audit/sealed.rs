@@ -2,7 +2,7 @@
 //! it:
 //!
 //! ```text
-//!  {"jeton.sealed":"…"}     base64 of nonce 12 ‖ ciphertext ‖ tag 16, AES-256-GCM
+//!  {"jeton.sealed":"…"}     base64 of nonce (12 bytes) ‖ ciphertext ‖ tag (16 bytes), AES-256-GCM
 //! ```
 //!
 //! The encryption key is derived from the log's MAC key. The MACs cover the plaintext.
@@ -26,7 +26,7 @@ fn derive_cipher(key: &KeyMaterial) -> LessSafeKey {
     )
 }
 
-/// Encrypts each line.
+/// Encrypts each line separately, with a random nonce. `key` is the MAC key of the log.
 pub(super) fn seal(lines: &str, key: &KeyMaterial) -> io::Result<String> {
     let cipher = derive_cipher(key);
     let mut encrypted_lines = String::new();

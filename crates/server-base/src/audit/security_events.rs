@@ -1,7 +1,7 @@
 //! Security events as structured log lines, with the target `jeton::events`.
 //!
-//! Every node that applies an entry raises its events, so each event is logged once per node. A
-//! line contains the tenant, family and position, but never a token, digest or payload.
+//! Every node that applies a Raft entry raises its events, so each event is logged once per node. A
+//! line contains the tenant, family and log position, but never a token, digest or payload.
 
 use std::sync::Arc;
 
@@ -20,9 +20,9 @@ pub const TARGET: &str = "jeton::events";
 
 /// Logs an event with the common fields and the given extra ones, and evaluates to `$kind`.
 ///
-/// For example, `line!(warn, event, "soft_quota", kept = 3)` logs a warning with the fields
+/// For example, `log_event!(warn, event, "soft_quota", kept = 3)` logs a warning with the fields
 /// `event = "soft_quota"` and `kept = 3`.
-macro_rules! line {
+macro_rules! log_event {
     ($level:ident, $event:expr, $kind:literal $(, $name:ident = $value:expr)* $(,)?) => {{
         let event: &Event = $event;
         let family = event.family.map(|family| family.to_string());
@@ -43,17 +43,17 @@ impl EventLog {
     /// Logs the event, and counts it by its name.
     pub(crate) fn write(&self, event: &Event) {
         let kind = match &event.kind {
-            // If an erasure caused the event, log it without details, because they would be
-            // personal data.
-            EventKind::Cutoff { .. } if event.erases => line!(info, event, "cutoff", erases = true),
+            // If the erasure of a subject caused the event, log it without details, because they
+            // would be personal data.
+            EventKind::Cutoff { .. } if event.erases => log_event!(info, event, "cutoff", erases = true),
             EventKind::Resumed { .. } if event.erases => {
-                line!(info, event, "resumed", erases = true)
+                log_event!(info, event, "resumed", erases = true)
             }
             EventKind::Suspended { .. } if event.erases => {
-                line!(info, event, "suspended", erases = true)
+                log_event!(info, event, "suspended", erases = true)
             }
-            _ if event.erases => line!(info, event, "other", erases = true),
-            EventKind::Reuse(reuse) => line!(
+            _ if event.erases => log_event!(info, event, "other", erases = true),
+            EventKind::Reuse(reuse) => log_event!(
                 warn,
                 event,
                 "reuse",
@@ -66,21 +66,21 @@ impl EventLog {
             ),
             EventKind::ClientMismatch { presented } => {
                 let presented = super::line::redact_secrets(presented.to_string());
-                line!(warn, event, "client_mismatch", presented = presented.as_str())
+                log_event!(warn, event, "client_mismatch", presented = presented.as_str())
             }
-            EventKind::BindingMismatch => line!(warn, event, "binding_mismatch"),
-            EventKind::Integrity { presented, head } => line!(
+            EventKind::BindingMismatch => log_event!(warn, event, "binding_mismatch"),
+            EventKind::Integrity { presented, head } => log_event!(
                 error,
                 event,
                 "integrity",
                 presented_generation = presented.0,
                 head_generation = head.0,
             ),
-            EventKind::OldTokenInGrace => line!(warn, event, "old_token_in_grace"),
+            EventKind::OldTokenInGrace => log_event!(warn, event, "old_token_in_grace"),
             EventKind::FamilyRevoked { cause } => {
-                line!(info, event, "family_revoked", cause = format!("{cause:?}"))
+                log_event!(info, event, "family_revoked", cause = format!("{cause:?}"))
             }
-            EventKind::Cutoff { subject, client, device, session, except } => line!(
+            EventKind::Cutoff { subject, client, device, session, except } => log_event!(
                 info,
                 event,
                 "cutoff",
@@ -90,7 +90,7 @@ impl EventLog {
                 session = session.as_ref().map(|s| s.as_str()),
                 exceptions = except.families.len() + except.sessions.len(),
             ),
-            EventKind::Predicate { matching } => line!(
+            EventKind::Predicate { matching } => log_event!(
                 info,
                 event,
                 "predicate",
@@ -103,7 +103,7 @@ impl EventLog {
                 attributes = matching.attributes.len(),
                 created_before_unix_ms = matching.created_before.map(|at| at.0),
             ),
-            EventKind::PredicateSwept { revocation, progress } => line!(
+            EventKind::PredicateSwept { revocation, progress } => log_event!(
                 info,
                 event,
                 "predicate_swept",
@@ -112,9 +112,9 @@ impl EventLog {
                 sessions = progress.sessions,
             ),
             EventKind::Reauthentication { subject } => {
-                line!(info, event, "reauthentication", subject = subject.as_str())
+                log_event!(info, event, "reauthentication", subject = subject.as_str())
             }
-            EventKind::SessionEnded { session, subject } => line!(
+            EventKind::SessionEnded { session, subject } => log_event!(
                 info,
                 event,
                 "session_ended",
@@ -122,16 +122,16 @@ impl EventLog {
                 subject = subject.as_str(),
             ),
             EventKind::Suspended { what } => {
-                line!(info, event, "suspended", what = format!("{what:?}"))
+                log_event!(info, event, "suspended", what = format!("{what:?}"))
             }
             EventKind::Resumed { what } => {
-                line!(info, event, "resumed", what = format!("{what:?}"))
+                log_event!(info, event, "resumed", what = format!("{what:?}"))
             }
             EventKind::KeyCompromised { kid } => {
-                line!(warn, event, "key_compromised", kid = kid.0)
+                log_event!(warn, event, "key_compromised", kid = kid.0)
             }
-            EventKind::SoftQuota { kept } => line!(warn, event, "soft_quota", kept = *kept),
-            EventKind::AccessTokenRevoked { jti, client, until } => line!(
+            EventKind::SoftQuota { kept } => log_event!(warn, event, "soft_quota", kept = *kept),
+            EventKind::AccessTokenRevoked { jti, client, until } => log_event!(
                 info,
                 event,
                 "access_token_revoked",
@@ -140,9 +140,9 @@ impl EventLog {
                 until_unix_ms = until.0,
             ),
             EventKind::RecordReplayed { kind } => {
-                line!(warn, event, "record_replayed", kind = kind.as_str())
+                log_event!(warn, event, "record_replayed", kind = kind.as_str())
             }
-            EventKind::Signal(signal) => line!(
+            EventKind::Signal(signal) => log_event!(
                 info,
                 event,
                 "signal",
@@ -151,16 +151,17 @@ impl EventLog {
                 kind = &*signal.event,
             ),
             // An event that this function doesn't know.
-            other => line!(info, event, "other", what = format!("{other:?}")),
+            other => log_event!(info, event, "other", what = format!("{other:?}")),
         };
 
         self.0.add(kind);
     }
 }
 
-/// Logs a warning if a spent token was accepted within its grace from a device or address other
-/// than the family's. That covers replays, and adoptions, in which the caller's own successor
-/// becomes valid too. The warning is derived from the reply, so only the responding node logs it.
+/// Logs a warning if a spent token was accepted within its grace period from a device or address
+/// other than the family's. That covers replays (the caller gets the existing successor) and
+/// adoptions (the caller's own successor becomes valid too). The warning is derived from the reply,
+/// so only the responding node logs it.
 pub(crate) fn log_replay_from_elsewhere(tenant: &TenantId, reply: &Reply) {
     let (rotated, origin_match, adopted) = match &reply.outcome {
         Ok(Done::Replayed(replay)) => (&replay.rotated, replay.origin_match, false),

@@ -68,7 +68,7 @@ struct WriterState {
 
 impl WriterState {
     /// Counts lost lines, and marks the log as failing. Returns whether it was working until now.
-    fn record_lost_lines(&self, count: u64) -> bool {
+    fn count_lost_lines(&self, count: u64) -> bool {
         self.counters.lines_lost.fetch_add(count, Ordering::Relaxed);
         let was_failing = self.failing.swap(true, Ordering::Relaxed);
         !was_failing
@@ -136,7 +136,7 @@ impl AuditWriter {
     /// Queues a job without waiting for it.
     pub(super) fn send(&self, job: Job) {
         if let Err(TrySendError::Full(_)) = self.jobs.try_send(job) {
-            let is_new_failure = self.shared.record_lost_lines(1);
+            let is_new_failure = self.shared.count_lost_lines(1);
             if is_new_failure {
                 error!("the audit log can't keep up: some lines are missing");
             }
@@ -169,11 +169,11 @@ fn run(mut log: AuditFiles, inbox: &Receiver<Job>, shared: &WriterState) {
 
     // Write in batches, beginning with the buffered jobs.
     let mut early_jobs = early_jobs.into_iter();
-    let mut recorded_losses = 0;
+    let mut reported_losses = 0;
     while let Some(first) = early_jobs.next().or_else(|| inbox.recv().ok()) {
         let mut jobs = vec![first];
         jobs.extend(early_jobs.by_ref().chain(inbox.try_iter()).take(BATCH_LINES_MAX - 1));
-        write_batch(&mut log, jobs, shared, &mut recorded_losses);
+        write_batch(&mut log, jobs, shared, &mut reported_losses);
         if let Err(error) = prune_files(&mut log, shared) {
             warn!(%error, "an old file of the audit log can't be removed");
         }
@@ -197,7 +197,7 @@ fn wait_for_begin(
                 return Some(early_jobs);
             }
             Ok(Job::Line(..)) if early_jobs.len() >= QUEUED_LINES_MAX => {
-                let is_new_failure = shared.record_lost_lines(1);
+                let is_new_failure = shared.count_lost_lines(1);
                 if is_new_failure {
                     error!("the audit log waits for the cluster: some lines are missing");
                 }
@@ -222,12 +222,13 @@ fn prune_files(log: &mut AuditFiles, shared: &WriterState) -> std::io::Result<()
     Ok(())
 }
 
-/// Writes the lines of `jobs`. `recorded_losses` counts the lost lines that the log has recorded.
+/// Writes the lines of `jobs`. `reported_losses` is the number of lost lines that earlier `Gap`
+/// lines have already reported.
 fn write_batch(
     log: &mut AuditFiles,
     jobs: Vec<Job>,
     shared: &WriterState,
-    recorded_losses: &mut u64,
+    reported_losses: &mut u64,
 ) {
     let mut lines = Vec::new();
     let mut waiters = Vec::new();
@@ -245,10 +246,11 @@ fn write_batch(
     let line_count = lines.len() as u64;
     let lost = shared.counters.lines_lost.load(Ordering::Relaxed);
     let failing = shared.failing.load(Ordering::Relaxed);
-    if failing || lost > *recorded_losses {
+    if failing || lost > *reported_losses {
         // Add a line that reports the lost lines, so that readers of the audit log see the gap.
-        lines.insert(0, (shared.format_event)(WriterEvent::Gap(lost - *recorded_losses)));
+        lines.insert(0, (shared.format_event)(WriterEvent::Gap(lost - *reported_losses)));
     }
+    // Returning drops the senders of any `Flush` jobs, which also wakes their callers.
     if lines.is_empty() {
         return;
     }
@@ -256,7 +258,7 @@ fn write_batch(
     let result = log.append(&lines);
     match &result {
         Ok(()) => {
-            *recorded_losses = lost;
+            *reported_losses = lost;
             *shared.head.lock() = log.head().clone();
             shared.counters.lines_written.fetch_add(lines.len() as u64, Ordering::Relaxed);
             // Clear the failure state only if no more lines were lost during this write. Otherwise
@@ -267,7 +269,7 @@ fn write_batch(
             }
         }
         Err(error) => {
-            let is_new_failure = shared.record_lost_lines(line_count);
+            let is_new_failure = shared.count_lost_lines(line_count);
             if is_new_failure {
                 error!(%error, "the audit log can't be written: lines are lost");
             }
@@ -320,13 +322,13 @@ mod tests {
         let disk = MemDisk::new();
         let path = Path::new("/logs/audit.jsonl");
         let (mut log, shared) = open_log(&disk, path);
-        let mut recorded_losses = 0;
+        let mut reported_losses = 0;
         for lost in [3, 2] {
             disk.limit(Some(0));
             let jobs = (0..lost).map(|_| Job::Line("{\"a\":1".to_owned(), None)).collect();
-            write_batch(&mut log, jobs, &shared, &mut recorded_losses);
+            write_batch(&mut log, jobs, &shared, &mut reported_losses);
             disk.limit(None);
-            write_batch(&mut log, vec![Job::Retry], &shared, &mut recorded_losses);
+            write_batch(&mut log, vec![Job::Retry], &shared, &mut reported_losses);
 
             let content = String::from_utf8(disk.content(path).unwrap()).unwrap();
             let last_line = content.lines().last().unwrap();

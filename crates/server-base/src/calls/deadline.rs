@@ -16,9 +16,9 @@ use crate::calls::failures::{from_propose_error, leader_address, unexecuted};
 const TIMEOUT_HEADER: &str = "grpc-timeout";
 /// The shortest usable timeout. A call with a shorter one is treated as expired on arrival.
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
-/// The upper bound on the part of a call's timeout that is reserved for sending the response. A
-/// tenth of the timeout is reserved, up to this bound. The margin also lets the node report a
-/// timeout with details, before the gRPC transport reports it without any.
+/// A tenth of a call's timeout, but no more than this, is reserved for sending the response. The
+/// margin also lets the node report a timeout with details, before the gRPC transport reports it
+/// without any.
 const RESPONSE_MARGIN_MAX: Duration = Duration::from_millis(50);
 
 /// Returns the deadline of a unary call that arrived at `received`.

@@ -3,10 +3,10 @@
 //! The table's first column names what has happened on the node. The last column shows whether the
 //! failure guarantees that the request had no effect.
 //!
-//! | node | code | reason | not executed |
+//! | situation | code | reason | not executed |
 //! |---|---|---|---|
 //! | not proposed | `UNAVAILABLE`, `RetryInfo` | `NOT_PROPOSED` | yes |
-//! | unknown | `UNAVAILABLE` | `OUTCOME_UNKNOWN` | no: repeat with the same request id |
+//! | outcome unknown | `UNAVAILABLE` | `OUTCOME_UNKNOWN` | no: repeat with the same request id |
 //! | deadline passed | `DEADLINE_EXCEEDED` | `DEADLINE_EXCEEDED` | if it was not sent |
 //! | read not fresh enough in time | `DEADLINE_EXCEEDED` | `NOT_FRESH_ENOUGH` | yes |
 //! | overloaded | `RESOURCE_EXHAUSTED`, `RetryInfo` | `OVERLOADED` | yes |
@@ -14,14 +14,15 @@
 //! | responses or pages not read | `RESOURCE_EXHAUSTED` | `SLOW_CONSUMER` | yes |
 //! | disk full | `RESOURCE_EXHAUSTED`, `RetryInfo` | `DISK_FULL` | yes |
 //! | too large | `INVALID_ARGUMENT` | `TOO_LARGE` | yes |
-//! | needs a later level | `FAILED_PRECONDITION` | `NOT_POSSIBLE_NOW` | yes |
+//! | needs a higher feature level | `FAILED_PRECONDITION` | `NOT_POSSIBLE_NOW` | yes |
 //! | rejected by the leader | `FAILED_PRECONDITION` | `NOT_POSSIBLE_NOW` | yes |
 //! | not started | `UNAVAILABLE`, `RetryInfo` | `NOT_STARTED` | yes |
 //! | stopping | `UNAVAILABLE`, `RetryInfo` | `SHUTTING_DOWN` | yes |
-//! | does not lead | `UNAVAILABLE` | `NOT_LEADER` | yes |
-//! | does not serve | `UNAVAILABLE` | `STORAGE_FAILED` | reads: yes, commands: no |
+//! | not the leader | `UNAVAILABLE` | `NOT_LEADER` | yes |
+//! | not serving | `UNAVAILABLE` | `STORAGE_FAILED` | reads: yes, commands: no |
 //!
-//! A *level* is a version of stored data and commands. It rises once all members are upgraded.
+//! The feature level is the version of stored data and commands. It rises once all members are
+//! upgraded.
 //!
 //! If another node may be able to serve the request, `ErrorInfo.metadata["leader"]` contains the
 //! leader's client address. It is omitted if this node is the leader, or doesn't know the leader.
@@ -76,8 +77,8 @@ pub fn from_propose_error(error: &ProposeError, leader: Option<String>) -> Failu
             let message = format!("{message}: send a smaller payload");
             unexecuted(Code::InvalidArgument, reason::TOO_LARGE, message)
         }
-        // The command needs a higher level than this follower knows of. The leader may already have
-        // raised the level, so refer the caller to the leader.
+        // The command needs a higher feature level than this follower knows of. The leader may
+        // already have raised the level, so refer the caller to the leader.
         ProposeError::BeyondLevel { .. } if leader.is_some() => {
             let failure = unexecuted(Code::Unavailable, reason::NOT_PROPOSED, message);
             failure.retry_after(NO_LEADER_BACKOFF).leader(leader)

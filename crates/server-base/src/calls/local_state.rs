@@ -22,7 +22,7 @@ pub fn read_state<T>(
     node.view(read).map_err(|error| state_unreadable(&error))
 }
 
-/// Waits until reads are as fresh as `consistency` requires.
+/// Waits until this node's state is as fresh as `consistency` requires.
 pub async fn wait_for_read_point(
     node: &Node,
     consistency: Consistency,

@@ -5,9 +5,10 @@
 //! for the length of the method's path, and the path. A response is either the byte 0 and the
 //! response message, or the byte 1 and a `Failure`.
 //!
-//! Relayed operations are sent without the header. The two forms of request can't be confused,
-//! because no protobuf message begins with a zero byte. If the leader runs an older release that
-//! doesn't support relaying, this node serves the call itself.
+//! The dispatcher's operations, such as `Validate`, are relayed too, but without the header. The
+//! two forms of request can't be confused, because no protobuf message begins with a zero byte. If
+//! the leader runs an older release that doesn't support relaying, this node serves the call
+//! itself.
 
 use bytes::Bytes;
 use jeton_raft::Node;
@@ -85,6 +86,7 @@ fn encode_request(path: &str, message: &[u8]) -> Option<Bytes> {
     Some([&header[..], path.as_bytes(), message].concat().into())
 }
 
+/// Decodes a response. It is never empty, because the node reports an empty response as `None`.
 fn decode_response(mut response: Bytes) -> Result<Bytes, Failure> {
     let message = response.split_off(1);
     if response[0] == SUCCESS_MARKER {
@@ -100,7 +102,9 @@ pub fn decode_request(request: &Bytes) -> Option<(&'static str, Bytes)> {
     let path = rest.get(..usize::from(*len))?;
     let path =
         RELAYED_READS.into_iter().chain(SUBQUERIES).find(|method| method.as_bytes() == path)?;
-    Some((path, request.slice(2 + path.len()..)))
+    // The header is the marker byte, the length byte and the path.
+    let header_len = 2 + path.len();
+    Some((path, request.slice(header_len..)))
 }
 
 /// Encodes the response to a relayed call.

@@ -27,7 +27,8 @@ use crate::resources::unread_responses::{READ_STALL_TIMEOUT, ReaderState, STALL_
 /// The listen backlog: how many connections the kernel queues until they are accepted. When the
 /// queue is full, the kernel drops new SYN packets, which clients resend after a second.
 const BACKLOG: u32 = 4_096;
-/// Backoff after a failed accept (mostly for lack of descriptors), so that the loop doesn't spin.
+/// Backoff after a failed accept (mostly for lack of file descriptors), so that the loop doesn't
+/// spin.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Binds a socket, but doesn't listen yet. Until the node is able to serve, connection attempts are
@@ -78,9 +79,9 @@ pub fn accept_simulated(
 pub fn accept(port: ClientPort) -> impl Stream<Item = io::Result<Connection>> {
     // Connections from trusted proxies that are still waiting for their PROXY protocol header.
     let pending_proxy_headers = FuturesUnordered::new();
-    futures::stream::unfold((port, pending_proxy_headers), |(port, mut headers)| async move {
-        let connection = port.next(&mut headers).await;
-        Some((Ok(connection), (port, headers)))
+    futures::stream::unfold((port, pending_proxy_headers), |(port, mut pending)| async move {
+        let connection = port.next(&mut pending).await;
+        Some((Ok(connection), (port, pending)))
     })
 }
 
@@ -97,10 +98,12 @@ struct NewConnection {
 type PendingProxyHeaderReads = FuturesUnordered<BoxFuture<'static, Option<NewConnection>>>;
 
 impl ClientPort {
-    async fn next(&self, headers: &mut PendingProxyHeaderReads) -> Connection {
+    /// Returns the next usable connection. PROXY protocol headers are read concurrently in
+    /// `header_reads`, so that a slow proxy does not hold up other connections.
+    async fn next(&self, header_reads: &mut PendingProxyHeaderReads) -> Connection {
         loop {
             let accepted = tokio::select! {
-                Some(accepted) = headers.next() => accepted,
+                Some(accepted) = header_reads.next() => accepted,
                 accepted = self.accept() => accepted,
             };
 
@@ -111,9 +114,9 @@ impl ClientPort {
             let expects_header =
                 accepted.caller.is_none() && self.proxies.contains(accepted.from.ip());
             if !expects_header {
-                return self.connect(accepted);
+                return self.finish_connection(accepted);
             }
-            headers.push(Box::pin(read_proxy_header(accepted)));
+            header_reads.push(Box::pin(read_proxy_header(accepted)));
         }
     }
 
@@ -141,7 +144,7 @@ impl ClientPort {
         }
     }
 
-    fn connect(&self, accepted: NewConnection) -> Connection {
+    fn finish_connection(&self, accepted: NewConnection) -> Connection {
         let NewConnection { stream, from, caller, probation } = accepted;
         let stream = match &self.tls {
             Some(tls) => tls.accept(stream),
@@ -196,7 +199,7 @@ pub struct Connection {
     /// Timer for the next check of whether the caller is still reading its responses.
     unread_check_timer: Option<Pin<Box<Sleep>>>,
     /// Measures how long writes have been blocked. It is `None` while writes make progress.
-    stall_timer: Option<Pin<Box<Sleep>>>,
+    write_stall_timer: Option<Pin<Box<Sleep>>>,
     /// Counts the connection as open in the metrics.
     _open: UsageGuard,
 }
@@ -245,8 +248,8 @@ impl Connection {
         write_result: Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
         if write_result.is_ready() {
-            self.stall_timer = None;
-        } else if poll_timer(&mut self.stall_timer, READ_STALL_TIMEOUT, cx) {
+            self.write_stall_timer = None;
+        } else if poll_timer(&mut self.write_stall_timer, READ_STALL_TIMEOUT, cx) {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         write_result
@@ -269,7 +272,7 @@ impl Connection {
             slot,
             _release_guard,
             unread_check_timer: None,
-            stall_timer: None,
+            write_stall_timer: None,
             _open,
         }
     }

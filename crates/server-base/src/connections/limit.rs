@@ -146,6 +146,8 @@ pub struct ConnectionSlot {
 struct PermitClaim {
     connections_max: usize,
     permits: Arc<Semaphore>,
+    /// A connection passes its probation when it gets its permit, so `has_passed` also shows
+    /// whether an open connection holds one.
     probation: Arc<Probation>,
     /// Whether the caller has authenticated or, without access control, has sent a request.
     is_identified: AtomicBool,
@@ -169,11 +171,11 @@ impl PermitClaim {
 }
 
 impl ConnectionLimit {
-    pub fn new(sizes: &ConnectionLimitSettings) -> Self {
-        let ConnectionLimitSettings { connections_max, excess_max, unread_bytes_max, .. } = *sizes;
+    pub fn new(settings: &ConnectionLimitSettings) -> Self {
+        let ConnectionLimitSettings { connections_max, excess_max, unread_bytes_max, .. } = *settings;
         let capacity = connections_max + excess_max;
         let open_connections =
-            OpenConnections::new(capacity, excess_max, sizes.unidentified_bytes_max);
+            OpenConnections::new(capacity, excess_max, settings.unidentified_bytes_max);
         let permits = Arc::new(Semaphore::new(connections_max));
         Self {
             connections_max,

@@ -65,7 +65,10 @@ impl TrustedProxies {
     }
 
     /// Returns the last entry of the header `name` that is not a trusted proxy, or its first entry
-    /// if all are trusted. Returns `None` if the header is missing.
+    /// if all are trusted. Returns `None` if the header is missing, and `Some(None)` if that entry
+    /// is invalid.
+    ///
+    /// For example, `forged, client, proxy` yields `client` if only `proxy` is trusted.
     fn last_untrusted_hop(
         &self,
         headers: &HeaderMap,
@@ -180,6 +183,8 @@ fn parse_header(buffer: &[u8]) -> ProxyHeaderParseResult {
         }
         HeaderResult::V2(Ok(header)) => {
             let from = match header.addresses {
+                // `Local` marks a connection that the proxy opened for itself, such as a health
+                // check.
                 _ if header.command == v2::Command::Local => None,
                 v2::Addresses::IPv4(addresses) => {
                     Some((addresses.source_address, addresses.source_port).into())

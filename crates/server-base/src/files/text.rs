@@ -8,7 +8,8 @@ use std::path::Path;
 
 use jeton_tls::waiting::Wait;
 
-/// Maximum size of a file that is read. The path may name a device or a pipe that never ends.
+/// Maximum size of a file that is read. Without a limit, reading a device or a pipe might never
+/// end.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// An error in decoding a text file.
@@ -28,6 +29,7 @@ pub enum TextError {
 
 /// Reads a whole file. Fails if it can't be read, or is larger than 16 MiB.
 pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
+    // This guard causes a warning in the log if the read blocks for long.
     let _wait = Wait::for_file(path);
     let mut bytes = Vec::new();
     let file = std::fs::OpenOptions::new().read(true).open(path)?;
@@ -44,6 +46,7 @@ pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
 /// [`TextError`] with the reason and the line.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
     match bytes {
+        // The byte-order marks of UTF-8, UTF-16LE and UTF-16BE.
         [0xef, 0xbb, 0xbf, text @ ..] => decode_utf8(text),
         [0xff, 0xfe, text @ ..] => decode_utf16(text, u16::from_le_bytes),
         [0xfe, 0xff, text @ ..] => decode_utf16(text, u16::from_be_bytes),
@@ -65,12 +68,12 @@ fn decode_utf8(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
     })
 }
 
-fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, TextError> {
+fn decode_utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, TextError> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     if !rest.is_empty() {
         return Err(TextError::Utf16);
     }
-    let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
+    let units: Vec<u16> = pairs.iter().map(|pair| to_code_unit(*pair)).collect();
     String::from_utf16(&units).map(Cow::Owned).map_err(|_| TextError::Utf16)
 }
 

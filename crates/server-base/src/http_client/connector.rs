@@ -41,7 +41,7 @@ impl HttpConnector {
 
     async fn connect(self, uri: Uri) -> io::Result<HttpConnection> {
         let proxy = proxy_for(&uri, |name| std::env::var(name).ok())?;
-        let is_forwarded = proxy.is_some() && !is_https(&uri);
+        let uses_forward_proxy = proxy.is_some() && !is_https(&uri);
         let stream = match proxy {
             None => self.dialer_for(&uri).call(uri).await?,
             Some(proxy) => self.connect_through(&proxy, &uri).await.map_err(|error| {
@@ -49,7 +49,7 @@ impl HttpConnector {
                 io::Error::new(error.kind(), format!("{error} (through the proxy {proxy})"))
             })?,
         };
-        Ok(HttpConnection { stream, is_forwarded, stall_timer: None })
+        Ok(HttpConnection { stream, uses_forward_proxy, stall_timer: None })
     }
 
     fn dialer_for(&self, uri: &Uri) -> Dialer {
@@ -105,8 +105,9 @@ pub(super) fn is_https(uri: &Uri) -> bool {
 /// A connection to a server or a proxy.
 pub(super) struct HttpConnection {
     stream: TokioIo<OutgoingConnection>,
-    /// Whether a proxy forwards the requests, which must then contain absolute URLs.
-    is_forwarded: bool,
+    /// Whether plain HTTP requests go to a proxy without a CONNECT tunnel. They must then contain
+    /// absolute URLs.
+    uses_forward_proxy: bool,
     /// Measures how long writes have been blocked. It is `None` while writes make progress.
     stall_timer: Option<Pin<Box<Sleep>>>,
 }
@@ -131,7 +132,7 @@ impl HttpConnection {
 
 impl Connection for HttpConnection {
     fn connected(&self) -> Connected {
-        Connected::new().proxy(self.is_forwarded)
+        Connected::new().proxy(self.uses_forward_proxy)
     }
 }
 

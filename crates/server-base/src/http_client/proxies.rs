@@ -15,6 +15,8 @@ pub(super) fn proxy_for(
     uri: &Uri,
     env_var: impl Fn(&str) -> Option<String>,
 ) -> io::Result<Option<Intercept>> {
+    // Returns the variable's name and its non-empty value. The upper-case spelling takes
+    // precedence.
     let read_variable = |name: &'static str| {
         let values = [name, &name.to_ascii_lowercase()].map(&env_var).into_iter().flatten();
         values.map(|value| (name, value.trim().to_owned())).find(|(_, value)| !value.is_empty())
@@ -22,12 +24,13 @@ pub(super) fn proxy_for(
 
     let scheme_variable =
         if uri.scheme_str() == Some("https") { "HTTPS_PROXY" } else { "HTTP_PROXY" };
-    let Some((name, proxy)) = read_variable(scheme_variable).or_else(|| read_variable("ALL_PROXY"))
+    let Some((name, proxy_url)) = read_variable(scheme_variable).or_else(|| read_variable("ALL_PROXY"))
     else {
         return Ok(None);
     };
 
     let (_, no_proxy) = read_variable("NO_PROXY").unwrap_or_default();
+    // Returns the parsed proxy, or `None` if its URL is malformed or `NO_PROXY` exempts `uri`.
     let intercept_with =
         |proxy: &str| Matcher::builder().all(proxy).no(&no_proxy).build().intercept(uri);
     // The configured proxy URL may be malformed, so use a valid dummy proxy to find out whether
@@ -36,9 +39,9 @@ pub(super) fn proxy_for(
         return Ok(None);
     }
 
-    let proxy = intercept_with(&proxy).filter(|parsed| {
+    let proxy = intercept_with(&proxy_url).filter(|parsed| {
         let is_http = matches!(parsed.uri().scheme_str(), Some("http" | "https"));
-        is_http && !has_unescaped_password(&proxy)
+        is_http && !has_unescaped_password(&proxy_url)
     });
 
     // Use the proxy for a loopback URI only if the proxy runs on this machine. A remote proxy would

@@ -53,6 +53,7 @@ async fn set_identity(call: Call<pb::SetIdentityRequest>) -> MethodResult<pb::Se
     };
     let operation = Operation::SetIdentity(Box::new(set_identity));
 
+    // The response lists the streams that this update takes away from the identity.
     let mut streams = Vec::new();
     if changes_roles {
         // Remove the identity as the owner of the Shared Signals streams that it can't access, both
@@ -93,9 +94,10 @@ async fn who_am_i(call: Call<pb::WhoAmIRequest>) -> MethodResult<pb::WhoAmIRespo
     Ok(leader::who_am_i_response(call.services.access.resolve_identity(&call.caller)?))
 }
 
-/// Returns the API keys of an identity or OAuth client after an update. Existing keys that the
-/// request lists keep their numbers, and new keys get the next free numbers. Fails if the request
-/// lists an unknown number.
+/// Returns the API keys of an identity or OAuth client after an update. Each key is identified by a
+/// number. Existing keys are kept only if the request lists them, and new keys are numbered after
+/// the highest existing one. An unknown number is reported as an error in the request field
+/// `field`.
 pub fn merge_api_keys(
     node: &Node,
     field: &str,

@@ -2,7 +2,8 @@
 
 use jeton_core::ip::with_brackets;
 
-/// Returns an error message with a hint if `address` is not a valid `host:port`.
+/// Returns an error message with a hint if `address` is not a valid `host:port`. The message is
+/// meant to follow the name of the field, as in "peer_address is not host:port".
 #[must_use]
 pub fn address_problem(address: &str) -> Option<String> {
     if let Some(suggestion) = with_brackets(address) {

@@ -49,6 +49,7 @@ async fn check_audit_lines(
     // named `code` hold MACs.
     let chains = call.read_rows(|rows, _| audit::chains(rows)).await?;
     let chain_keys: BTreeMap<_, _> = chains.iter().map(|(id, chain)| (*id, &chain.key)).collect();
+    // Returns `None` if the line is malformed or its chain is unknown.
     let verify_line = |line: &pb::AuditLine| {
         let chain = <[u8; 8]>::try_from(&*line.chain).ok().map(ChainId)?;
         let key = chain_keys.get(&chain)?;
@@ -57,7 +58,9 @@ async fn check_audit_lines(
         Some(audit::line_mac(key, &sha256) == mac)
     };
 
-    let chain_to_proto = |(id, chain): &(ChainId, audit::Chain)| pb::AuditChain {
+    // `sequence` and `code` identify the chain's last line that the cluster has recorded, at the
+    // time `at`.
+    let chain_to_pb = |(id, chain): &(ChainId, audit::Chain)| pb::AuditChain {
         chain: Bytes::copy_from_slice(&id.0),
         node_id: chain.node,
         sequence: chain.sequence,
@@ -66,7 +69,7 @@ async fn check_audit_lines(
     };
     Ok(pb::CheckAuditLinesResponse {
         genuine: lines.iter().map(|line| verify_line(line).unwrap_or(false)).collect(),
-        chains: chains.iter().map(chain_to_proto).collect(),
+        chains: chains.iter().map(chain_to_pb).collect(),
     })
 }
 

@@ -27,6 +27,7 @@ async fn create_backup(
     call: Call<pb::CreateBackupRequest>,
 ) -> MethodResult<ResponseStream<pb::CreateBackupResponse>> {
     let deadline = Instant::now() + READ_BARRIER_TIMEOUT;
+    // `catch_up` is the read barrier. The time that it returns is only used for the metric below.
     let backup_time = catch_up(&call.services.node, deadline).await?;
     let backup = call.services.node.backup(call.request.encrypt).await;
     let backup = backup.map_err(|source| backup_failure(&source))?;

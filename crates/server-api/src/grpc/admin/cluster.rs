@@ -173,8 +173,8 @@ async fn promote_member(
     call: Call<pb::PromoteMemberRequest>,
 ) -> MethodResult<pb::PromoteMemberResponse> {
     let node = &call.services.node;
-    let member = check_node_id(call.request.node_id)?;
-    node.promote(member, call.deadline).await.map_err(from_members_error)?;
+    let member_id = check_node_id(call.request.node_id)?;
+    node.promote(member_id, call.deadline).await.map_err(from_members_error)?;
     Ok(pb::PromoteMemberResponse {})
 }
 
@@ -182,8 +182,8 @@ async fn remove_member(
     call: Call<pb::RemoveMemberRequest>,
 ) -> MethodResult<pb::RemoveMemberResponse> {
     let node = &call.services.node;
-    let member = check_node_id(call.request.node_id)?;
-    node.remove(member, call.deadline).await.map_err(from_members_error)?;
+    let member_id = check_node_id(call.request.node_id)?;
+    node.remove(member_id, call.deadline).await.map_err(from_members_error)?;
     Ok(pb::RemoveMemberResponse {})
 }
 
@@ -191,6 +191,7 @@ async fn transfer_leader(
     call: Call<pb::TransferLeaderRequest>,
 ) -> MethodResult<pb::TransferLeaderResponse> {
     let node = &call.services.node;
+    // Node ids start at 1. With 0, the caller leaves the choice of the new leader to this node.
     let target = if call.request.node_id == 0 {
         node.transfer_target().await
     } else {
@@ -209,13 +210,13 @@ async fn set_clock_back(
     Ok(pb::SetClockBackResponse { by_ms: offset.0 })
 }
 
-/// Writes a checkpoint, or a base file if requested. The work continues after the call's deadline,
-/// because a retry would have to start over. The call still needs a deadline, so that no caller
-/// waits forever.
+/// Writes a checkpoint, or a snapshot (base) file if requested. This handler ignores the call's
+/// deadline, because a retry would have to start the work over. The request must still carry a
+/// deadline, so that no caller waits forever.
 async fn checkpoint(call: Call<pb::CheckpointRequest>) -> MethodResult<pb::CheckpointResponse> {
     let node = &call.services.node;
     let result = if call.request.base {
-        compact_erased_data(&call.services).await
+        write_base_and_purge_erased_data(&call.services).await
     } else {
         node.checkpoint().await
     };
@@ -235,7 +236,7 @@ async fn checkpoint(call: Call<pb::CheckpointRequest>) -> MethodResult<pb::Check
 
 /// Writes a base file, and removes the data of erased subjects from older files and from the
 /// history of logins.
-async fn compact_erased_data(services: &Services) -> std::io::Result<()> {
+async fn write_base_and_purge_erased_data(services: &Services) -> std::io::Result<()> {
     services.node.rebase_and_forget().await?;
     match &services.history {
         Some(history) => history.compact().await,
@@ -316,7 +317,9 @@ fn member_to_pb(status: &MemberStatus, leader: Option<u64>) -> pb::Member {
         disk_full: health.disk_full,
         name: status.name.as_ref().map_or_else(String::new, ToString::to_string),
         version: health.release,
-        // The member's report concatenates several messages, whose field numbers don't overlap.
+        // The member's report concatenates several messages, whose field numbers don't overlap. So
+        // the same bytes are decoded once per message type. A message that is absent decodes with
+        // all fields unset, and the filters turn it into `None`.
         security: decode_message(health.report.clone())
             .ok()
             .filter(|security: &pb::MemberSecurity| security.access_control.is_some()),

@@ -13,9 +13,9 @@ use jeton_wire::{Violation, check};
 
 use crate::grpc::method_table::{Call, MethodResult};
 
-/// The record kinds in which the adapters store access tokens and web sessions. Local checks cover
-/// these kinds by default. Kinds that a refresh or a rate limiter overwrites are left out on
-/// purpose, because each overwrite would have to wait for all members, as a revocation does.
+/// The record kinds in which Jeton's framework adapters store access tokens and web sessions. Local
+/// checks cover these kinds by default. Kinds that a refresh or a rate limiter overwrites are left
+/// out on purpose, because each overwrite would have to wait for all members, as a revocation does.
 const ADAPTER_RECORD_KINDS: [&str; 9] = [
     "auth-js:session",
     "authlib/access",
@@ -64,7 +64,8 @@ pub fn report(status: &Status) -> pb::MemberChecks {
     }
 }
 
-/// Returns the record kinds that a request selects, or `None` if it disables local checks.
+/// Returns the record kinds that a request selects: the defaults, plus `record_kinds`, minus
+/// `except_record_kinds`. Returns `None` if the request disables local checks.
 fn requested_kinds(
     request: &pb::SetLocalChecksRequest,
 ) -> Result<Option<Vec<RecordKind>>, Violation> {

@@ -20,8 +20,8 @@ use jeton_wire::rpc::client::UnaryRequest;
 
 use crate::grpc::method_table::Call;
 
-/// Number of streams that one scan step reads. It is small, because each step blocks the apply
-/// thread.
+/// Number of streams that one scan step reads. It is small, because each step blocks the thread
+/// that applies Raft entries.
 const SCAN_BATCH_ROWS: usize = 64;
 
 /// Removes an identity as the owner of the Shared Signals streams to which it has lost access. If

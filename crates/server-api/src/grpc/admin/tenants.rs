@@ -39,8 +39,8 @@ pub fn methods(table: MethodTable) -> MethodTable {
         .method_in_tenant(|request| Some(&request.tenant), list_record_kinds)
 }
 
-/// Proposes a command, and returns its position and result. A refusal becomes a failure, because
-/// this service's responses have no field for refusals.
+/// Proposes a command, and returns its log position and result. A refusal by the state machine
+/// becomes a gRPC error, because this service's responses have no field for refusals.
 async fn propose(
     call: &Call<impl UnaryRequest>,
     command: Command,
@@ -70,6 +70,7 @@ async fn update_tenant(
     command: Command,
 ) -> Result<Option<pb::Tenant>, Failure> {
     let (position, _) = propose(call, command).await?;
+    // The change is committed at this point, so a failed read must not look like a failed change.
     let result = read_tenant(call, name, Consistency::AtLeast(position)).await;
     result
         .map(|view| Some(admin::tenant_to_pb(&view)))

@@ -73,8 +73,8 @@ async fn list_thefts(
     }
 
     for event in history.events.iter().rev().filter(|event| event.position < before_position) {
-        // The page token is a position, so events with the same position must stay on one page. End
-        // a full page only when the next event has a lower position.
+        // The page token is a log position, so events with the same position must stay on one page.
+        // End a full page only when the next event has a lower position.
         if let Some(last) = list.events.get(PAGE_ITEMS - 1)
             && last.position > event.position
         {
@@ -82,7 +82,7 @@ async fn list_thefts(
             break;
         }
         if let Some(Kind::Reused(reuse)) = &event.kind {
-            list.events.push(with_owner(reader, event, summarize_theft(event, reuse)).await?);
+            list.events.push(with_affected_login(reader, event, summarize_theft(event, reuse)).await?);
         }
     }
     Ok(list)
@@ -90,7 +90,7 @@ async fn list_thefts(
 
 /// Adds the subject, client and family of the affected login to a theft, if that login is still
 /// stored. The lookup is needed because the tenant-wide history of thefts contains no subjects.
-async fn with_owner(
+async fn with_affected_login(
     reader: &TenantReader,
     event: &LoginEvent,
     theft: EventSummary,
@@ -99,6 +99,8 @@ async fn with_owner(
 
     let now = reader.now;
     let tenant = &reader.tenant;
+    // If the stolen login is a record, its subject is stored separately. Otherwise the login is a
+    // family, which is looked up below.
     let victim = reader.read_step(|rows, _| Ok(browse::theft_victim(rows, tenant, family)?));
     if let Some(subject) = victim.await? {
         return Ok(EventSummary {
@@ -113,7 +115,8 @@ async fn with_owner(
         .await?;
     let Some(login) = login else { return Ok(theft) };
 
-    // A login that was created after the theft only has the same family id.
+    // Family ids can be reused: a login created at a later log position than the theft is
+    // unrelated.
     let is_different_login = login.created.0 > event.position;
     if is_different_login || login.subject == personal_data::erased_subject() {
         return Ok(theft);
@@ -123,7 +126,7 @@ async fn with_owner(
 
 /// Summarizes a theft, without the details of its login.
 pub(super) fn summarize_theft(event: &LoginEvent, reuse: &Reused) -> EventSummary {
-    let source_description = match (reuse.same_device, reuse.same_ip) {
+    let origin = match (reuse.same_device, reuse.same_ip) {
         (Some(true), Some(false)) => " from the login's own device, at another address",
         (Some(true), _) => " from the login's own device",
         (_, Some(true)) => " from the login's own address",
@@ -137,7 +140,7 @@ pub(super) fn summarize_theft(event: &LoginEvent, reuse: &Reused) -> EventSummar
         kind: EventKind::Theft.into(),
         at_unix_ms: event.at_unix_ms,
         position: event.position,
-        what: format!("A spent refresh token was presented again{source_description}. {result}"),
+        what: format!("A spent refresh token was presented again{origin}. {result}"),
         client: event.client.clone(),
         ..EventSummary::default()
     };
@@ -161,6 +164,7 @@ fn count_thefts_by_release(events: &[LoginEvent]) -> Vec<pb::ReleaseThefts> {
         counts.thefts += 1;
         counts.from_same_place += u32::from(reuse.same_device() || reuse.same_ip());
         counts.ended += u32::from(reuse.revoked);
+        // `events` is sorted oldest first, so the newest theft is assigned last.
         counts.last_at_unix_ms = *at_unix_ms;
     }
 

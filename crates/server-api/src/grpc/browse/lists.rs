@@ -40,6 +40,8 @@ pub(super) async fn find_subjects(
     let mut matches = Vec::new();
     for spelling in common_spellings(prefix) {
         for mut search in NameSearch::for_subjects(&reader.tenant, &spelling) {
+            // Each search may add one match more than the response holds, so that `has_more` is
+            // accurate.
             let limit = matches.len() + SUBJECTS_MAX + 1;
             while !search.is_done() && matches.len() < limit {
                 matches.extend(reader.read_step(|rows, _| Ok(search.next_subject(rows)?)).await?);
@@ -119,7 +121,8 @@ pub(super) async fn list_logins(
     Ok(pb::ListLoginsResponse { ownerless: describe_ownerless(&ownerless), ..list? })
 }
 
-/// Builds the warning about logins without an owner from their numbers by kind, the largest first.
+/// Builds the warning about logins that have no subject, or "" if there are none. `kinds` holds
+/// their count for each record kind, sorted by descending count.
 fn describe_ownerless(kinds: &[(RecordKind, u64)]) -> String {
     let Some(((kind, _), other_kinds)) = kinds.split_first() else { return String::new() };
     let total: u64 = kinds.iter().map(|(_, count)| count).sum();
@@ -196,6 +199,7 @@ async fn list_sessions(
     query.await
 }
 
+/// Lists one page of a subject's web sessions. The page token is an offset into the whole list.
 async fn list_web_sessions(
     reader: &TenantReader,
     subject: &SubjectId,
@@ -213,8 +217,8 @@ async fn list_web_sessions(
 
         let query = reader.read_step(|rows, _| {
             let owner = (&reader.tenant, subject);
-            let range = (session_offset, PAGE_ITEMS);
-            let (sessions, more) = browse::web_sessions(rows, reader.now, owner, store, range)?;
+            let offset_and_limit = (session_offset, PAGE_ITEMS);
+            let (sessions, more) = browse::web_sessions(rows, reader.now, owner, store, offset_and_limit)?;
             for session in sessions {
                 list.items.push(reader.summarize_web_session(rows, subject.as_str(), session)?);
             }

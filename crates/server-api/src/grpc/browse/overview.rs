@@ -32,9 +32,9 @@ pub(super) async fn get_viewer(
     let is_allowed =
         |path, tenant: Option<&TenantId>| access.check(path, &call.caller, tenant).is_ok();
 
-    // Collect the tenants in which the caller has a role. `granted_tenants` is `None` if the caller
-    // has no identity, or has a role for the whole cluster. Only in those two cases is the list of
-    // all tenants read from the state.
+    // Collect the tenants in which the caller has a role. A cluster-wide grant has no tenant, which
+    // makes `collect` return `None`. A caller without an identity also yields `None`. Only in those
+    // two cases is the list of all tenants read from the state.
     let granted_tenants: Option<Vec<TenantId>> = match &identity {
         Some(viewer) => viewer.grants.iter().map(|grant| grant.tenant.clone()).collect(),
         None => None,
@@ -104,6 +104,7 @@ pub(super) async fn get_overview(
 
 /// Returns this node's contribution to the cluster overview.
 pub fn local_overview(services: &Services) -> pb::GetOverviewResponse {
+    // The severity `Unspecified` means that there is no problem.
     let (severity, state) = if services.status().ready() {
         (pb::Severity::Unspecified, "healthy")
     } else {
@@ -137,7 +138,7 @@ fn member_state(
         return report.clone();
     }
 
-    // Older releases never report their state, so their silence deserves no warning.
+    // Members below this feature level never report their state, so a missing report is expected.
     let should_report = member.health.level.is_none_or(|level| level >= Level::OF_MEMBER_REPORTS.0);
     let (severity, state) = if report.is_none() && member.reachable != Some(true) {
         (pb::Severity::Critical, "unreachable")
@@ -154,21 +155,22 @@ fn member_state(
     pb::MemberState { node_id: member.id, severity, state, counted: report.is_some() }
 }
 
-/// Returns the cluster's overall severity, and a sentence that describes its health.
+/// Returns the cluster's overall severity, and a sentence that describes its health. `members` must
+/// be in the same order as `status.members`.
 fn summarize_health(status: &Status, members: &[pb::MemberState]) -> (pb::Severity, &'static str) {
     use pb::Severity::{Critical, Unspecified, Warning};
     let has_problem = |predicate: fn(&Problem) -> bool| status.problems.iter().any(predicate);
     // `counted` means that the member has reported its own state, so it is reachable. The severity
     // `Unspecified` means healthy.
-    let none_serves = !members.iter().any(|state| state.counted && state.severity() != Critical);
+    let no_member_is_serving = !members.iter().any(|state| state.counted && state.severity() != Critical);
     let voters = || status.members.iter().zip(members).filter(|(member, _)| member.voter);
     let reachable_voters = voters().filter(|(_, state)| state.counted).count();
     let has_majority = reachable_voters * 2 > voters().count();
     let has_unhealthy_member = members.iter().any(|state| state.severity() != Unspecified);
 
-    if none_serves && !has_majority {
+    if no_member_is_serving && !has_majority {
         (Critical, "Logins, refreshes and logouts fail here: no majority of the nodes is in reach.")
-    } else if none_serves {
+    } else if no_member_is_serving {
         (Critical, "Logins, refreshes and logouts fail here, and at every node within reach.")
     } else if has_problem(|problem| matches!(problem, Problem::WritesRefused(_))) {
         (Critical, "New logins and refreshes fail: the cluster refuses writes.")

@@ -31,11 +31,11 @@ pub(super) struct TenantReader {
     pub(super) tenant: TenantId,
     pub(super) now: UnixMs,
     pub(super) deadline: Instant,
-    /// This node's applied position when the reader was opened. Later queries may see a newer
+    /// This node's applied log position when the reader was opened. Later queries may see a newer
     /// state.
     position: Position,
     /// The caller's id for fair scheduling.
-    caller: u64,
+    caller_id: u64,
 }
 
 impl TenantReader {
@@ -51,8 +51,8 @@ impl TenantReader {
         let position =
             position_if_exists.ok_or_else(|| refusal::failure(Refusal::TenantUnknown))?;
 
-        let caller = services.admission.requester(&call.caller).caller_id();
-        Ok(Self { services, tenant, now, deadline: call.deadline, position, caller })
+        let caller_id = services.admission.requester(&call.caller).caller_id();
+        Ok(Self { services, tenant, now, deadline: call.deadline, position, caller_id })
     }
 
     /// Yields to other tasks, waits until throttling allows a read, and runs `query`.
@@ -63,7 +63,7 @@ impl TenantReader {
         let pacer = &self.services.read_pacer;
         let node = &self.services.node;
         let tenant = &self.tenant;
-        let reads = PacedReads { pacer, node, tenant, caller_id: self.caller, kind: "browse" };
+        let reads = PacedReads { pacer, node, tenant, caller_id: self.caller_id, kind: "browse" };
 
         tokio::task::yield_now().await;
         if Instant::now() >= self.deadline {
@@ -76,7 +76,7 @@ impl TenantReader {
         result.map_err(refusal::failure)
     }
 
-    /// Parses the page token of a list that is sorted newest first, and returns a position. The
+    /// Parses the page token of a list that is sorted newest first, and returns a log position. The
     /// requested page contains only items with lower positions. An empty token selects the first
     /// page.
     pub(super) fn page_cursor(&self, page_token: &str) -> Result<Position, Violation> {
@@ -94,7 +94,7 @@ impl TenantReader {
     ) -> Result<(Vec<T>, String), Failure> {
         let mut items = Vec::new();
         let started_at = Instant::now();
-        let mut first_cursor = None;
+        let mut cursor_after_first_step = None;
         loop {
             let (step_items, cursor) = self.read_step(|rows, _| step(rows)).await?;
             items.extend(step_items);
@@ -102,8 +102,7 @@ impl TenantReader {
 
             // Return a partial page only once the cursor has moved, so that paging always makes
             // progress.
-            let initial_cursor = *first_cursor.get_or_insert(cursor);
-            let has_moved = cursor != initial_cursor;
+            let has_moved = cursor != *cursor_after_first_step.get_or_insert(cursor);
             let is_out_of_time = has_moved && started_at.elapsed() >= PAGE_TIME_LIMIT;
             if items.len() >= PAGE_ITEMS || is_out_of_time {
                 return Ok((items, cursor.0.to_string()));

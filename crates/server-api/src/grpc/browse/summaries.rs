@@ -21,7 +21,7 @@ use jeton_wire::pb::admin_v1::{EventKind, EventSummary, LoginState, LoginSummary
 
 use super::reader::TenantReader;
 
-/// How many bytes of a web session's id in the history are shown as its fingerprint.
+/// The console identifies a web session by this many leading bytes of its login-history id.
 const FINGERPRINT_BYTES: usize = 4;
 
 /// Converts a value to a string, or returns an empty string for `None`.
@@ -131,14 +131,14 @@ impl TenantReader {
         expiry: UnixMs,
     ) -> Result<LoginSummary, Error> {
         // An `expiry` of 0 means that the login has no end time.
-        let has_expired = |at: UnixMs| expiry.0 > 0 && expiry <= at;
+        let had_expired_by = |at: UnixMs| expiry.0 > 0 && expiry <= at;
         let summary = LoginSummary { ends_at_unix_ms: expiry.0, ..Default::default() };
         let Some(refusal) = refusal else {
             return Ok(LoginSummary { state: LoginState::Active.into(), ..summary });
         };
 
         if let Refusal::Revoked(revocation) = refusal {
-            if is_suspension(revocation) && !has_expired(self.now) {
+            if is_suspension(revocation) && !had_expired_by(self.now) {
                 return Ok(LoginSummary {
                     state: LoginState::Suspended.into(),
                     cause: capitalized(&causes::describe_revocation(revocation, None)),
@@ -147,7 +147,7 @@ impl TenantReader {
                     ..summary
                 });
             }
-            if !is_suspension(revocation) && !has_expired(revocation.at) {
+            if !is_suspension(revocation) && !had_expired_by(revocation.at) {
                 return self.summarize_revoked_state(rows, revocation);
             }
         }

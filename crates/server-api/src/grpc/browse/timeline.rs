@@ -1,5 +1,6 @@
 //! Serves `BrowseService/GetTimeline`, which the console uses to show what has happened to a user's
-//! logins. A *login* is a family or a login record, and a *theft* is the reuse of a spent token.
+//! logins. A *login* is a refresh-token family or a login record (a web session stored as a
+//! record), and a *theft* is the reuse of a spent token.
 //!
 //! The timeline merges two sources:
 //!
@@ -61,7 +62,7 @@ pub(super) async fn get_timeline(
         }
     }
     for login in read_login_records(&reader, &subject, family_filter).await? {
-        events.extend(login.end);
+        events.extend(login.final_event);
         if family_filter.is_some() {
             response.login = Some(login.summary);
         }
@@ -146,7 +147,7 @@ async fn read_logins(
 /// A stored login record, and the revocation or suspension that has made it unusable.
 struct LoginRecord {
     summary: LoginSummary,
-    end: Option<EventSummary>,
+    final_event: Option<EventSummary>,
 }
 
 /// Reads the subject's login records, or only the one that the history lists under `id_filter`.
@@ -159,10 +160,11 @@ async fn read_login_records(
     for skipped in (0..WEB_SESSIONS_MAX).step_by(PAGE_ITEMS) {
         let query = reader.read_step(|rows, _| {
             let owner = (&reader.tenant, subject);
-            let range = (skipped, PAGE_ITEMS);
+            let offset_and_limit = (skipped, PAGE_ITEMS);
             let (sessions, has_more) =
-                browse::web_sessions(rows, reader.now, owner, WebSessionStore::Records, range)?;
+                browse::web_sessions(rows, reader.now, owner, WebSessionStore::Records, offset_and_limit)?;
             for session in sessions {
+                // The history lists a login record under an id that takes the place of a family id.
                 let id = FamilyId(session.history_id);
                 if session.is_auxiliary || id_filter.is_some_and(|wanted| wanted != id) {
                     continue;
@@ -177,7 +179,7 @@ async fn read_login_records(
                     client: app.clone(),
                     ..final_event(&refusal, &summary)
                 });
-                logins.push(LoginRecord { summary, end });
+                logins.push(LoginRecord { summary, final_event: end });
             }
             Ok(has_more)
         });
@@ -234,7 +236,7 @@ fn summarize_history_event(entry: &LoginEvent) -> Option<EventSummary> {
             let LoginEventKind::Revoked(revocation) = decoded.kind else {
                 return None;
             };
-            // Omit the address: it belongs to the login, not to the caller that revoked it.
+            // Omit the IP address: it belongs to the login, not to the caller that revoked it.
             return Some(EventSummary {
                 family,
                 client,

@@ -7,7 +7,8 @@ use serde_json::{Map, Value, json};
 
 use super::schema_reference;
 
-/// The comments of one .proto file, keyed by descriptor path. Used to generate documentation.
+/// The comments of one .proto file, keyed by descriptor path: the field numbers and indexes by
+/// which protobuf's `SourceCodeInfo` locates a declaration. Used to generate documentation.
 pub struct Comments(BTreeMap<Vec<i32>, String>);
 
 impl Comments {
@@ -68,13 +69,13 @@ impl Schemas {
         schema_reference(name)
     }
 
-    fn enum_schema(&mut self, kind: &EnumDescriptor) -> Value {
-        let name = kind.full_name();
+    fn enum_schema(&mut self, descriptor: &EnumDescriptor) -> Value {
+        let name = descriptor.full_name();
         if !self.0.contains_key(name) {
-            let comments = Comments::from_file(&kind.parent_file());
-            let mut description = comments.at(kind.path()).to_owned();
+            let comments = Comments::from_file(&descriptor.parent_file());
+            let mut description = comments.at(descriptor.path()).to_owned();
             let mut names = Vec::new();
-            for value in kind.values() {
+            for value in descriptor.values() {
                 description.push_str(&format!(
                     "\n- `{}`: {}",
                     value.name(),
@@ -114,7 +115,7 @@ impl Schemas {
         let string_integer = |format: &str| json!({ "type": "string", "format": format });
         match kind {
             Kind::Message(message) => self.message(message),
-            Kind::Enum(kind) => self.enum_schema(kind),
+            Kind::Enum(descriptor) => self.enum_schema(descriptor),
             Kind::String => json!({ "type": "string" }),
             Kind::Bytes => json!({ "type": "string", "contentEncoding": "base64" }),
             Kind::Bool => json!({ "type": "boolean" }),

@@ -18,7 +18,7 @@ const STATUS_PATH: &str = "/t/{tenant}/ssf/status";
 
 /// Each endpoint's path, HTTP method, operation id, description and successful response. Requests
 /// have a JSON body, except for `get` and `delete`.
-const PATHS: [(&str, &str, &str, &str, StatusAndContentType); 14] = [
+const ENDPOINTS: [(&str, &str, &str, &str, StatusAndContentType); 14] = [
     (DISCOVERY_PATH, "get", "transmitter", "Discovery (SSF 1.0 §7).", OK_JSON),
     (
         "/.well-known/ssf-configuration/{issuer}",
@@ -65,14 +65,15 @@ const PATHS: [(&str, &str, &str, &str, StatusAndContentType); 14] = [
     ),
 ];
 
-/// Adds every entry of [`PATHS`] to the document's paths.
+/// Adds every entry of [`ENDPOINTS`] to the document's paths.
 pub(super) fn add_paths(paths: &mut Map<String, Value>) {
-    for (path, method, id, description, (status, content_type)) in PATHS {
+    for (path, method, id, description, (status, content_type)) in ENDPOINTS {
         let has_body = !matches!(method, "get" | "delete");
         // Splitting at braces makes every second piece a parameter name.
         let path_parameters = path.split(['{', '}']).skip(1).step_by(2);
         let mut parameters: Vec<Value> =
             path_parameters.map(|name| parameter(name, "path")).collect();
+        // A Shared Signals request without a body names its stream in the query string.
         if !has_body && path.contains("/ssf/") {
             parameters.push(parameter("stream_id", "query"));
         }

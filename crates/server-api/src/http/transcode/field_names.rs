@@ -4,10 +4,10 @@ use std::borrow::Cow;
 
 use super::TABLES;
 
-/// Replaces the protobuf field names in an error message with their JSON names. A word that follows
-/// a quote is a value from the request, and is left unchanged.
+/// Replaces the protobuf field names in an error message with their JSON names, such as `family_id`
+/// with `familyId`. A word that follows a quote is a value from the request, and is left unchanged.
 pub(in super::super) fn as_json_names(text: &str) -> Cow<'_, str> {
-    let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    let is_word_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
     // Only names with an underscore are spelled differently in JSON.
     if !text.contains('_') {
         return Cow::Borrowed(text);
@@ -15,9 +15,9 @@ pub(in super::super) fn as_json_names(text: &str) -> Cow<'_, str> {
 
     let mut renamed_text = String::with_capacity(text.len());
     let mut rest = text;
-    while let Some(start) = rest.find(is_word) {
+    while let Some(start) = rest.find(is_word_char) {
         let (before, tail) = rest.split_at(start);
-        let (word, after) = tail.split_at(tail.find(|c| !is_word(c)).unwrap_or(tail.len()));
+        let (word, after) = tail.split_at(tail.find(|c| !is_word_char(c)).unwrap_or(tail.len()));
         renamed_text.push_str(before);
 
         let is_quoted = before.ends_with(['\'', '"']);

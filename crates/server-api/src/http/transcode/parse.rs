@@ -4,8 +4,8 @@
 //! values applies (RFC 8259 §4), so a proxy could check one value while this node executes the
 //! other.
 //!
-//! The number of members and elements is limited: an empty one has three bytes in JSON, but takes
-//! hundreds when decoded, see [`jeton_wire::parts`].
+//! The number of object members and array elements is limited: `{},` is three bytes of JSON, but
+//! can take hundreds of bytes once decoded. See [`jeton_wire::parts`].
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -28,6 +28,7 @@ const ONEOF_CONFLICT: &str = "only one of several members may be set";
 const UNKNOWN_FIELD: &str = "unrecognized field name";
 /// Maximum length of an unknown field name that an error message quotes.
 const NAME_BYTES_MAX: usize = 100;
+const TWO_POW_64: f64 = 18_446_744_073_709_551_616.0;
 
 const LENIENT_BASE64: GeneralPurposeConfig = GeneralPurposeConfig::new()
     .with_decode_allow_trailing_bits(true)
@@ -56,7 +57,7 @@ impl EncodedMessage {
 /// Parses JSON into an encoded message of the given schema.
 ///
 /// # Errors
-/// Returns the position and the cause if the JSON is invalid. The error may contain field names,
+/// Returns the line, column and cause if the JSON is invalid. The error may contain field names,
 /// but never values, which may be secrets.
 pub(in super::super) fn parse(
     schema: &MessageSchema,
@@ -207,7 +208,8 @@ impl<'de> Visitor<'de> for MessageVisitor<'_> {
 #[derive(Deserialize)]
 struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
 
-/// Returns the index of the field with this name.
+/// Returns the index of the field with this name. Sets `state.has_proto_names` if the name is not
+/// the JSON spelling.
 fn field_index<E: Error>(
     name: &str,
     schema: &MessageSchema,
@@ -226,8 +228,9 @@ fn field_index<E: Error>(
     Ok(*index)
 }
 
-/// A serde visitor that encodes one JSON value as a protobuf field or list element. Its result is
-/// `false` if the value is `null`.
+/// A serde visitor that encodes one JSON value as a protobuf field or list element. The `bool` that
+/// it and its `write_` methods return means that the field is present: it is `false` only for
+/// `null`.
 struct ValueVisitor<'a> {
     field: &'a Field,
     /// Whether the value is an element of a list. An element can't be `null` or another list.
@@ -237,7 +240,7 @@ struct ValueVisitor<'a> {
 }
 
 impl ValueVisitor<'_> {
-    fn is_list(&self) -> bool {
+    fn expects_array(&self) -> bool {
         self.field.repeated && !self.is_element
     }
 
@@ -259,7 +262,7 @@ impl ValueVisitor<'_> {
     }
 
     fn write_integer<E: Error>(self, value: i128) -> Result<bool, E> {
-        if self.is_list() {
+        if self.expects_array() {
             return Err(Self::type_error());
         }
 
@@ -301,7 +304,7 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
 
     fn visit_bool<E: Error>(self, value: bool) -> Result<bool, E> {
         match self.field.kind {
-            FieldType::Bool if !self.is_list() => self.write_varint(value.into()),
+            FieldType::Bool if !self.expects_array() => self.write_varint(value.into()),
             _ => Err(Self::type_error()),
         }
     }
@@ -318,7 +321,7 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
     // as floats.
     fn visit_f64<E: Error>(self, value: f64) -> Result<bool, E> {
         // Refuse values of 2^64 and above, so that the `as` cast below can't saturate.
-        let is_integer = value.fract() == 0.0 && value.abs() < 18_446_744_073_709_551_616.0;
+        let is_integer = value.fract() == 0.0 && value.abs() < TWO_POW_64;
         if !is_integer || matches!(self.field.kind, FieldType::Enum(_)) {
             return Err(Self::type_error());
         }
@@ -326,7 +329,7 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<bool, E> {
-        if self.is_list() {
+        if self.expects_array() {
             return Err(Self::type_error());
         }
 
@@ -353,7 +356,7 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<bool, A::Error> {
-        if !self.is_list() {
+        if !self.expects_array() {
             return Err(Self::type_error());
         }
 
@@ -368,7 +371,7 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, members: A) -> Result<bool, A::Error> {
-        if self.is_list() {
+        if self.expects_array() {
             return Err(Self::type_error());
         }
 

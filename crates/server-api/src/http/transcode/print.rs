@@ -65,6 +65,7 @@ enum RawValue<'a> {
     Bytes(&'a [u8]),
 }
 
+/// Consumes one field from the front of `rest`, and returns its field number and value.
 fn decode_field<'a>(rest: &mut &'a [u8]) -> Result<(u32, RawValue<'a>), MalformedMessage> {
     let (number, wire) = decode_key(rest)?;
     match wire {
@@ -92,6 +93,8 @@ fn write_separator(json: &mut Vec<u8>, open: u8) {
     }
 }
 
+/// Prints a field's value, given all its occurrences in the message. The schema index that
+/// accompanies each occurrence is ignored.
 fn print_field(
     field: &Field,
     values: &[(usize, RawValue<'_>)],
