@@ -59,8 +59,8 @@ impl LoadedSession {
     }
 }
 
-/// Decodes a session's row. If an active predicate matches, the session counts as ended even before
-/// the sweep marks it.
+/// Decodes a session's row. If a predicate (a revocation by criteria) matches the session, the
+/// returned row is marked as revoked, even if the background sweep has not stored that mark yet.
 pub(crate) fn read(tenant: &Tenant, session: &SessionId, bytes: &Bytes) -> RowsResult<SessionRow> {
     let mut row: SessionRow = decode_row(bytes)?;
     row.check();
@@ -106,6 +106,7 @@ pub(crate) fn permanent_revocation(
     bound_at: Position,
 ) -> RowsResult<Option<RevokedBy>> {
     let Some(bytes) = rows.tables.get(&keys::session(rows.id(), session))? else {
+        // The row is gone, but `visit` may have left a denial for the session's access tokens.
         let denial = denial::in_force(rows, &keys::denied_root(rows.id(), Root::Session(session)))?;
         return Ok(denial.map(|denial| denial.to_revocation(RevocationCause::Session)));
     };
@@ -119,23 +120,24 @@ pub(crate) fn permanent_revocation(
     Ok(roots::earliest(row.own_revocation, cutoff))
 }
 
-/// Handles a session that is due in the sweep. Clears its payload and attributes one retention
-/// period after it ended, and has its row removed once no token can depend on it.
+/// Garbage-collects a session. Clears its payload and attributes one retention period after it
+/// ended, and has its row removed once no token can depend on it.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
     let mut row: SessionRow = decode_row(bytes)?;
-    let id = keys::parse_tenant(key).expect("a session's row key contains its tenant");
+    let tenant_id = keys::parse_tenant(key).expect("a session's row key contains its tenant");
     let session = keys::parse_session(key).expect("a session's row key contains its id");
 
+    // Access tokens can outlive their session. Keep the row while it is needed for them.
     if let Some(until) =
-        outliving::retained_until(ctx, &id, row.own_revocation.as_ref(), row.ends_at())?
+        outliving::retained_until(ctx, &tenant_id, row.own_revocation.as_ref(), row.ends_at())?
     {
-        index::extend_retention(ctx, index::subject_entry_key(&id, &row.subject, &session), until)?;
+        index::extend_retention(ctx, index::subject_entry_key(&tenant_id, &row.subject, &session), until)?;
         return Ok(VisitResult::Later(until, None));
     }
 
     if ctx.now >= row.forgotten_at() {
-        outliving::store_denial(ctx, &id, Root::Session(&session), row.idle_expires_at)?;
-        devices::remove(ctx, &id, &session, &row)?;
+        outliving::store_denial(ctx, &tenant_id, Root::Session(&session), row.idle_expires_at)?;
+        devices::remove(ctx, &tenant_id, &session, &row)?;
         return Ok(VisitResult::Remove);
     }
 
@@ -145,7 +147,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
 }
 
 /// Returns why a session has ended (logout, revocation, expiry or removal), or `None` if it hasn't.
-/// `bound_at` is the position at which a family or record was bound to the session. A session
+/// `bound_at` is the log position at which a family or record was bound to the session. A session
 /// created after it merely reuses the id, so the original session counts as removed.
 ///
 /// ```text
@@ -162,6 +164,7 @@ pub(crate) fn ended(
     let loaded_session = load(rows, session)?;
     Ok(match loaded_session.filter(|loaded| loaded.row.created <= bound_at) {
         Some(loaded) => loaded.ended(rows.now),
+        // The time at which a removed session ended is unknown, so report 0.
         None => Some(expiry_revocation(UnixMs::default())),
     })
 }

@@ -58,7 +58,7 @@ pub trait ReadTables {
         }
     }
 
-    /// Returns whether the budget is spent, so that a loop over rows must end.
+    /// Returns whether the work budget is exhausted, in which case a loop over rows must stop.
     fn is_spent(&self) -> bool {
         self.budget().is_some_and(Budget::is_spent)
     }
@@ -83,6 +83,9 @@ pub const PINNED_END: u8 = 0x40;
 
 /// The row kinds (first key bytes) that are seldom read before they expire, such as stored replies
 /// and index entries. A store need not cache them in memory.
+///
+/// In `rows/kinds.rs`, these are `REPLY`, `EXPIRY`, `FAMILY_INDEX`, `SESSION_INDEX`,
+/// `RECORD_INDEX`, `FEED`, `SUBJECT_INDEX` and `TRAIL_PAGE`.
 pub const COLD_KINDS: [u8; 8] = [0x41, 0x42, 0x44, 0x46, 0x48, 0x4f, 0x57, 0x5e];
 
 /// The first byte of keys in the expiry index, which has an entry for each row that can expire.

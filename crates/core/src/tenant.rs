@@ -1,4 +1,4 @@
-//! Tenants: their settings, their keys, and the masks of their cutoffs.
+//! Tenants: their settings and MAC keys, and the commands that change them.
 //!
 //! A tenant has two rows, both pinned in memory. [`TenantRow`] contains the settings and flags that
 //! every rotation reads. [`TenantKeysRow`] contains the keys with which nodes create and verify the
@@ -32,7 +32,8 @@ pub(crate) use rows::TenantRows;
 /// The id of a tenant's first MAC key. It is not 0, so an unset key id never refers to a real key.
 const FIRST_KID: Kid = Kid(1);
 
-/// A tenant with its active predicates.
+/// A tenant with its active predicates: revocations by criteria whose matches a background sweep is
+/// still marking.
 #[derive(Debug, Clone)]
 pub(crate) struct Tenant {
     pub(crate) id: TenantId,
@@ -61,9 +62,9 @@ pub(crate) struct TenantRow {
     pub(crate) kid: Kid,
     /// The ids of the MAC keys that may have been stolen, in ascending order.
     pub(crate) compromised: Vec<Kid>,
-    /// The combinations of names (masks) that the tenant's cutoffs have ever used. Bit *m* is set
-    /// if there was a cutoff with mask *m*. Checking a login only looks up cutoffs with these
-    /// masks.
+    /// The cutoff masks that this tenant has ever used: bit *m* stands for mask *m*. A cutoff
+    /// revokes the earlier logins with certain ids, and its mask specifies which ids, such as
+    /// subject and client. Checking a login skips the lookups for unused masks.
     pub(crate) cutoff_masks: u16,
     /// Whether `RequireReauthentication` was ever used in this tenant. If not, checks skip its
     /// lookup.
@@ -108,9 +109,9 @@ pub(crate) struct Restored {
 }
 
 impl Restored {
-    /// Returns whether the restore revokes a login with this origin. Unless the operator chose to
-    /// keep logins, all logins from the backup are revoked, because the backup lacks later
-    /// revocations.
+    /// Returns whether the restore revokes a login that began at the log position `origin`. Unless
+    /// the operator chose to keep logins, all logins from the backup are revoked, because the
+    /// backup lacks later revocations.
     pub(crate) fn revokes(&self, origin: Position) -> bool {
         !self.kept && origin < self.position
     }
@@ -320,9 +321,9 @@ pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetTenant) -
     let latest_old_expiry = tenant.latest_token_expiry(ctx.now);
     let old_tokens_outlive_new_ttl =
         ctx.now.plus(updated_row.settings.access_ttl_max) < latest_old_expiry;
-    // If `access_ttl_max` is lowered, record until when the access tokens that were already issued
-    // can last. Otherwise, below `OF_OUTLIVING_TOKENS`, reset `older_tokens_until`, so that this
-    // release writes the same row as earlier releases.
+    // If `access_ttl_max` is lowered, record the latest expiry of the tokens already issued. At
+    // older feature levels, the last branch resets the field, as earlier releases do: all replicas
+    // must write the same row.
     updated_row.older_tokens_until = if old_tokens_outlive_new_ttl && ctx.level >= Level::OF_SIGNALS
     {
         latest_old_expiry

@@ -13,8 +13,9 @@
 //! transaction like a refusal. A replayed or adopted rotation does return a token, so the
 //! transaction continues.
 //!
-//! All operations share the transaction's position. The transaction's reply is stored for retries,
-//! like any other reply. Each rotation in it is also recorded among its family's recent requests.
+//! All operations share the transaction's log position. The transaction's reply is stored for
+//! retries, like any other reply. Each rotation is also recorded among its family's recent
+//! requests.
 //!
 //! [`Part`] is the type of an operation within a transaction, and [`RequestName`] is a request's id
 //! together with its age.
@@ -42,16 +43,16 @@ const LEGACY_REPLY_BYTES_MAX: usize = 192 * 1024;
 pub(crate) fn transact(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
-    request_name: RequestName,
+    request: RequestName,
     command: &Transact,
 ) -> Outcome {
     command.check()?;
-    let unmet = compare::first_unmet(ctx, tenant, request_name, &command.compare)?;
-    let conditions_met = unmet.is_none();
+    let first_unmet_index = compare::first_unmet(ctx, tenant, request, &command.compare)?;
+    let conditions_met = first_unmet_index.is_none();
     let branch_operations = command.branch(conditions_met);
 
     let (run_result, draft) = overlay::run_on_overlay(ctx, |draft_ctx| {
-        run_operations(draft_ctx, tenant, request_name, branch_operations)
+        run_operations(draft_ctx, tenant, request, branch_operations)
     })?;
     match &run_result {
         TransactionRun::Completed(replies) => {
@@ -85,7 +86,7 @@ pub(crate) fn transact(
             drop(draft);
             let operation = &branch_operations[index];
             let (isolated_reply, draft) = overlay::run_on_overlay(ctx, |draft_ctx| {
-                Ok(apply_operation(draft_ctx, tenant, request_name, operation)?)
+                Ok(apply_operation(draft_ctx, tenant, request, operation)?)
             })?;
             if isolated_reply == **refused_reply {
                 draft.commit(ctx);
@@ -93,20 +94,21 @@ pub(crate) fn transact(
         }
     }
 
-    Ok(Done::Transacted(Box::new(Transacted { unmet, ran: run_result })))
+    Ok(Done::Transacted(Box::new(Transacted { unmet: first_unmet_index, ran: run_result })))
 }
 
-/// Performs the operations in order, until one is refused, or the budget is spent.
+/// Performs the operations in order, until one is refused, or the work budget is exhausted.
 fn run_operations(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
-    request_name: RequestName,
+    request: RequestName,
     operations: &[Part],
 ) -> Result<TransactionRun, Error> {
     let mut replies = Vec::with_capacity(operations.len());
     let mut rotated_families = BTreeSet::new();
     for (index, operation) in (0_u32..).zip(operations) {
-        let ignores_suspensions = tenant.suspensions != 0
+        let may_have_suspensions = tenant.suspensions != 0;
+        let ignores_suspensions = may_have_suspensions
             && ctx.level >= Level::OF_SUSPENDED_TOMBSTONES
             && stores_tombstone(operations, index as usize);
 
@@ -125,9 +127,9 @@ fn run_operations(
             // any.
             let mut unsuspended_tenant = tenant.clone();
             unsuspended_tenant.row.suspensions = 0;
-            apply_operation(ctx, &unsuspended_tenant, request_name, operation)?
+            apply_operation(ctx, &unsuspended_tenant, request, operation)?
         } else {
-            apply_operation(ctx, tenant, request_name, operation)?
+            apply_operation(ctx, tenant, request, operation)?
         };
 
         if matches!(reply.outcome, Err(_) | Ok(Done::Superseded { .. })) {
@@ -160,7 +162,7 @@ fn stores_tombstone(operations: &[Part], index: usize) -> bool {
 fn apply_operation(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
-    request_name: RequestName,
+    request: RequestName,
     operation: &Part,
 ) -> RowsResult<Reply> {
     let outcome = match operation {
@@ -171,9 +173,9 @@ fn apply_operation(
         Part::Consume(command) => record::consume::consume(ctx, tenant, command),
         Part::SeenOnce(command) => record::seen::seen_once(ctx, tenant, command),
         Part::CreateFamily(command) => create::create(ctx, tenant, command),
-        Part::Rotate(command) => return rotate::rotate(ctx, tenant, request_name, command),
-        Part::Touch(command) => touch::touch(ctx, tenant, request_name, command),
-        Part::UpdateFamily(command) => update::update(ctx, tenant, request_name, command),
+        Part::Rotate(command) => return rotate::rotate(ctx, tenant, request, command),
+        Part::Touch(command) => touch::touch(ctx, tenant, request, command),
+        Part::UpdateFamily(command) => update::update(ctx, tenant, request, command),
         Part::RevokeFamily(command) => revoke::revoke_family(ctx, tenant, command),
         Part::CreateSession(command) => session::create::create(ctx, tenant, command),
         Part::TouchSession(command) => session::touch::touch(ctx, tenant, command),

@@ -36,7 +36,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for one call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The size of the record that precedes each revocation. It needs a packet of the full size.
+/// The size of the record that the probe writes before each revocation. It exceeds the MTU, so that
+/// the probe detects links that drop full-size packets.
 const RECORD_BYTES: usize = 2_000;
 /// The kind and the key of that record, and the OAuth client of the revoked tokens.
 const PROBE_NAME: &str = "probe";
@@ -46,8 +47,8 @@ const PROBE_NAME: &str = "probe";
 pub struct TimeLimits {
     /// The longest time for which writes may fail at all nodes.
     pub write_gap: Duration,
-    /// The *time to notice*, after which the status must reflect a fault. Writes must also resume
-    /// within this time after a hand-over, or after a second fault.
+    /// The detection timeout: after this time, the cluster's status must reflect a fault. Writes
+    /// must also resume within this time after a leadership hand-over, or after a second fault.
     pub notice: Duration,
 }
 
@@ -59,15 +60,14 @@ impl TimeLimits {
     pub const REGIONS: Self =
         Self { write_gap: Duration::from_secs(15), notice: Duration::from_secs(30) };
 
-    /// Lets writes pause for the whole time to notice. For example, two faults at once may need
-    /// several elections.
+    /// Allows writes to fail for the whole detection timeout. For example, two faults at once may
+    /// need several elections.
     #[must_use]
     pub fn with_slow_failover(self) -> Self {
         Self { write_gap: self.notice, ..self }
     }
 
-    /// Returns the shortest observation that includes a status of each node after the time to
-    /// notice.
+    /// Returns how long an observation must last to poll each node after the detection timeout.
     fn observation_min(self) -> Duration {
         self.notice + PROBE_INTERVAL * 2
     }
@@ -99,8 +99,9 @@ impl AvailabilityProbe {
         Ok(Self { clients, tenants, limits, next_token, revoked_tokens: Mutex::default() })
     }
 
-    /// Watches the cluster for `duration`, during which its faults must stay the same. Returns
-    /// early if the check says OK although the cluster seems unable to lose a node.
+    /// Watches the cluster for `duration`, during which the injected faults must not change.
+    /// Returns early if `jeton cluster check` reports OK although `topology` has no node to spare,
+    /// so that the caller can test that claim.
     ///
     /// # Errors
     /// Fails as soon as the first or the third invariant is violated.
@@ -131,7 +132,7 @@ impl AvailabilityProbe {
         Ok(observation.into_inner())
     }
 
-    /// Fails unless a write succeeds at some node within the time to notice.
+    /// Fails unless a write succeeds at some node within the detection timeout.
     pub async fn expect_write(&self) -> Result<()> {
         let retry_at = async |node| {
             while self.write(node).await.is_err() {

@@ -1,5 +1,5 @@
-//! A minimal HTTP server side for tests. It receives the outgoing requests of nodes, such as pushed
-//! events, one request per connection.
+//! A minimal HTTP server for tests in which a node is the client, for example when it pushes
+//! events. It handles one request per connection.
 
 use std::io;
 
@@ -51,6 +51,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Call<S> {
     /// Fails if the peer has disconnected.
     pub async fn respond(mut self, status: u16, body: &str) -> io::Result<()> {
         let length = body.len();
+        // "so" is an arbitrary reason phrase.
         let response = format!("HTTP/1.1 {status} so\r\nContent-Length: {length}\r\n\r\n{body}");
         self.stream.write_all(response.as_bytes()).await
     }

@@ -64,8 +64,8 @@ const OBJECT_TIMEOUT: Duration = Duration::from_secs(180);
 const LOGIN_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Polling interval while waiting for all nodes to be upgraded.
 const UPGRADE_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Flags that make nodes use small log segments and write base files often, so that a restarting
-/// node has to read every kind of data file.
+/// Flags that make nodes use small log segments and write snapshot (base) files often, so that a
+/// restarting node has to read every kind of data file.
 const NODE_FLAGS: [&str; 5] = [
     "--checkpoint-bytes=1048576",
     "--base-bytes-min=1048576",
@@ -318,6 +318,7 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
         _ => {}
     };
 
+    // The drill asks for a number of leader kills, but the chaos report counts faults itself.
     let run_faults = async |cluster: &mut Cluster| {
         run.run_workloads_with_faults(cluster, &log).await.map(|()| 0)
     };
@@ -399,7 +400,8 @@ struct ChaosRun<'p> {
     has_redis_subjects: bool,
     /// Log lines with the start and end time of each fault.
     timeline: Mutex<Vec<String>>,
-    /// The nodes that have a long fault. Objects use only the other nodes.
+    /// The nodes affected by a long-lasting partial failure. The object workloads avoid them,
+    /// because calls to them would only time out.
     avoided_nodes: watch::Sender<BTreeSet<usize>>,
 }
 
@@ -489,7 +491,7 @@ impl ChaosRun<'_> {
                 }
             });
 
-            // Abandon the object if one of its nodes gets a long fault.
+            // Abandon the object if a node that it uses is added to `avoided_nodes`.
             let mut changes = self.avoided_nodes.subscribe();
             let result = tokio::select! {
                 result = workload => result,
@@ -550,10 +552,11 @@ impl ChaosRun<'_> {
             // upgraded.
             let has_outdated_nodes = !injector.outdated_nodes.is_empty();
             let is_upgrade_due = has_outdated_nodes && previous_fault != Some(Fault::Upgrade);
-            let next_index = remaining_faults
+            // Postpone the faults that the older release is known not to tolerate.
+            let next_eligible_index = remaining_faults
                 .iter()
                 .rposition(|fault| !has_outdated_nodes || !fault.needs_current_release());
-            let fault = match next_index {
+            let fault = match next_eligible_index {
                 Some(index) if !is_upgrade_due => remaining_faults.remove(index),
                 _ if has_outdated_nodes => Fault::Upgrade,
                 _ => {
@@ -649,7 +652,7 @@ async fn end_and_check_login(clients: &[Client], object: u64) -> Result<usize> {
     login.end_and_check(&logout_clients, clients, LOGIN_CHECK_TIMEOUT).await
 }
 
-/// Waits until the cluster's level has risen to the level that all members support.
+/// Waits until the cluster's feature level has risen to the one that all members support.
 async fn wait_for_level(cluster: &Cluster) -> Result<()> {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     loop {

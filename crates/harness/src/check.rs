@@ -54,7 +54,7 @@ pub enum Rule {
     MissedTheft,
     /// Two callers redeemed one code, or a caller redeemed another client's code.
     DoubleRedemption,
-    /// Two holders had one lock at once, or a fence did not grow.
+    /// Two holders had one lock at once, or its fencing token did not increase.
     LockOverlap,
     /// A write that is guarded by a lock succeeded with an outdated fence.
     StaleWrite,
@@ -63,7 +63,7 @@ pub enum Rule {
     StaleView,
     /// A response that a healthy cluster never returns.
     WrongAnswer,
-    /// Two replicas reported different state digests at the same position.
+    /// Two replicas reported different state digests at the same log position.
     DigestsDiffer,
     /// The run recorded too little to decide whether a guarantee held.
     Undecided,
@@ -118,7 +118,7 @@ impl CheckReport {
         self.violations.push(Violation { rule, family: None, detail, operations });
     }
 
-    /// Returns whether all replicas reported the same digest at a common position.
+    /// Returns whether all replicas reported the same digest at a common log position.
     pub fn digests_equal(&self, nodes: &[NodeView]) -> bool {
         digests::common_position(nodes).is_some() && self.count(Rule::DigestsDiffer) == 0
     }
@@ -159,7 +159,8 @@ struct IndexedHistory<'a> {
     codes: HashMap<&'a FamilyKey, &'a CodeHistory>,
 }
 
-/// One family, with all recorded calls that concern it and its final state on each node.
+/// One family (the refresh tokens of one login), with all recorded calls that concern it and its
+/// final state on each node.
 struct FamilyTrace<'a> {
     key: &'a FamilyKey,
     creation: &'a Creation,
@@ -235,7 +236,7 @@ impl<'a> IndexedHistory<'a> {
 
 impl FamilyTrace<'_> {
     /// Returns the revocations that must have ended this family: they were acknowledged, and their
-    /// position is after the family's creation.
+    /// log position is after the family's creation.
     fn effective_revocations(&self) -> impl Iterator<Item = &Revocation> {
         let creation_position = self.creation.position;
         self.revocations.iter().copied().filter(move |revocation| {

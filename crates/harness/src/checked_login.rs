@@ -1,5 +1,5 @@
 //! Tests that a logout is visible at every node at once. After the logout call has returned, no
-//! node may report the login as active, whether or not local checks are enabled.
+//! node may report the login as active, even if nodes answer from their own state (local checks).
 
 use std::time::Duration;
 
@@ -26,15 +26,22 @@ const CREDENTIALS: [&str; 3] = ["access token", "session", "web session"];
 pub enum LogoutMethod {
     RevokeFamily,
     RevokeToken,
+    /// Presents an already used refresh token.
     Reuse,
+    /// Evicts the login by exceeding the user's limit of token families.
     Cap,
+    /// Presents the authorization code a second time.
     ReplayCode,
+    /// Revokes only the access token.
     DenyJti,
     EndSession,
+    /// Revokes all logins of the user.
     LogOut,
     Erase,
     Suspend,
+    /// Ends the session within a transaction.
     Transaction,
+    /// Deletes only the web session.
     DeleteRecord,
 }
 
@@ -55,7 +62,7 @@ impl LogoutMethod {
         Self::DeleteRecord,
     ];
 
-    /// Returns, for each of the [`CREDENTIALS`], whether it stays active after this kind of logout.
+    /// Returns which credentials stay active, as `[access token, session, web session]`.
     fn surviving_credentials(self) -> [bool; 3] {
         match self {
             Self::DenyJti => [false, true, true],

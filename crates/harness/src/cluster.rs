@@ -38,6 +38,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for one status request.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 
+/// The number of lines from a node's log that error messages include.
+const LOG_TAIL_LINES: usize = 20;
 /// The file of a node's audit log.
 const AUDIT_LOG: &str = "audit.jsonl";
 
@@ -143,6 +145,9 @@ impl ClusterSpec {
 }
 
 /// A running cluster. Dropping it kills its processes and removes its temporary directory.
+///
+/// Methods take a `node` by its zero-based index, so node 0 is named `node-1`. The index is
+/// distinct from the member id, which changes when a node is replaced.
 pub struct Cluster {
     spec: ClusterSpec,
     nodes: Vec<Node>,
@@ -428,10 +433,10 @@ impl Cluster {
 
             let node = &mut self.nodes[node];
             if !node.process.is_running() {
-                bail!("{} ended by itself:\n{}", node.name, node.process.log_tail(20));
+                bail!("{} ended by itself:\n{}", node.name, node.process.log_tail(LOG_TAIL_LINES));
             }
             if Instant::now() > deadline {
-                let log = node.process.log_tail(20);
+                let log = node.process.log_tail(LOG_TAIL_LINES);
                 bail!("{} is not ready ({last_error}); the end of its log:\n{log}", node.name);
             }
             sleep(POLL_INTERVAL).await;
@@ -443,6 +448,7 @@ impl Cluster {
         let config = self.config(vec![self.nodes[node].client_address.to_string()]);
         let node = &mut self.nodes[node];
         if node.client.is_none() {
+            // Pin the client to the configured address.
             let config = config.reach(Reach::Configured);
             node.client = Client::connect(config).await.ok();
         }
@@ -500,7 +506,7 @@ impl Cluster {
         let name = self.nodes[node].name.clone();
         let status = self.nodes[node].process.stop(timeout).await?;
         if !status.success() {
-            bail!("{name} stopped with {status}:\n{}", self.nodes[node].process.log_tail(20));
+            bail!("{name} stopped with {status}:\n{}", self.nodes[node].process.log_tail(LOG_TAIL_LINES));
         }
         Ok(())
     }

@@ -141,6 +141,7 @@ impl Relays {
         let round_trips = self.round_trips.clone();
         let sources = Arc::clone(&self.sources);
         let cut_off = self.cut_off.subscribe();
+        // Relays are added in node order, so the number of relays is the new node's index.
         let relay = Relay {
             node: self.shutdown_senders.len(),
             node_address,
@@ -192,21 +193,21 @@ struct Relay {
 impl Relay {
     async fn serve(self, listener: TcpListener) {
         loop {
-            if let Ok((caller, _)) = listener.accept().await {
-                tokio::spawn(self.clone().connect(caller));
+            if let Ok((inbound, _)) = listener.accept().await {
+                tokio::spawn(self.clone().connect(inbound));
             }
         }
     }
 
     /// Returns the node that has opened a connection.
-    async fn find_source_node(&self, caller: &TcpStream) -> io::Result<Option<usize>> {
-        let address = caller.peer_addr()?;
+    async fn find_source_node(&self, inbound: &TcpStream) -> io::Result<Option<usize>> {
+        let address = inbound.peer_addr()?;
         if !address.ip().is_loopback() {
             return Ok(self.sources.lock().iter().position(|source| source.ip == address.ip()));
         }
 
         // On loopback, find the process that owns the connection. That costs much more CPU time.
-        let ports = (address.port(), caller.local_addr()?.port());
+        let ports = (address.port(), inbound.local_addr()?.port());
         let pids: Vec<u32> =
             self.sources.lock().iter().map(|source| source.pid.load(Ordering::Relaxed)).collect();
         let find_owner =
@@ -214,10 +215,10 @@ impl Relay {
         Ok(tokio::task::spawn_blocking(find_owner).await?)
     }
 
-    async fn connect(self, caller: TcpStream) -> io::Result<()> {
+    async fn connect(self, inbound: TcpStream) -> io::Result<()> {
         // If no node process has this connection open, the source node has already closed it, so
         // there is nothing to relay.
-        let Some(source_node) = self.find_source_node(&caller).await? else {
+        let Some(source_node) = self.find_source_node(&inbound).await? else {
             return Ok(());
         };
         let round_trip = self.round_trips.between(source_node, self.node);
@@ -225,15 +226,15 @@ impl Relay {
         // Simulate the TCP handshake.
         sleep(round_trip).await;
         let node = TcpStream::connect(self.node_address).await?;
-        caller.set_nodelay(true).and(node.set_nodelay(true))?;
+        inbound.set_nodelay(true).and(node.set_nodelay(true))?;
 
-        let (requests, to_caller) = caller.into_split();
+        let (requests, to_source) = inbound.into_split();
         let (responses, to_node) = node.into_split();
         let delay = (round_trip / 2).saturating_sub(MEAN_TIMER_DELAY);
         let link = Link { delay, ends: [source_node, self.node], cut_off: self.cut_off };
         tokio::try_join!(
             forward(requests, to_node, link.clone()),
-            forward(responses, to_caller, link)
+            forward(responses, to_source, link)
         )
         .map(drop)
     }
@@ -247,8 +248,8 @@ fn has_connection(pid: u32, (from, to): (u16, u16)) -> Option<bool> {
     let remote_suffix = format!(":{to:04X}");
     let mut sockets: Vec<String> = Vec::new();
     for line in table.lines() {
-        let cells: Vec<&str> = line.split_whitespace().collect();
-        let [_, local, remote, _, _, _, _, _, _, inode, ..] = cells[..] else { continue };
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        let [_, local, remote, _, _, _, _, _, _, inode, ..] = columns[..] else { continue };
         if local.ends_with(&local_suffix) && remote.ends_with(&remote_suffix) {
             sockets.push(format!("socket:[{inode}]"));
         }

@@ -2,7 +2,7 @@
 //!
 //! Times are ticks of one clock that all callers share. If one call returned before another was
 //! invoked, the first call's end tick is smaller than the second call's start tick. Responses
-//! contain positions, which show the order in which the cluster applied the writes.
+//! contain log positions, which show the order in which the cluster applied the writes.
 
 mod codes;
 mod locks;
@@ -22,7 +22,7 @@ pub use codes::{CodeHistory, Redeemer, Redemption, RedemptionOutcome};
 pub use locks::{GuardedVersion, GuardedWrite, Hold};
 pub use views::ViewDelay;
 
-/// Identifies a family across tenants.
+/// Identifies a family, the chain of refresh tokens of one login, across tenants.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct FamilyKey {
     /// The family's tenant.
@@ -52,7 +52,7 @@ impl Call {
 pub enum Caller {
     /// The legitimate client. It presents the newest token that it has received, or retries a call.
     Owner,
-    /// A thief with a spent token, after the grace period.
+    /// A thief who presents an already used token after its grace period.
     Thief,
 }
 
@@ -72,7 +72,7 @@ pub struct Roots {
 pub struct Creation {
     /// The roots through which the family may be revoked.
     pub roots: Roots,
-    /// Position of the creation.
+    /// The log position of the creation.
     pub position: Position,
     /// The start and end of the call.
     pub call: Call,
@@ -112,7 +112,7 @@ pub enum ObservedRotation {
     Revoked {
         /// The cause of the revocation.
         cause: RevocationCause,
-        /// Position of the revocation.
+        /// The log position of the revocation.
         position: Position,
     },
     /// Any other refusal, as text. The workloads never get such a refusal from a correct cluster.
@@ -138,7 +138,7 @@ pub struct Successor {
     pub generation: Generation,
     /// Digest of the token's secret. It distinguishes two successors of the same generation.
     pub digest: SecretDigest,
-    /// Position of the rotation that created this successor.
+    /// The log position of the rotation that created this successor.
     pub position: Position,
 }
 
@@ -172,9 +172,8 @@ impl Target {
         }
     }
 
-    /// Returns whether revoking this target is a cutoff that matches the tenant `family_tenant` and
-    /// the subject, client and device in `roots`. Such a cutoff ends everything that was created
-    /// with those roots before the cutoff.
+    /// Returns whether this target matches every family and authorization code that has `roots` in
+    /// `family_tenant`. That is never true of a target that identifies a single family.
     pub fn covers_all_of(&self, family_tenant: &TenantId, roots: &Roots) -> bool {
         match self {
             Self::Family(_) | Self::Token(_) => false,
@@ -204,7 +203,7 @@ pub struct Revocation {
     pub target: Target,
     /// The start and end of the call.
     pub call: Call,
-    /// The position at which the revocation took effect, or `None` if its outcome is unknown.
+    /// The log position at which the revocation took effect, or `None` if its outcome is unknown.
     pub acknowledged: Option<Position>,
 }
 
@@ -258,7 +257,7 @@ pub enum EndReason {
     Revoked {
         /// The cause of the revocation.
         cause: RevocationCause,
-        /// Position of the revocation.
+        /// The log position of the revocation.
         position: Position,
     },
     /// A reason other than revocation for which the family is inactive, as text.

@@ -101,7 +101,7 @@ impl<O> Default for Recording<O> {
 }
 
 impl<O: Operation> Recording<O> {
-    /// Returns the invocation tick. Call this just before sending the request.
+    /// Returns the current tick, and records nothing. Call this just before sending a request.
     pub fn invoke(&self) -> u64 {
         Tick::now().0
     }
@@ -164,7 +164,7 @@ fn shortest_failing_prefix<O: Operation>(history: &History<O>) -> Vec<Call<O>> {
     }
 }
 
-/// Removes each read without which `calls` is still not linearizable.
+/// Shrinks a counterexample by removing the reads that the violation doesn't depend on.
 fn without_irrelevant_reads<O: Operation>(mut calls: Vec<Call<O>>) -> Vec<Call<O>> {
     for index in (0..calls.len()).rev() {
         let mut candidate = calls.clone();
@@ -257,14 +257,14 @@ impl<O: Operation> LinearizationSearch<'_, O> {
         for (index, call) in
             pending_calls().take_while(|(_, call)| call.invoked < earliest_response)
         {
-            let remaining_count = remaining - usize::from(call.returned.is_some());
-            for next in call.operation.apply(object) {
-                let applied_calls = applied.with(index);
+            let remaining_after_call = remaining - usize::from(call.returned.is_some());
+            for next_state in call.operation.apply(object) {
+                let applied_after_call = applied.with(index);
                 if self.visited_states.len() >= VISITED_STATES_MAX {
                     return false;
                 }
-                let is_new_state = self.visited_states.insert((applied_calls, next.clone()));
-                if is_new_state && self.linearize(applied_calls, &next, remaining_count) {
+                let is_new_state = self.visited_states.insert((applied_after_call, next_state.clone()));
+                if is_new_state && self.linearize(applied_after_call, &next_state, remaining_after_call) {
                     return true;
                 }
             }

@@ -1,5 +1,6 @@
-//! Tests refreshes that are interrupted by an outage which lasts longer than the grace. The apps
-//! keep their old tokens, and retry with new request ids after the outage. No legitimate app may be
+//! Tests token refreshes across an outage that outlasts the *grace*: the period in which an already
+//! used (*spent*) refresh token may be presented again without counting as stolen. The apps keep
+//! their old tokens, and retry with new request ids after the outage. No legitimate app may be
 //! logged out, and the reuse of stolen tokens must still be detected.
 //!
 //! The caller causes the outage, and calls the methods in the order of their declaration.
@@ -83,8 +84,8 @@ impl OutageLogins {
             *tokens = successors.context("a retry after an outage has failed")?;
         }
 
-        for (token, when) in &self.stolen {
-            ensure_theft_is_detected(tenant, token, when).await?;
+        for (token, circumstance) in &self.stolen {
+            ensure_theft_is_detected(tenant, token, circumstance).await?;
         }
         Ok(())
     }
@@ -118,7 +119,7 @@ async fn refresh(tenant: &Tenant, token: &RefreshToken) -> Result<RefreshToken> 
     }
 }
 
-async fn ensure_theft_is_detected(tenant: &Tenant, token: &RefreshToken, when: &str) -> Result<()> {
+async fn ensure_theft_is_detected(tenant: &Tenant, token: &RefreshToken, circumstance: &str) -> Result<()> {
     let response = tenant.rotate(token, RotateContext::new(CLIENT), CALL_TIMEOUT).await?;
     // `Revoked` also counts: if the client library retried the call, its first attempt may have
     // detected the reuse and revoked the family.
@@ -126,7 +127,7 @@ async fn ensure_theft_is_detected(tenant: &Tenant, token: &RefreshToken, when: &
         matches!(response, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
     ensure!(
         is_theft_detected,
-        "after an outage, a token's reuse is not detected {when}: {response:?}"
+        "after an outage, a token's reuse is not detected {circumstance}: {response:?}"
     );
     Ok(())
 }

@@ -53,8 +53,9 @@ impl Pki {
         Ok(Self { authority, ca_certificate_path, requires_tls: true, operator: None })
     }
 
-    /// Creates an authority in `dir`, and with `has_operator` a client certificate. Without
-    /// `requires_tls`, the nodes only offer TLS, so that the operator can present the certificate.
+    /// Creates a CA in `dir`. If `has_operator` is set, also issues the operator's client
+    /// certificate. If `requires_tls` is false, TLS is optional on the client port and off between
+    /// nodes.
     pub fn for_cluster(dir: &Path, requires_tls: bool, has_operator: bool) -> Result<Self> {
         let mut pki = Self { requires_tls, ..Self::new(dir)? };
         if has_operator {
@@ -95,15 +96,15 @@ impl Pki {
         let host_names = [name, "localhost", "127.0.0.1"];
         let files = self.issue(CertificatePurpose::Node, &host_names, node_dir)?;
 
-        let port_flags = |port: &str, mode: &str| -> Vec<OsString> {
+        let port_flags = |listener: &str, mode: &str| -> Vec<OsString> {
             vec![
-                format!("--{port}-tls").into(),
+                format!("--{listener}-tls").into(),
                 mode.into(),
-                format!("--{port}-tls-certificate").into(),
+                format!("--{listener}-tls-certificate").into(),
                 files.certificate.clone().into(),
-                format!("--{port}-tls-key").into(),
+                format!("--{listener}-tls-key").into(),
                 files.key.clone().into(),
-                format!("--{port}-tls-authorities").into(),
+                format!("--{listener}-tls-authorities").into(),
                 self.authorities().into(),
             ]
         };

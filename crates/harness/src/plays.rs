@@ -101,7 +101,7 @@ impl<'p, O: Operation> Caller<'p, O> {
 
     /// Awaits `call` and records it in the history. `to_operation` converts the response to an
     /// operation of the model, or returns `None` if the response is unexpected. If the outcome is
-    /// unknown, `request` is recorded instead.
+    /// unknown, `request` is recorded instead; its response fields are only placeholders.
     async fn call<T>(
         &self,
         request: &O,
@@ -283,9 +283,9 @@ async fn exercise_lock(setup: Setup<'_>, object: u64) -> Result<usize> {
         let invoked_at = caller.recording.invoke();
         let lease = match tenant.acquire(new_lease, timeout).await {
             Ok(Acquisition::Granted(lease)) => lease,
-            Ok(Acquisition::Held { holder: by, .. }) => {
-                let answer = parse_holder(&by).map(AcquireOutcome::HeldBy);
-                ensure!(answer.is_some(), "held by {by}");
+            Ok(Acquisition::Held { holder: current_holder, .. }) => {
+                let answer = parse_holder(&current_holder).map(AcquireOutcome::HeldBy);
+                ensure!(answer.is_some(), "held by {current_holder}");
                 recording.record_completed(
                     caller.number,
                     invoked_at,
@@ -334,6 +334,7 @@ fn to_model_refusal(refusal: Refusal) -> Option<RecordRefusal> {
     })
 }
 
+/// Decodes a record's value. The empty value of a consumed record becomes 0, as in the model.
 fn decode_value(value: &[u8]) -> u32 {
     value.try_into().map(u32::from_be_bytes).unwrap_or_default()
 }
@@ -478,6 +479,7 @@ async fn exercise_subject(setup: Setup<'_>, object: u64) -> Result<usize> {
             created_logins.get(index).copied()
         };
 
+        // Log in (20 %, or if there is no login yet), log out everywhere (8 %), or read a login.
         match (known_login, caller.rng.random_range(0..100)) {
             (None, _) | (_, 0..20) => {
                 let login = next_login.fetch_add(1, Ordering::Relaxed);
@@ -536,7 +538,7 @@ async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
 
     let receivers = watchers.into_iter().enumerate().map(async |(caller, mut watcher)| {
         // The number of revocations that this watcher has received so far.
-        let mut place = 0;
+        let mut received_count = 0;
         let mut invoked_at = recording.invoke();
         loop {
             let subjects = match watcher.next().await {
@@ -552,7 +554,7 @@ async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
                     recording.record_completed(
                         caller,
                         invoked_at,
-                        Watch::Receive { place, subject: None },
+                        Watch::Receive { place: received_count, subject: None },
                     );
                     return Ok(());
                 }
@@ -561,18 +563,18 @@ async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
             };
 
             for subject in subjects.map(Some) {
-                recording.record_completed(caller, invoked_at, Watch::Receive { place, subject });
-                place += 1;
+                recording.record_completed(caller, invoked_at, Watch::Receive { place: received_count, subject });
+                received_count += 1;
                 invoked_at = recording.invoke();
             }
         }
     });
 
     let revokers = (0..2).map(async |caller: usize| {
-        for nth in 0..CALLS_PER_CALLER {
+        for call_index in 0..CALLS_PER_CALLER {
             sleep(max_delay / 2).await;
             let subject = next_subject.fetch_add(1, Ordering::Relaxed);
-            let tenant = &tenants[(caller + nth) % tenants.len()];
+            let tenant = &tenants[(caller + call_index) % tenants.len()];
             let invoked_at = recording.invoke();
             let revocation = Cut::of_subject(format!("{prefix}{subject}").as_str());
             // Number the revoking callers from 10, so that their numbers in the history differ from

@@ -11,6 +11,8 @@ use anyhow::{Result, bail};
 
 const FIRST_PORT: u32 = 15_000;
 const PORT_COUNT: u32 = 16_000;
+/// The distance between the first ports that processes with consecutive ids try.
+const PORT_STRIDE_PER_PID: u32 = 331;
 
 /// The number of ports that this process has tried so far. The next search continues after them.
 static PORTS_TRIED: AtomicU32 = AtomicU32::new(0);
@@ -24,7 +26,7 @@ static RESERVED: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
 /// until this process exits.
 pub fn free_address() -> Result<SocketAddr> {
     // Each process starts its search at a different port, which makes collisions rare.
-    let first_port_offset = std::process::id().wrapping_mul(331);
+    let first_port_offset = std::process::id().wrapping_mul(PORT_STRIDE_PER_PID);
     for _ in 0..PORT_COUNT {
         let attempt_number = PORTS_TRIED.fetch_add(1, Ordering::Relaxed);
         let port = u16::try_from(

@@ -223,6 +223,7 @@ impl Process {
     /// Waits for the process to exit. The child stays in `self` meanwhile, so that `drop` still
     /// kills it if this future is cancelled.
     async fn wait(&mut self) -> Result<ExitStatus> {
+        // Read the CPU time first: reaping the child removes its entry in `/proc`.
         let cpu = self.cpu_time();
         let status = self.child()?.wait().await.context("can't wait for the process")?;
         self.child = None;
@@ -252,13 +253,13 @@ impl Process {
 
 /// Returns whether a directory is on an in-memory file system, where fsync gives no durability.
 pub fn is_in_memory(dir: &Path) -> Result<bool> {
-    const TMPFS: i64 = 0x0102_1994;
-    const RAMFS: i64 = 0x8584_58f6;
+    const TMPFS_MAGIC: i64 = 0x0102_1994;
+    const RAMFS_MAGIC: i64 = 0x8584_58f6;
     let file_system_type =
         rustix::fs::statfs(dir).context("can't read the file system type")?.f_type;
     // The integer type of `f_type` depends on the platform.
     #[allow(clippy::useless_conversion)]
-    Ok([TMPFS, RAMFS].contains(&i64::from(file_system_type)))
+    Ok([TMPFS_MAGIC, RAMFS_MAGIC].contains(&i64::from(file_system_type)))
 }
 
 impl Drop for Process {
@@ -288,6 +289,7 @@ fn read_cpu_time(pid: u32) -> Result<Duration> {
 /// name in parentheses and may contain anything. So counting starts after the last parenthesis.
 fn cpu_ticks(stat: &str) -> Option<u64> {
     let (_, rest) = stat.rsplit_once(')')?;
+    // `rest` begins at field 3, so skipping 11 fields leads to field 14.
     let mut fields = rest.split_ascii_whitespace().skip(11);
     let user_ticks: u64 = fields.next()?.parse().ok()?;
     let system_ticks: u64 = fields.next()?.parse().ok()?;

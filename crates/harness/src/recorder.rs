@@ -71,8 +71,7 @@ pub struct Totals {
 
 impl Totals {
     /// Returns whether the workload has produced each kind of event under test at least once, such
-    /// as a rotation, a replay and a reuse. The result doesn't depend on whether any node was
-    /// killed.
+    /// as a rotation, a replay and a reuse. Injected faults are not among these events.
     #[must_use]
     pub fn covers_all_events(&self) -> bool {
         let Self {
@@ -105,7 +104,7 @@ impl Recorder {
     ) {
         let call = self.finish_call(invoked);
         self.0.totals.lock().created += 1;
-        self.record_success();
+        self.end_write_gap();
         let creation = Creation { roots, position, call };
         self.0.history.lock().families.entry(key).or_default().creation = Some(creation);
     }
@@ -133,15 +132,15 @@ impl Recorder {
         drop(totals);
 
         if matches!(seen, ObservedRotation::Rotated(_)) {
-            self.record_success();
+            self.end_write_gap();
         }
 
         let rotation = Rotation { presented, caller, call, seen };
         self.0.history.lock().families.entry(key.clone()).or_default().rotations.push(rotation);
     }
 
-    /// Records a revocation. `acknowledged` is the position at which it took effect, or `None` if
-    /// its outcome is unknown.
+    /// Records a revocation. `acknowledged` is the log position at which it took effect, or `None`
+    /// if its outcome is unknown.
     pub fn record_revocation(
         &self,
         invoked: Invocation,
@@ -152,7 +151,7 @@ impl Recorder {
         match acknowledged {
             Some(_) => {
                 self.0.totals.lock().revoked += 1;
-                self.record_success();
+                self.end_write_gap();
             }
             None => self.0.totals.lock().unknown += 1,
         }
@@ -170,7 +169,7 @@ impl Recorder {
         let call = self.finish_call(invoked);
         if matches!(seen, RedemptionOutcome::First(_)) {
             self.0.totals.lock().codes += 1;
-            self.record_success();
+            self.end_write_gap();
         }
         Redemption { by, call, seen }
     }
@@ -189,7 +188,7 @@ impl Recorder {
     /// Records an accepted or refused write to a record that is protected by a lock.
     pub fn record_guarded_write(&self, write: GuardedWrite) {
         match write.written {
-            Some(_) => self.record_success(),
+            Some(_) => self.end_write_gap(),
             None => self.0.totals.lock().stale_refused += 1,
         }
         self.0.history.lock().guarded.push(write);
@@ -235,7 +234,9 @@ impl Recorder {
         *self.0.history.lock() = history;
     }
 
-    fn record_success(&self) {
+    /// Notes a successful write. If a measurement is running, ends the current gap and starts the
+    /// next.
+    fn end_write_gap(&self) {
         let mut gap_tracker = self.0.write_gap_tracker.lock();
         if let Some(since) = gap_tracker.gap_started_at {
             let now = Instant::now();

@@ -22,7 +22,8 @@ const RELEASE_SCRIPT: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] \
                        then return redis.call('DEL', KEYS[1]) end return 0";
 
 /// Runs the apps on new keys, whose names contain `run_id`. Stores the round of the fastest app in
-/// `rounds`, so that the caller can follow the progress. Returns the number of commands sent.
+/// `highest_round`, so that the caller can follow the progress. Returns the number of commands
+/// sent.
 ///
 /// # Errors
 /// Fails if an acknowledged write is lost, a one-time code is consumed twice, or the lock has two
@@ -31,16 +32,18 @@ pub async fn run(
     nodes: &[String],
     tenant: &str,
     run_id: u64,
-    rounds: &AtomicUsize,
+    highest_round: &AtomicUsize,
 ) -> Result<usize> {
     let lock_holder_count = AtomicUsize::default();
-    let journal = RedisCommandLog::default();
-    let shared = SharedAppState { nodes, tenant, run_id, rounds, lock_holder_count, journal };
+    let command_log = RedisCommandLog::default();
+    let shared = SharedAppState { nodes, tenant, run_id, highest_round, lock_holder_count, command_log };
+    // An extra connection, which stores the codes and verifies the results.
     let mut reader = App::new(&shared, APPS).redis;
-    let journal = &shared.journal;
+    let command_log = &shared.command_log;
 
-    // Store one code per round. A `SET` with an unknown outcome may arrive after an app has
-    // consumed the code, so such a code may legitimately be consumed twice.
+    // Store one code per round, retrying while `send` returns `None` (outcome unknown). Such a
+    // `SET` may arrive after an app has consumed the code, which may then legitimately be consumed
+    // twice.
     let mut maybe_set_twice = BTreeSet::new();
     for round in 0..ROUNDS {
         while reader.send(&["SET", &shared.code_key(round), "once"]).await?.is_none() {
@@ -61,7 +64,7 @@ pub async fn run(
             ensure!(
                 stored_session == Some(session.clone()),
                 "{session} was acknowledged, and is {stored_session:?}{}",
-                journal.recent_commands(&session)
+                command_log.recent_commands(&session)
             );
         }
 
@@ -73,7 +76,7 @@ pub async fn run(
             ensure!(
                 previous_winner.is_none() || maybe_set_twice.contains(&code),
                 "code {code} was taken by apps {number} and {previous_winner:?}{}",
-                journal.recent_commands(&shared.code_key(code))
+                command_log.recent_commands(&shared.code_key(code))
             );
         }
         maybe_consumed_codes.extend(result.maybe_consumed_codes);
@@ -87,7 +90,7 @@ pub async fn run(
         (increments..=increments + unknown_increments).contains(&hits),
         "the counter is {hits}, after {increments} increments and {unknown_increments} unknown \
          ones{}",
-        journal.recent_commands(&shared.counter_key())
+        command_log.recent_commands(&shared.counter_key())
     );
 
     // Every code must have been consumed by some app.
@@ -96,11 +99,11 @@ pub async fn run(
         ensure!(
             is_consumed,
             "no app consumed code {code}{}",
-            journal.recent_commands(&shared.code_key(code))
+            command_log.recent_commands(&shared.code_key(code))
         );
     }
 
-    Ok(journal.command_count())
+    Ok(command_log.command_count())
 }
 
 /// State shared by all apps.
@@ -108,10 +111,10 @@ struct SharedAppState<'s> {
     nodes: &'s [String],
     tenant: &'s str,
     run_id: u64,
-    rounds: &'s AtomicUsize,
+    highest_round: &'s AtomicUsize,
     /// The number of apps that currently believe they hold the lock. It must never exceed one.
     lock_holder_count: AtomicUsize,
-    journal: RedisCommandLog,
+    command_log: RedisCommandLog,
 }
 
 impl SharedAppState<'_> {
@@ -145,24 +148,24 @@ struct AppResult {
 
 impl<'s> App<'s> {
     fn new(shared: &'s SharedAppState<'s>, app_index: usize) -> Self {
-        let redis = RedisCaller::new(shared.nodes, shared.tenant, &shared.journal, app_index);
+        let redis = RedisCaller::new(shared.nodes, shared.tenant, &shared.command_log, app_index);
         Self { shared, app_index, redis }
     }
 
     /// Acquires the shared lock with the value `token`, checks that no other app holds it, and
     /// releases it.
     async fn lock(&mut self, token: &str) -> Result<()> {
-        let name = format!("lock:{}", self.shared.run_id);
+        let lock_key = format!("lock:{}", self.shared.run_id);
         let mut may_hold_lock = false;
         loop {
-            match self.redis.send(&["SET", &name, token, "NX", "PX", "60000"]).await? {
+            match self.redis.send(&["SET", &lock_key, token, "NX", "PX", "60000"]).await? {
                 Some(RedisAnswer::Ok) => break,
                 Some(_) => sleep(Duration::from_millis(5)).await,
                 None => may_hold_lock = true,
             }
             // An earlier attempt to take the lock may have succeeded without a reply. Read the
             // lock's key to find out whether this app holds the lock.
-            if may_hold_lock && self.redis.read(&name).await?.as_deref() == Some(token) {
+            if may_hold_lock && self.redis.read(&lock_key).await?.as_deref() == Some(token) {
                 break;
             }
         }
@@ -170,14 +173,14 @@ impl<'s> App<'s> {
         let other_holders = self.shared.lock_holder_count.fetch_add(1, SeqCst);
         ensure!(
             other_holders == 0,
-            "{name} has two holders{}",
-            self.shared.journal.recent_commands(&name)
+            "{lock_key} has two holders{}",
+            self.shared.command_log.recent_commands(&lock_key)
         );
         tokio::task::yield_now().await;
         self.shared.lock_holder_count.fetch_sub(1, SeqCst);
 
         // Release the lock, and retry for as long as the outcome is unknown.
-        while self.redis.send(&["EVAL", RELEASE_SCRIPT, "1", &name, token]).await?.is_none() {}
+        while self.redis.send(&["EVAL", RELEASE_SCRIPT, "1", &lock_key, token]).await?.is_none() {}
         Ok(())
     }
 
@@ -185,7 +188,8 @@ impl<'s> App<'s> {
         let mut result = AppResult::default();
         let shared = self.shared;
         for round in 0..ROUNDS {
-            shared.rounds.fetch_max(round, SeqCst);
+            shared.highest_round.fetch_max(round, SeqCst);
+            // This unique string serves as the session's key, its value, and the lock's token.
             let session = format!("session:{}:{}:{round}", shared.run_id, self.app_index);
             if self.redis.send(&["SET", &session, &session, "EX", "600"]).await?
                 == Some(RedisAnswer::Ok)

@@ -52,22 +52,21 @@ impl RedisCommandLog {
 pub(crate) struct RedisCaller<'c> {
     nodes: &'c [String],
     tenant: &'c str,
-    journal: &'c RedisCommandLog,
-    /// A counter that increases with each connection attempt. The counter modulo the number of
-    /// nodes is the index of the node for that attempt.
-    connect_attempts: usize,
+    command_log: &'c RedisCommandLog,
+    /// Selects nodes round-robin. Each connection attempt advances it by one.
+    node_cursor: usize,
     connection: Option<RedisConnection>,
 }
 
 impl<'c> RedisCaller<'c> {
-    /// Creates a caller. `number` selects the node that it connects to first.
+    /// Creates a caller. `node_offset` selects the node that it connects to first.
     pub fn new(
         nodes: &'c [String],
         tenant: &'c str,
-        journal: &'c RedisCommandLog,
-        number: usize,
+        command_log: &'c RedisCommandLog,
+        node_offset: usize,
     ) -> Self {
-        Self { nodes, tenant, journal, connect_attempts: number, connection: None }
+        Self { nodes, tenant, command_log, node_cursor: node_offset, connection: None }
     }
 
     /// Sends a command, and retries at the next node after errors that guarantee it had no effect.
@@ -82,7 +81,7 @@ impl<'c> RedisCaller<'c> {
             let invoked = Tick::now();
             let reply =
                 connection.ask(&[args.to_vec()]).await.ok().and_then(|mut replies| replies.pop());
-            self.journal.add(Call::since(invoked), args, reply.as_ref());
+            self.command_log.add(Call::since(invoked), args, reply.as_ref());
 
             match reply {
                 Some(RedisAnswer::Error(error)) => {
@@ -105,9 +104,10 @@ impl<'c> RedisCaller<'c> {
     }
 
     async fn connect(&mut self) -> Option<RedisConnection> {
-        self.connect_attempts += 1;
-        let node = &self.nodes[self.connect_attempts % self.nodes.len()];
+        self.node_cursor += 1;
+        let node = &self.nodes[self.node_cursor % self.nodes.len()];
         if let Ok(mut connection) = RedisConnection::connect(node, None).await {
+            // The user name selects the tenant. The password is a placeholder.
             let auth_result = connection.ask(&[vec!["AUTH", self.tenant, "any"]]).await;
             if auth_result.is_ok_and(|replies| replies == [RedisAnswer::Ok]) {
                 return Some(connection);

@@ -84,12 +84,12 @@ fn remove_abandoned(parent: &Path) {
         entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(DIR_PREFIX));
     for dir in scratch_entries.map(|entry| entry.path()) {
         // Skip symbolic links, which could point outside `parent`, and other users' directories.
-        let is_dir = dir
+        let is_own_directory = dir
             .symlink_metadata()
             .is_ok_and(|metadata| metadata.is_dir() && is_owned_by_user(&metadata));
         let owner = OpenOptions::new().read(true).write(true).open(dir.join(OWNER_FILE));
         let Ok(owner) = owner else { continue };
-        if !is_dir {
+        if !is_own_directory {
             continue;
         }
 
@@ -133,6 +133,7 @@ fn kill_nodes(dir: &Path) -> bool {
 
 /// Returns the ids of the processes whose `--data-dir` is below `dir`.
 fn find_node_pids(dir: &Path) -> Vec<i32> {
+    // Joining "" appends a slash, so that a sibling with a longer name doesn't match.
     let prefix = dir.join("").to_string_lossy().into_owned();
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let node_pids = processes.filter_map(|process| {

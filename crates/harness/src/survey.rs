@@ -1,7 +1,7 @@
-//! After a run, queries every node for every family and for its digests.
+//! After a run, queries every node for each token family, and for the digests of its whole state.
 //!
-//! Each node is queried directly, for a state at or after the highest acknowledged position. So its
-//! responses must reflect every acknowledged write.
+//! Each node is queried directly, and must first have applied the highest acknowledged log
+//! position. So its responses must reflect every acknowledged write.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub async fn survey(
     Ok(nodes)
 }
 
-/// Returns the highest position in any response that a caller received.
+/// Returns the highest log position in any response that a caller received.
 pub fn newest_position(history: &History) -> Position {
     let mut newest = Position::default();
     for family in history.families.values() {

@@ -36,7 +36,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Lifetime of the sessions. It is longer than the test, so that no session expires.
 const SESSION_LIFETIME: Duration = Duration::from_secs(3_600);
 /// Maximum time between a request's read and its save, in milliseconds.
-const WORK_MS_MAX: u64 = 60;
+const REQUEST_DELAY_MS_MAX: u64 = 60;
 /// Number of requests per login. The last request delays its save until after the logout.
 const REQUESTS_PER_LOGIN: usize = 3;
 
@@ -62,10 +62,9 @@ impl WebApp<'_> {
         let mut rng = StdRng::seed_from_u64(run_id);
         let ending = [Ending::Logout, Ending::Revocation, Ending::Erasure][rng.random_range(0..3)];
         let user = format!("visitor-{run_id}");
-        let journal = RedisCommandLog::default();
+        let command_log = RedisCommandLog::default();
 
-        // A second user, `other_user`, gets the same kinds of logins as `user`. That user is never
-        // logged out, so all of the neighbour's logins must stay active.
+        // `other_user` is the control: it has the same kinds of logins, and all must stay active.
         let other_user = format!("{user}-neighbour");
         let mut kinds = vec![LoginKind::WebSession, LoginKind::WebSession, LoginKind::Family];
         if self.redis_nodes.is_some() {
@@ -74,7 +73,7 @@ impl WebApp<'_> {
         let specs = [&user, &other_user].into_iter();
         let specs = specs.flat_map(|user| kinds.iter().map(move |kind| (user, *kind)));
         let logins = specs.enumerate().map(|(number, (user, kind))| {
-            Login::create(self, &journal, user, kind, number, rng.random())
+            Login::create(self, &command_log, user, kind, number, rng.random())
         });
         let mut logins = try_join_all(logins).await?;
 
@@ -83,7 +82,7 @@ impl WebApp<'_> {
         let first_session = logins[0].history.name.clone();
         let (logout_done_tx, logout_done) = watch::channel(false);
         let logout = async {
-            sleep(Duration::from_millis(rng.random_range(0..WORK_MS_MAX * 2))).await;
+            sleep(Duration::from_millis(rng.random_range(0..REQUEST_DELAY_MS_MAX * 2))).await;
             let call = self
                 .end_user_logins(
                     ending,
@@ -99,6 +98,7 @@ impl WebApp<'_> {
             try_join_all(logins.iter_mut().map(|login| login.run_requests(logout_done.clone())));
         let (call, _) = try_join(logout, requests).await?;
 
+        // Count the logout, and then each login's creation and uses.
         let mut calls = 1;
         let mut violations = Vec::new();
         for Login { user: owner, mut history, .. } in logins {
@@ -153,7 +153,7 @@ impl WebApp<'_> {
                 }
                 Err(_) => client += 1,
             }
-            sleep(Duration::from_millis(WORK_MS_MAX)).await;
+            sleep(Duration::from_millis(REQUEST_DELAY_MS_MAX)).await;
         }
     }
 }
@@ -174,7 +174,7 @@ struct Login<'a> {
 impl<'a> Login<'a> {
     async fn create(
         app: WebApp<'a>,
-        journal: &'a RedisCommandLog,
+        command_log: &'a RedisCommandLog,
         user: &'a str,
         kind: LoginKind,
         number: usize,
@@ -185,7 +185,8 @@ impl<'a> Login<'a> {
         let nodes = app.redis_nodes.unwrap_or_default();
         let mut rng = StdRng::seed_from_u64(seed);
         let client_index = rng.random_range(0..app.clients.len());
-        let redis = RedisCaller::new(nodes, app.tenant, journal, client_index);
+        let redis = RedisCaller::new(nodes, app.tenant, command_log, client_index);
+        // A placeholder, which is replaced below if the login is a family.
         let family = FamilyId([0; 16]);
         let mut login = Self { app, user, history, rng, redis, family, version: 0 };
 
@@ -214,28 +215,28 @@ impl<'a> Login<'a> {
 
     /// Simulates requests that read and save the login, and finally reads it through every client.
     async fn run_requests(&mut self, mut logout_done: watch::Receiver<bool>) -> Result<()> {
-        let clients = self.app.clients.len();
+        let client_count = self.app.clients.len();
         for request in 1..=REQUESTS_PER_LOGIN {
-            let client = self.rng.random_range(0..clients);
+            let client = self.rng.random_range(0..client_count);
             if self.access_login(Access::Read, client).await? != ObservedLogin::Active {
                 break;
             }
 
-            sleep(Duration::from_millis(self.rng.random_range(0..WORK_MS_MAX))).await;
+            sleep(Duration::from_millis(self.rng.random_range(0..REQUEST_DELAY_MS_MAX))).await;
             // The last request, and about half of the other requests, save the session only after
             // the logout has finished. Such a save must not restore an ended login.
             if request == REQUESTS_PER_LOGIN || self.rng.random_bool(0.5) {
-                logout_done.wait_for(|is_over| *is_over).await?;
+                logout_done.wait_for(|is_done| *is_done).await?;
             }
             if self.history.kind != LoginKind::Family {
                 self.access_login(Access::Save, client + 1).await?;
             }
         }
 
-        logout_done.wait_for(|is_over| *is_over).await?;
-        for client in 0..clients {
+        logout_done.wait_for(|is_done| *is_done).await?;
+        for client in 0..client_count {
             while self.access_login(Access::Read, client).await? == ObservedLogin::Unknown {
-                sleep(Duration::from_millis(WORK_MS_MAX)).await;
+                sleep(Duration::from_millis(REQUEST_DELAY_MS_MAX)).await;
             }
         }
         Ok(())

@@ -9,11 +9,11 @@
 //! - Several clients, and sometimes a thief, try to redeem the same authorization code.
 //! - Contenders compete for locks, and sometimes hold them for longer than one lease.
 //!
-//! Meanwhile, the drill kills the leader with SIGKILL and restarts it.
+//! Meanwhile, [`Drill`] kills the leader with SIGKILL and restarts it.
 //!
-//! Each family is owned by one caller, which knows the correct responses. That caller also
-//! simulates thefts of the family's tokens, and stampedes: many concurrent refreshes with the same
-//! token.
+//! Each family (the refresh tokens of one login) is owned by one caller task, which knows the
+//! correct responses. That caller also simulates thefts of the family's tokens, and stampedes: many
+//! concurrent refreshes with the same token.
 
 mod caller;
 mod calls;
@@ -152,7 +152,7 @@ impl Workload {
         ];
 
         let spawn_caller =
-            |(number, share)| tokio::spawn(Caller::new(Arc::clone(&self), number, share).run());
+            |(number, owned_families)| tokio::spawn(Caller::new(Arc::clone(&self), number, owned_families).run());
         let callers: Vec<_> =
             families_by_caller.into_iter().enumerate().map(spawn_caller).collect();
 
@@ -177,7 +177,7 @@ impl Workload {
     }
 
     /// Picks a random client and device for a new family of `user`. Returns the index of the user's
-    /// tenant, and the roots.
+    /// tenant, and the family's subject, client and device.
     fn random_roots(&self, user: &User, rng: &mut StdRng) -> Result<(usize, Roots)> {
         let client = ClientId::new(["web", "mobile", "tv"][rng.random_range(0..3)])?;
         let device = DeviceId::new(["phone", "laptop"][rng.random_range(0..2)])?;

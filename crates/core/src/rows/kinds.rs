@@ -17,14 +17,16 @@
 //! In a column, `by` names a custom handler, for cases that no keyword covers. The kinds that the
 //! store always keeps in memory are called *pinned* elsewhere in the code.
 //!
-//! In a `moves` closure, however, `by` is the clock correction. `maintenance/dispatch.rs` explains
-//! the other keywords.
+//! For example, the entry `DENIED` reads as follows. Its key is the byte 0x4e, the tenant, a `jti`
+//! and a client, and its value is a `Denial`. A clock correction shifts `row.at` (in a `moves`
+//! closure, `by` is the correction). The row is not personal data, backups include it, and the
+//! garbage collector removes it at `row.until`. `maintenance/dispatch.rs` explains all keywords.
 
 /// Invokes the macro `$then` with the table of all row kinds as its input.
 macro_rules! every_kind {
     ($then:ident) => {
         $then! {
-            /// The cluster's current level. Always in memory. This row sorts before all others, so
+            /// The cluster's feature level. Always in memory. This row sorts before all others, so
             /// code that reads rows in order learns first whether this release can decode them.
             0x00 LEVEL level [no_tenant] [crate::context::level::Level]
                 clock [stays "no instant"] person [nobody] backup [kept] due [never]
@@ -35,7 +37,8 @@ macro_rules! every_kind {
             /// The MAC keys with which a tenant's tokens are authenticated. Always in memory.
             0x02 TENANT_KEYS tenant_keys [tenant] [crate::tenant::TenantKeysRow]
                 clock [stays "an old key is kept longer"] person [nobody] backup [kept] due [never]
-            /// A cutoff. Always in memory.
+            /// A cutoff, which revokes all earlier logins of a subject, client or similar. Always
+            /// in memory.
             0x03 CUTOFF cutoff [tenant, cutoff] [crate::revocation::Cutoff]
                 clock [moves |by, row| by.shift(&mut row.at)]
                 person [named |row| row.position] backup [kept] due [by crate::revocation::visit]
@@ -62,7 +65,8 @@ macro_rules! every_kind {
             0x09 RECORD_KIND record_kind [tenant, text record_kind]
                 [crate::record::kind::KindRow]
                 clock [stays "no instant"] person [nobody] backup [kept] due [never]
-            /// A predicate whose sweep has not finished. Always in memory.
+            /// A predicate (a revocation by criteria) whose sweep has not finished. Always in
+            /// memory.
             0x0a PREDICATE predicate [tenant, number revocation]
                 [crate::revocation::predicate::Predicate]
                 clock [moves |by, row| by.correct_predicate(row)]

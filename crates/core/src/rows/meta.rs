@@ -1,4 +1,4 @@
-//! The counters of the state, which are stored next to its rows.
+//! The state machine's metadata: its clocks, its log position and the digest of its rows.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,7 @@ pub struct Meta {
     pub lease_clock: LeaseMs,
     /// Wrapping sum of [`crate::tables::digest::row_digest`] over all rows.
     pub rows: u128,
-    /// Position of the last command applied.
+    /// The log position of the last command applied.
     pub position: Position,
 }
 

@@ -22,8 +22,8 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateSes
 
     let subject = Some(command.subject.as_str());
     let client = None;
-    if let Some(by) = suspension::suspended_by(ctx.tenant_rows(tenant), subject, client)? {
-        return Err(Refusal::Suspended(by).into());
+    if let Some(cause) = suspension::suspended_by(ctx.tenant_rows(tenant), subject, client)? {
+        return Err(Refusal::Suspended(cause).into());
     }
 
     let mut row = new_row(ctx, tenant, command);
@@ -32,23 +32,24 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateSes
 
     // Refuse the session if the user was revoked between the authentication and this command.
     let roots = row.roots(&command.session);
-    if let Some(by) = revocation::find_cutoff(ctx.tenant_rows(tenant), &roots)? {
-        return Err(Refusal::Revoked(by).into());
+    if let Some(cause) = revocation::find_cutoff(ctx.tenant_rows(tenant), &roots)? {
+        return Err(Refusal::Revoked(cause).into());
     }
 
     // The id can be reused once an earlier session is past its retention and its access tokens have
     // expired. Its row may still exist, if the sweep has not removed it yet.
     let key = keys::session(&tenant.id, &command.session);
-    let bytes = ctx.tables.get(&key)?;
-    let old_session = bytes
+    let old_bytes = ctx.tables.get(&key)?;
+    let old_session = old_bytes
         .as_ref()
-        .map(|old_session| super::read(tenant, &command.session, old_session))
+        .map(|bytes| super::read(tenant, &command.session, bytes))
         .transpose()?;
-    let ended_at = old_session
+    let old_session_ended_at = old_session
         .as_ref()
         .map(|old| outliving::last_end(old.own_revocation.as_ref(), old.ends_at()));
-    if old_session.as_ref().is_some_and(|old| ctx.now < old.forgotten_at())
-        || outliving::is_id_reserved(ctx, tenant, Root::Session(&command.session), ended_at)?
+    let is_old_session_retained = old_session.as_ref().is_some_and(|old| ctx.now < old.forgotten_at());
+    if is_old_session_retained
+        || outliving::is_id_reserved(ctx, tenant, Root::Session(&command.session), old_session_ended_at)?
     {
         return Err(Refusal::AlreadyExists.into());
     }
@@ -58,7 +59,7 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateSes
     }
     devices::insert(ctx, &tenant.id, &command.session, &row)?;
     // For a new row, this also schedules the sweep, which calls `session::visit`.
-    expiry::put(ctx, key, bytes.as_ref(), &row, next_visit(&row, ctx.now))?;
+    expiry::put(ctx, key, old_bytes.as_ref(), &row, next_visit(&row, ctx.now))?;
     index::insert_entry(
         ctx,
         index::subject_entry_key(&tenant.id, &command.subject, &command.session),

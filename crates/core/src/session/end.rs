@@ -20,7 +20,7 @@ use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 
 pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) -> Outcome {
-    let id = &tenant.id;
+    let tenant_id = &tenant.id;
     command.check()?;
 
     // `rows.now` may be in the past, to find an ended login whose access tokens are still valid.
@@ -33,12 +33,12 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
 
     let clients_max = limits::NOTIFIED_CLIENTS_MAX;
     let cursor = None;
-    let (clients, more) =
-        index::clients(ctx.tables, id, &command.session, loaded.row.created, cursor, clients_max)?;
+    let (clients, has_more_clients) =
+        index::clients(ctx.tables, tenant_id, &command.session, loaded.row.created, cursor, clients_max)?;
 
     // A suspended session doesn't count as already ended, because the suspension can be lifted.
     let ended_by = loaded.ended(ctx.now);
-    let already = ended_by.is_some();
+    let had_already_ended = ended_by.is_some();
 
     // A session that has only expired must still be revoked, because its access tokens may outlive
     // it.
@@ -50,15 +50,14 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
             loaded.row.created,
         )?
         .is_none();
-    let is_first_revocation = !already || has_only_expired;
+    let is_first_revocation = !had_already_ended || has_only_expired;
 
-    // If a device's cutoff ended the session, views may have missed that, because they don't know a
-    // session's device. They must then be notified even though the session has already ended,
-    // unless its own row is already marked as revoked.
-    let is_new_to_views = ctx.level >= Level::OF_INDIRECT_ENDS
+    // Views don't know a session's device, so they may miss that revoking the device has ended the
+    // session. Notify them now, unless the session's own row is already marked as revoked.
+    let views_may_have_missed_end = ctx.level >= Level::OF_INDIRECT_ENDS
         && loaded.row.device.is_some()
         && loaded.row.own_revocation.is_none();
-    if is_first_revocation || is_new_to_views {
+    if is_first_revocation || views_may_have_missed_end {
         assert!(
             loaded.row.own_revocation.is_none(),
             "a session's row is marked as revoked only once"
@@ -71,20 +70,20 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
 
         if is_first_revocation {
             let no_family = None;
-            ctx.event(id, no_family, EventKind::SessionEnded { session, subject });
+            ctx.event(tenant_id, no_family, EventKind::SessionEnded { session, subject });
         } else {
-            notify_views(ctx, id, session)?;
+            notify_views(ctx, tenant_id, session)?;
         }
     }
 
-    Ok(Done::SessionEnded(SessionEnded { already, clients, more }))
+    Ok(Done::SessionEnded(SessionEnded { already: had_already_ended, clients, more: has_more_clients }))
 }
 
 /// Adds an already ended session to the feed for views. Stream receivers are not notified again.
-fn notify_views(ctx: &mut Context<'_>, id: &TenantId, session: SessionId) -> RowsResult<()> {
-    if ended::has_streams(ctx, id)? {
-        ended::record_already_notified(ctx, id);
+fn notify_views(ctx: &mut Context<'_>, tenant_id: &TenantId, session: SessionId) -> RowsResult<()> {
+    if ended::has_streams(ctx, tenant_id)? {
+        ended::record_already_notified(ctx, tenant_id);
     }
-    ctx.changes.push((id.clone(), Change::SessionEnded { session }));
+    ctx.changes.push((tenant_id.clone(), Change::SessionEnded { session }));
     Ok(())
 }

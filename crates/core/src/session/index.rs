@@ -27,8 +27,8 @@ use crate::tenant::TenantRows;
 /// An entry of a session index.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct IndexRow {
-    /// The position at which the entry's session was created. It distinguishes that session from
-    /// another one with the same id.
+    /// The log position at which the entry's session was created. It distinguishes that session
+    /// from another one with the same id.
     pub(crate) session: Position,
     /// When the session, and this entry with it, can be removed.
     pub(crate) forgotten_at: UnixMs,
@@ -36,11 +36,11 @@ pub(crate) struct IndexRow {
 
 /// Returns the key of a session in the index of its subject.
 pub(super) fn subject_entry_key(
-    id: &TenantId,
+    tenant_id: &TenantId,
     subject: &SubjectId,
     session: &SessionId,
 ) -> Vec<u8> {
-    let prefix = keys::session_index(id, SessionIndex::BySubject, subject.as_str());
+    let prefix = keys::session_index(tenant_id, SessionIndex::BySubject, subject.as_str());
     keys::session_entry(prefix, session.as_str())
 }
 
@@ -83,12 +83,12 @@ pub(super) fn extend_retention(
 /// Fails without changing anything if the session already has the maximum number of clients.
 pub(crate) fn bind(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     session: &SessionId,
     mut loaded: LoadedSession,
     client: &ClientId,
 ) -> Result<(), Error> {
-    let is_new_client = add_client(ctx, id, session, &mut loaded.row, client)?;
+    let is_new_client = add_client(ctx, tenant_id, session, &mut loaded.row, client)?;
     if is_new_client {
         ctx.put(loaded.key, Some(&loaded.bytes), encode(&loaded.row));
     }
@@ -98,14 +98,14 @@ pub(crate) fn bind(
 /// Adds a client to a session. The caller must write `row`. Returns whether the client is new.
 pub(super) fn add_client(
     ctx: &mut Context<'_>,
-    id: &TenantId,
+    tenant_id: &TenantId,
     session: &SessionId,
     row: &mut SessionRow,
     client: &ClientId,
 ) -> Result<bool, Error> {
-    let prefix = keys::session_index(id, SessionIndex::Clients, session.as_str());
+    let prefix = keys::session_index(tenant_id, SessionIndex::Clients, session.as_str());
     let key = keys::session_entry(prefix, client.as_str());
-    if has_client(ctx.tables, id, session, row.created, client)? {
+    if has_client(ctx.tables, tenant_id, session, row.created, client)? {
         return Ok(false);
     }
     if row.clients as usize >= limits::SESSION_CLIENTS_MAX {
@@ -117,35 +117,34 @@ pub(super) fn add_client(
     Ok(true)
 }
 
-/// Returns whether the user has signed in to `client` during a session. `created` is the position
-/// of the session's creation, which excludes earlier sessions with the same id.
+/// Returns whether the user has signed in to `client` during a session. `creation_position`
+/// distinguishes the session from earlier ones with the same id.
 pub(super) fn has_client(
     tables: &dyn ReadTables,
-    id: &TenantId,
+    tenant_id: &TenantId,
     session: &SessionId,
-    created: Position,
+    creation_position: Position,
     client: &ClientId,
 ) -> RowsResult<bool> {
-    let prefix = keys::session_index(id, SessionIndex::Clients, session.as_str());
+    let prefix = keys::session_index(tenant_id, SessionIndex::Clients, session.as_str());
     let entry: Option<IndexRow> = read_row(tables, &keys::session_entry(prefix, client.as_str()))?;
-    Ok(entry.is_some_and(|entry| entry.session == created))
+    Ok(entry.is_some_and(|entry| entry.session == creation_position))
 }
 
-/// Returns a page of up to `limit` clients of a session, and whether more follow. `created` is the
-/// position of the session's creation, and `after` is the last client of the previous page. Clients
-/// are sorted by the length of their names, then by bytes.
+/// Returns a page of up to `limit` clients of a session, and whether more follow. `after` is the
+/// last client of the previous page. Clients are sorted by the length of their ids, then by bytes.
 pub(super) fn clients(
     tables: &dyn ReadTables,
-    id: &TenantId,
+    tenant_id: &TenantId,
     session: &SessionId,
-    created: Position,
+    creation_position: Position,
     after: Option<&ClientId>,
     limit: usize,
 ) -> RowsResult<(Vec<ClientId>, bool)> {
-    let prefix = keys::session_index(id, SessionIndex::Clients, session.as_str());
+    let prefix = keys::session_index(tenant_id, SessionIndex::Clients, session.as_str());
     let after = after.map(ClientId::as_str);
-    let (names, more) = page(tables, &prefix, after, limit, |row| row.session == created)?;
-    Ok((names.iter().filter_map(|name| ClientId::new(name).ok()).collect(), more))
+    let (listed_ids, has_more) = page(tables, &prefix, after, limit, |row| row.session == creation_position)?;
+    Ok((listed_ids.iter().filter_map(|id| ClientId::new(id).ok()).collect(), has_more))
 }
 
 /// Returns a page of up to `limit` sessions of a subject, and whether more follow. `after` is the
@@ -158,13 +157,13 @@ pub(super) fn sessions(
 ) -> RowsResult<(Vec<SessionId>, bool)> {
     let prefix = keys::session_index(rows.id(), SessionIndex::BySubject, subject.as_str());
     let after = after.map(SessionId::as_str);
-    let (names, more) =
+    let (listed_ids, has_more) =
         page(rows.tables, &prefix, after, limit, |row| rows.now < row.forgotten_at)?;
-    Ok((names.iter().filter_map(|name| SessionId::new(name).ok()).collect(), more))
+    Ok((listed_ids.iter().filter_map(|id| SessionId::new(id).ok()).collect(), has_more))
 }
 
-/// Returns the names in up to `limit` index entries under `prefix`, and whether more follow. Starts
-/// after the name `after`, and skips the stale entries for which `is_current` returns `false`.
+/// Returns the session or client ids in up to `limit` index entries under `prefix`, and whether
+/// more follow. Starts after the id `after`, and skips entries that fail `is_current`.
 fn page(
     tables: &dyn ReadTables,
     prefix: &[u8],
@@ -177,20 +176,20 @@ fn page(
         from = keys::successor(&keys::session_entry(from, after));
     }
 
-    let mut names = Vec::new();
+    let mut listed_ids = Vec::new();
     let mut pages = PagedScan::new((from, to), limit + 1);
     while let Some(page) = pages.next(tables)? {
         for (key, row) in page {
-            if let Some(name) = keys::parse_session_entry(prefix, &key)
+            if let Some(id) = keys::parse_session_entry(prefix, &key)
                 && is_current(&decode_row(&row)?)
             {
-                if names.len() == limit {
-                    return Ok((names, true));
+                if listed_ids.len() == limit {
+                    return Ok((listed_ids, true));
                 }
-                names.push(name.to_owned());
+                listed_ids.push(id.to_owned());
             }
         }
     }
 
-    Ok((names, false))
+    Ok((listed_ids, false))
 }

@@ -29,7 +29,7 @@ pub fn session(
     tenant: &TenantId,
     session: &SessionId,
 ) -> Result<SessionView, Error> {
-    let loaded_session = load_retained(tables, now, tenant, session)?;
+    let loaded_session = load_visible(tables, now, tenant, session)?;
     Ok(view(session.clone(), loaded_session, now))
 }
 
@@ -130,7 +130,7 @@ pub fn session_clients(
     after: Option<&ClientId>,
     rows_max: u32,
 ) -> Result<Page<ClientId, ClientId>, Error> {
-    let loaded_session = load_retained(tables, now, tenant, session)?;
+    let loaded_session = load_visible(tables, now, tenant, session)?;
     let limit = rows_max.clamp(1, limits::PAGE_ROWS_MAX) as usize;
     let creation_position = loaded_session.row.created;
     let (rows, more) = index::clients(tables, tenant, session, creation_position, after, limit)?;
@@ -139,7 +139,7 @@ pub fn session_clients(
 }
 
 /// Loads a session that is active or still within its retention.
-fn load_retained(
+fn load_visible(
     tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
@@ -189,7 +189,7 @@ pub fn signed_in(
     session: &SessionId,
     client: &ClientId,
 ) -> Result<Option<SubjectId>, Error> {
-    // Use `load`, because `load_retained` hides sessions that ended more than one retention period
+    // Use `load`, because `load_visible` hides sessions that ended more than one retention period
     // ago. An OAuth client that was offline for that long must still receive its logout.
     let loaded_tenant = Tenant::require(tables, tenant)?;
     let loaded_session =

@@ -39,12 +39,15 @@ pub(crate) struct SessionRow {
     pub(crate) clients: u32,
     pub(crate) subject: SubjectId,
     pub(crate) device: Option<DeviceId>,
+    /// The log position of the command that created the session.
     pub(crate) created: Position,
     pub(crate) created_at: UnixMs,
-    /// Position at which the user's credentials were checked, never after `created`. Cutoffs and
-    /// `RequireReauthentication` are compared with it.
+    /// The log position (not a time) at which the user's credentials were checked, never after
+    /// `created`. Cutoffs and `RequireReauthentication` are compared with it.
     pub(crate) authenticated_at: Position,
+    /// The absolute expiry, which a touch does not extend.
     pub(crate) expires_at: UnixMs,
+    /// The idle timeout.
     pub(crate) idle: DurationMs,
     /// The position of the session's creation, or of the last change to its attributes or payload.
     pub(crate) updated: Position,
@@ -108,8 +111,9 @@ impl SessionRow {
         }
     }
 
-    /// Returns the session's state at `now`. Unlike for families, a request's age is not taken into
-    /// account. Otherwise a delayed request could revive a session that a read reported as expired.
+    /// Returns the session's state at `now`. A family's expiry is checked at the time when the
+    /// request was sent, but a session's is not. Otherwise a delayed request could revive a session
+    /// that a read has reported as expired.
     pub(crate) fn liveness(&self, revoked: Option<&RevokedBy>, now: UnixMs) -> Liveness {
         let sent_at = now;
         liveness(self.expires_at, self.idle_expires_at, revoked, now, sent_at)

@@ -59,6 +59,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIssuer) -> Outcome {
 
     let key = keys::issuer(&command.tenant);
     let stored_issuer: Option<StoredIssuer> = read_row(ctx.tables, &key)?;
+    // Version 0 means that the tenant has no issuer, both in the command and in the reply.
     let version = stored_issuer.as_ref().map_or(0, |stored| stored.version);
     Refusal::check_version(Some(command.version), version)?;
 
@@ -71,6 +72,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIssuer) -> Outcome {
     };
     ctx.tenant(&command.tenant)?.ok_or(Refusal::TenantUnknown)?;
 
+    // Issuer URLs must be unique across tenants, ignoring trailing slashes.
     let url = issuer.url.trim_end_matches('/');
     for (other_tenant, stored) in load_all(ctx.tables)? {
         if other_tenant != command.tenant && stored.issuer.url.trim_end_matches('/') == url {

@@ -1,6 +1,6 @@
 //! Keeps the entries of the feed that a stream has yet to receive, for up to a week.
 //!
-//! The *feed* is a tenant's list of revocations, ordered by position. A *stream* delivers it to one
+//! The *feed* is a tenant's list of revocations, in log order. A *stream* delivers it to one
 //! receiver. If two streams have acknowledged the positions 20 and 50, the sweep (the garbage
 //! collector) removes an expired entry at 10, but keeps one at 30.
 //!
@@ -33,26 +33,27 @@ const PROGRESS_CHECK_INTERVAL: DurationMs = DurationMs::from_secs(60);
 /// kept for up to [`UNDELIVERED_RETENTION`] while a stream has not received it.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
     let row: FeedRow = decode_row(bytes)?;
+    // At older feature levels, an entry expires regardless of the streams' progress.
     if ctx.now < row.ends_at() || ctx.level < Level::OF_COMPLETE_FEED {
         return Ok(VisitResult::from_expiry(row.ends_at(), ctx.now));
     }
 
-    let id = keys::parse_tenant(key).expect("a feed entry's key contains its tenant");
+    let tenant_id = keys::parse_tenant(key).expect("a feed entry's key contains its tenant");
     let position = keys::feed_position(key).expect("a feed entry's key contains its position");
 
     // If the cached progress shows that a stream has not received this entry, reload the progress
     // of all streams, at most once per `PROGRESS_CHECK_INTERVAL`.
-    let mut feed_start = FeedStart::load(ctx.tables, &id)?;
+    let mut feed_start = FeedStart::load(ctx.tables, &tenant_id)?;
     if feed_start.delivered < position
         && feed_start.checked_at.passed(PROGRESS_CHECK_INTERVAL, ctx.now)
     {
-        feed_start.delivered = delivered_position(ctx, &id)?;
+        feed_start.delivered = delivered_position(ctx, &tenant_id)?;
         feed_start.checked_at = ctx.now;
     }
 
     let retained_until = row.at.plus(UNDELIVERED_RETENTION);
-    let is_needed = feed_start.delivered < position && ctx.now < retained_until;
-    let result = if is_needed && !names_erased_subject(ctx.tables, key, bytes)? {
+    let awaits_delivery = feed_start.delivered < position && ctx.now < retained_until;
+    let result = if awaits_delivery && !names_erased_subject(ctx.tables, key, bytes)? {
         VisitResult::Later(retained_until.min(ctx.now.plus(UNDELIVERED_SWEEP_INTERVAL)), None)
     } else {
         feed_start.removed = feed_start.removed.max(position);
@@ -60,18 +61,18 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
         VisitResult::Remove
     };
 
-    ctx.write(keys::feed_start(&id), &feed_start)?;
+    ctx.write(keys::feed_start(&tenant_id), &feed_start)?;
     Ok(result)
 }
 
 /// Returns the position up to which all of the tenant's streams have acknowledged the feed.
 /// Disabled streams are ignored.
-fn delivered_position(ctx: &Context<'_>, id: &TenantId) -> RowsResult<Position> {
+fn delivered_position(ctx: &Context<'_>, tenant_id: &TenantId) -> RowsResult<Position> {
     let mut delivered_through = ctx.position;
-    for (name, stored) in stream::list_for_tenant(ctx.tables, id)? {
+    for (stream_id, stored) in stream::list_for_tenant(ctx.tables, tenant_id)? {
         // The row under `keys::heard` holds the stream's acknowledgements.
         if stored.stream.status != Status::Disabled
-            && let Some(progress) = read_row::<Acknowledged>(ctx.tables, &keys::heard(id, &name))?
+            && let Some(progress) = read_row::<Acknowledged>(ctx.tables, &keys::heard(tenant_id, &stream_id))?
         {
             delivered_through = delivered_through.min(progress.through.last_complete_command());
         }
@@ -86,14 +87,14 @@ pub(crate) fn names_erased_subject(
     key: &[u8],
     bytes: &Bytes,
 ) -> RowsResult<bool> {
-    let Some(id) = keys::parse_tenant(key) else { return Ok(false) };
+    let Some(tenant_id) = keys::parse_tenant(key) else { return Ok(false) };
     if key[0] != keys::kind::FEED {
         return Ok(false);
     }
 
     let row: FeedRow = decode_row(bytes)?;
     for subject in row.changes.iter().filter_map(Change::subject) {
-        if tables.get(&keys::erased(&id, subject))?.is_some() {
+        if tables.get(&keys::erased(&tenant_id, subject))?.is_some() {
             return Ok(true);
         }
     }
@@ -118,8 +119,10 @@ pub fn has_missed_events(
     // events, unless `FeedStart` proves that the stream had received every entry that the sweep has
     // removed.
     let start = FeedStart::load(tables, tenant)?;
+    let was_clock_set_back = feed::is_undone(progress.at, now);
+    let predates_removal_tracking = progress.at <= start.recorded_since;
     Ok(level::in_force(tables)? < Level::OF_COMPLETE_FEED
-        || feed::is_undone(progress.at, now)
-        || progress.at <= start.recorded_since
+        || was_clock_set_back
+        || predates_removal_tracking
         || progress.through.last_complete_command() < start.removed)
 }

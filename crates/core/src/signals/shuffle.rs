@@ -1,5 +1,5 @@
-//! The secret permutation of a status list's slots. Without it, the index in a token would reveal
-//! how many tokens were issued before.
+//! The secret permutation of a status list's slots. Access tokens get consecutive slots, so without
+//! the permutation, the index in a token would reveal how many tokens were issued before it.
 //!
 //! A Feistel network permutes the 2^20 slots of a list. Issued tokens contain the permuted index,
 //! so the algorithm must never change.
@@ -16,7 +16,7 @@ use crate::limits::STATUS_LIST_LEN;
 use crate::signals::issuer::{Hidden, Issuer};
 
 const FEISTEL_ROUNDS: usize = 10;
-/// The number of values that half of a slot number can have.
+/// The number of values in each 10-bit half of a slot number: 1,024.
 const HALF_RANGE: usize = 1 << (STATUS_LIST_LEN.trailing_zeros() / 2);
 
 /// The secret permutation that maps a token's slot to its public index in a tenant's status lists.
@@ -29,11 +29,11 @@ pub(crate) struct Shuffle {
 
 impl Shuffle {
     /// Derives a permutation that can't be computed without the issuer's private keys or this row.
-    pub(crate) fn new(from: u64, issuer: &Issuer, position: Position) -> Self {
+    pub(crate) fn new(first_list: u64, issuer: &Issuer, position: Position) -> Self {
         let mut seed = Sha256::new_with_prefix(b"jeton/shuffle/1");
         issuer.keys.iter().for_each(|key| seed.update(&key.private.0));
         seed.update(position.0.to_be_bytes());
-        Self { from, seed: Hidden(seed.finalize().to_vec()) }
+        Self { from: first_list, seed: Hidden(seed.finalize().to_vec()) }
     }
 
     /// Returns the public index of a slot in a list.

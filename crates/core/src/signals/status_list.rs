@@ -11,7 +11,7 @@
 //! | phase | work | is finished when |
 //! |---|---|---|
 //! | 1 | collect the identifiers in new entries of the revocation feed | `feed_cursor` is `None` |
-//! | 2 | recheck the known tokens with those identifiers | `next_slot` reaches `known_slots` |
+//! | 2 | recheck known tokens with those identifiers | `next_offset` reaches `known_slots` |
 //! | 3 | check and add the newly issued tokens | a batch is not full |
 //!
 //! The first update knows no tokens, so it begins with phase 3. Some tokens can be revoked through
@@ -59,8 +59,8 @@ pub struct StatusList {
 struct UpdateStart {
     position: Position,
     clock: UnixMs,
-    /// A hash of the active predicates. If it changes, all tokens are checked again, because a
-    /// predicate's revocations only reach the feed when its sweep marks them.
+    /// A hash of the active predicates (revocations by criteria). If it changes, all tokens are
+    /// checked again: a predicate applies at once, but its matches reach the feed only gradually.
     predicates_hash: u64,
 }
 
@@ -73,9 +73,8 @@ struct ListUpdate {
     feed_cursor: Option<Position>,
     /// The number of slots that the list already contained when this update started.
     known_slots: usize,
-    /// The next slot whose token must be compared with the recent changes in the revocation feed.
-    /// The comparison is complete when this reaches `known_slots`.
-    next_slot: usize,
+    /// The next token that phase 2 examines, as an offset from this list's first slot.
+    next_offset: usize,
 }
 
 impl ListUpdate {
@@ -96,7 +95,7 @@ impl ListUpdate {
         self.feed_cursor = if entries.len() == rows_max { last_position } else { None };
         // If the feed contained no relevant change, skip phase 2, which rechecks the tokens in the
         // list.
-        self.next_slot = if self.changed_identifiers.is_empty() { self.known_slots } else { 0 };
+        self.next_offset = if self.changed_identifiers.is_empty() { self.known_slots } else { 0 };
         Ok(())
     }
 }
@@ -171,7 +170,7 @@ impl StatusList {
 
         // Phase 2: recheck the tokens in the list whose claims contain an identifier that phase 1
         // collected.
-        if update.next_slot < update.known_slots {
+        if update.next_offset < update.known_slots {
             for (slot, token) in self.next_affected(&mut update, rows, rows_max)? {
                 let access = access::check_claims(&rows, &token.claims.as_claims())?;
                 self.set_denied(slot, access != Access::Active);
@@ -187,6 +186,7 @@ impl StatusList {
             let slots = tracked::load_slots(tables, id)?;
             if slots.has_lost(self.number) {
                 self.bits.fill(u8::MAX);
+                // Every update of a lost list gets here, but only the first one changes its bits.
                 self.bit_change_count = 1;
                 self.last_update = Some(update.start);
                 return Ok(true);
@@ -256,13 +256,13 @@ impl StatusList {
         rows: TenantRows<'_>,
         rows_max: usize,
     ) -> Result<Vec<(u64, Tracked)>, TablesError> {
-        let end = update.known_slots.min(update.next_slot + TOKENS_COMPARED_PER_STEP);
+        let end = update.known_slots.min(update.next_offset + TOKENS_COMPARED_PER_STEP);
         let mut slots = Vec::new();
-        while update.next_slot < end && slots.len() < rows_max {
-            if update.changed_identifiers.may_affect(&self.identifier_hashes[update.next_slot]) {
-                slots.push(self.number * STATUS_LIST_LEN + update.next_slot as u64);
+        while update.next_offset < end && slots.len() < rows_max {
+            if update.changed_identifiers.may_affect(&self.identifier_hashes[update.next_offset]) {
+                slots.push(self.number * STATUS_LIST_LEN + update.next_offset as u64);
             }
-            update.next_slot += 1;
+            update.next_offset += 1;
         }
 
         let (Some(first), Some(last)) = (slots.first(), slots.last()) else {
@@ -303,7 +303,7 @@ impl StatusList {
             changed_identifiers,
             feed_cursor,
             known_slots: self.identifier_hashes.len(),
-            next_slot: self.identifier_hashes.len(),
+            next_offset: self.identifier_hashes.len(),
         }
     }
 
@@ -318,6 +318,9 @@ impl StatusList {
         *byte = new;
     }
 }
+
+/// The number of variants of [`TokenIdentifier`].
+const IDENTIFIER_KINDS: usize = 6;
 
 /// An identifier by which a change in the feed can affect an access token.
 #[derive(Clone, Copy)]
@@ -357,7 +360,7 @@ impl TokenIdentifier<'_> {
 struct IdentifierHashes {
     /// The hashes of the token's subject, client, device, session, family and `jti`. A hash is 0 if
     /// the token lacks that claim.
-    hashes: [u32; 6],
+    hashes: [u32; IDENTIFIER_KINDS],
     /// Whether the token can be revoked through a root that its claims don't contain. Its
     /// stored name is [`Tracked::hangs_elsewhere`].
     has_unnamed_roots: bool,
@@ -366,6 +369,7 @@ struct IdentifierHashes {
 impl IdentifierHashes {
     fn from_token(token: &Tracked) -> Self {
         let claims = &token.claims;
+        // The order must match the indexes that `kind_and_hash` returns.
         let identifiers = [
             claims.subject.as_ref().map(TokenIdentifier::Subject),
             claims.client.as_ref().map(TokenIdentifier::Client),
@@ -386,7 +390,7 @@ struct ChangedIdentifiers {
     /// Whether every token must be checked again, regardless of its claims.
     affects_all: bool,
     /// One set for each kind of identifier, in the same order as in `IdentifierHashes`.
-    hashes: [HashSet<u32>; 6],
+    hashes: [HashSet<u32>; IDENTIFIER_KINDS],
 }
 
 impl ChangedIdentifiers {

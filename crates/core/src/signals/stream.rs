@@ -70,8 +70,8 @@ pub fn page(
 ) -> Result<Vec<NamedStream>, TablesError> {
     let (first, to) = keys::all(kind::STREAM);
     let from = after.map_or(first, |(tenant, id)| keys::successor(&keys::stream(tenant, id)));
-    let parse_name = |key: &[u8]| keys::parse_tenant(key).zip(keys::parse_stream(key));
-    read_rows(tables, (from, to), rows_max, parse_name)
+    let parse_ids = |key: &[u8]| keys::parse_tenant(key).zip(keys::parse_stream(key));
+    read_rows(tables, (from, to), rows_max, parse_ids)
 }
 
 /// Returns whether the OAuth client that owns a stream is suspended.
@@ -94,6 +94,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetStream) -> Outcome {
 
     let key = keys::stream(tenant, id);
     let stored_stream: Option<StoredStream> = read_row(ctx.tables, &key)?;
+    // Version 0 means that the stream doesn't exist, both in the command and in the reply.
     let stored_version = stored_stream.as_ref().map_or(0, |stored| stored.version);
     Refusal::check_version(Some(*version), stored_version)?;
 
@@ -125,9 +126,9 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetStream) -> Outcome {
     Ok(Done::StreamSet { version: updated_stream.version })
 }
 
-/// Frees capacity for a new stream by deleting the one that has gone longest without acknowledging
-/// events. Fails if no stream has been silent for [`limits::STREAM_ABANDONED_AFTER`]. This is
-/// needed because some receivers create a stream at every start and never delete it.
+/// Makes room for a new stream by deleting the one that has gone longest without acknowledging
+/// events. Fails if every candidate has acknowledged within [`limits::STREAM_ABANDONED_AFTER`].
+/// Eviction is needed because some receivers create a stream at every start and never delete it.
 fn evict_abandoned(ctx: &mut Context<'_>, tenant: &TenantId) -> Result<(), Error> {
     let mut oldest_stream: Option<(UnixMs, StreamId)> = None;
     for (id, stored) in list_for_tenant(ctx.tables, tenant)? {
@@ -151,6 +152,7 @@ fn evict_abandoned(ctx: &mut Context<'_>, tenant: &TenantId) -> Result<(), Error
     Ok(ctx.remove(&keys::heard(tenant, &id))?)
 }
 
+/// Applies `AcknowledgeEvents`: advances a stream's delivery progress.
 pub(crate) fn acknowledge(
     ctx: &mut Context<'_>,
     AcknowledgeEvents { tenant, id, acknowledged }: &AcknowledgeEvents,

@@ -83,7 +83,9 @@ impl StatusPlaces {
     /// enough, because a list takes more than a second to fill.
     fn initial(tenant: &Tenant) -> Self {
         let Some(last_restore) = &tenant.restored else { return Self::default() };
-        let skipped_list_count = last_restore.at.since(tenant.created_at).0 / 1_000 + 2;
+        let age_secs = last_restore.at.since(tenant.created_at).0 / 1_000;
+        // Add the same margin for rounding as `restore`.
+        let skipped_list_count = age_secs + 2;
         let next = skipped_list_count * limits::STATUS_LIST_LEN;
         Self { next, lost: vec![(0, next)], ..Self::default() }
     }
@@ -109,7 +111,7 @@ impl StatusPlaces {
     /// Returns a status list's permutation, or `None` if the list's tokens are indexed in the order
     /// in which they were issued.
     pub(crate) fn order(&self, list: u64) -> Option<ListPermutation> {
-        let shuffle = self.shuffle.as_ref().filter(|order| order.from <= list)?;
+        let shuffle = self.shuffle.as_ref().filter(|shuffle| shuffle.from <= list)?;
         Some(shuffle.list_order(list))
     }
 
@@ -118,14 +120,14 @@ impl StatusPlaces {
     pub fn index(&self, slot: u64) -> (u64, u32) {
         let list_number = slot / limits::STATUS_LIST_LEN;
         let slot = (slot % limits::STATUS_LIST_LEN) as u32;
-        let shuffle = self.shuffle.as_ref().filter(|order| order.from <= list_number);
-        (list_number, shuffle.map_or(slot, |order| order.index(list_number, slot)))
+        let shuffle = self.shuffle.as_ref().filter(|shuffle| shuffle.from <= list_number);
+        (list_number, shuffle.map_or(slot, |shuffle| shuffle.index(list_number, slot)))
     }
 
     /// Returns the URL of a list. `endpoints` is the current base URL.
     #[must_use]
     pub fn uri(&self, tenant: &TenantId, list: u64, endpoints: &str) -> String {
-        let entry = self.homes.iter().rev().find(|(entry, _)| *entry <= list);
+        let entry = self.homes.iter().rev().find(|(first_list, _)| *first_list <= list);
         let base_url = entry.map_or(endpoints, |(_, base_url)| base_url);
         format!("{base_url}/t/{}/status-lists/{list}", issuer::escape_path_segment(tenant.as_str()))
     }
@@ -189,7 +191,8 @@ pub(crate) fn restore(
 /// skips ten lists for each second since 1970, which is more than the deleted tenant can have used
 /// up by issuing tokens or through restores.
 pub(crate) fn skip_all_earlier(ctx: &mut Context<'_>, id: &TenantId) -> Result<(), TablesError> {
-    let next = ctx.now.0 / 100 * limits::STATUS_LIST_LEN;
+    let tenths_of_seconds = ctx.now.0 / 100;
+    let next = tenths_of_seconds * limits::STATUS_LIST_LEN;
     let slots = StatusPlaces { next, lost: vec![(0, next)], ..StatusPlaces::default() };
     ctx.write(keys::tracked_count(id), &slots)
 }
@@ -218,6 +221,7 @@ pub(crate) fn visit(
     Ok(VisitResult::from_expiry(row.until, ctx.now))
 }
 
+/// Applies `TrackAccessToken`. Replies with the status list's URL and the token's index in it.
 pub(crate) fn track(ctx: &mut Context<'_>, tenant: &Tenant, command: &TrackAccessToken) -> Outcome {
     let Some(issuer) = issuer::load(ctx.tables, &tenant.id)? else {
         let problem = "has no issuer yet, and nobody could sign its list: an operator names one \
@@ -278,8 +282,9 @@ fn allocate_slot(
     Ok((slot, slots))
 }
 
-/// Fills in a token's missing claims from its family. Also returns whether the token may be revoked
-/// through a root that the completed claims don't contain.
+/// Fills in a token's missing claims from its family. Also returns whether the token may have a
+/// root that the completed claims don't contain. A *root* is anything whose revocation also revokes
+/// the token, such as its subject, device or parent family.
 fn complete_claims(
     ctx: &Context<'_>,
     tenant: &Tenant,
@@ -306,21 +311,21 @@ fn complete_claims(
         claims.device = claims.device.or(row.device.clone());
         claims.session = claims.session.or(row.session.clone());
 
-        let names_all_roots = claims.subject.as_ref() == Some(&row.subject)
+        let claims_cover_all_roots = claims.subject.as_ref() == Some(&row.subject)
             && claims.client.as_ref() == Some(&row.client)
             && row.device.is_none_or(|id| claims.device.as_ref() == Some(&id))
             && row.session.is_none_or(|id| claims.session.as_ref() == Some(&id));
-        has_unnamed_roots = row.links.parent.is_some() || !names_all_roots;
+        has_unnamed_roots = row.links.parent.is_some() || !claims_cover_all_roots;
     }
 
     if let Some(session) = &claims.session {
         let loaded_session = session::load(rows, session)?;
-        let names_all_roots = loaded_session.is_some_and(|loaded| {
+        let claims_cover_all_roots = loaded_session.is_some_and(|loaded| {
             let device = loaded.row.device;
             claims.subject.as_ref() == Some(&loaded.row.subject)
                 && device.is_none_or(|id| claims.device.as_ref() == Some(&id))
         });
-        has_unnamed_roots |= !names_all_roots;
+        has_unnamed_roots |= !claims_cover_all_roots;
     }
 
     Ok((claims, has_unnamed_roots))

@@ -24,13 +24,16 @@ impl<'a, R> Metered<'a, R> {
 /// The row kinds of families, sessions and records. A row's kind is the first byte of its key.
 pub(crate) const LOGIN_KINDS: [u8; 3] = [0x40, 0x43, 0x47];
 
+/// How many additional times each byte above the threshold for large rows is charged.
+const SURCHARGE_FACTOR: usize = 3;
+
 /// Returns the extra cost of reading a large row. The store must decompress such a row separately,
 /// and decoding copies it again. Families, sessions and records count as large above 8 KiB. Other
 /// rows only do above 64 KiB, because Redis keys are already charged per element.
-fn surcharge(key: &[u8], bytes: usize) -> Work {
+fn large_row_surcharge(key: &[u8], bytes: usize) -> Work {
     let is_login = key.first().is_some_and(|kind| LOGIN_KINDS.contains(kind));
     let threshold_bytes = if is_login { 8 * 1024 } else { 64 * 1024 };
-    Work::read(3 * bytes.saturating_sub(threshold_bytes))
+    Work::read(SURCHARGE_FACTOR * bytes.saturating_sub(threshold_bytes))
 }
 
 impl<R: Deref<Target: ReadTables>> ReadTables for Metered<'_, R> {
@@ -38,7 +41,7 @@ impl<R: Deref<Target: ReadTables>> ReadTables for Metered<'_, R> {
     fn get(&self, key: &[u8]) -> RowsResult<Option<Bytes>> {
         let value = self.tables.get(key)?;
         let bytes = value.as_ref().map_or(0, Bytes::len);
-        self.budget.spend(Work::rows(1) + Work::read(bytes) + surcharge(key, bytes));
+        self.budget.spend(Work::rows(1) + Work::read(bytes) + large_row_surcharge(key, bytes));
         Ok(value)
     }
 

@@ -1,7 +1,7 @@
 //! The conditions of a transaction.
 //!
 //! A record *exists* if a read would return it. This includes consumed records, but not records
-//! with a revoked or suspended root.
+//! that depend on something revoked or suspended, such as their subject.
 //!
 //! A lock's lease and fence are checked against the lease clock when the transaction's log entry is
 //! applied. A holder that has lost its lease without noticing therefore can't change anything,
@@ -69,6 +69,7 @@ fn is_comparison_met(
     let visible_record = loaded_record.as_ref().and_then(|loaded| loaded.visible_row(ctx.now));
 
     Ok(match comparison {
+        // `created` is a log position. It detects a record that was deleted and created again.
         Comparison::RecordVersion { version, created, .. } => visible_record.is_some_and(|row| {
             row.version == *version && created.is_none_or(|created| created == row.created)
         }),

@@ -81,6 +81,7 @@ impl Tables for Overlay<'_> {
 #[derive(Default)]
 pub(super) struct CollectedEvents {
     events: Vec<Event>,
+    /// The buffered calls of [`Replies::login`].
     logins: Vec<(TenantId, SubjectId, LoginEvent)>,
 }
 
@@ -105,6 +106,7 @@ pub(super) struct TransactionDraft {
     changes: BTreeMap<Vec<u8>, Option<Bytes>>,
     rows_digest: u128,
     collected_events: CollectedEvents,
+    /// The new entries of the revocation feed.
     feed: Vec<(TenantId, Change)>,
 }
 

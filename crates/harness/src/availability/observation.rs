@@ -26,7 +26,8 @@ const RETURN_DELAY_MIN: Duration = Duration::from_secs(60);
 pub struct Observation {
     /// The longest time for which writes succeeded at no node.
     longest_write_gap: Duration,
-    /// Whether `jeton cluster check` would have printed OK at some node, after the time to notice.
+    /// Whether `jeton cluster check` would have printed OK at some node, once the cluster has had
+    /// [`TimeLimits::notice`] to detect the faults.
     check_says_ok: bool,
     /// The number of times that a leader was elected.
     elections: usize,
@@ -42,7 +43,7 @@ pub struct Observation {
     leader: Option<Leader>,
     /// The time at which each broken node lost the leadership.
     deposed_at: BTreeMap<usize, Instant>,
-    /// The hand-over after which too few nodes have served so far.
+    /// A hand-over after which the number of serving nodes has not recovered yet.
     pending_hand_over: Option<HandOver>,
 }
 
@@ -90,8 +91,9 @@ impl Observation {
         }
     }
 
-    /// Returns the nodes that a test may now stop, because writes must survive the loss of any one
-    /// of them. If the check says OK, these are the nodes that are most likely to disprove it.
+    /// Returns the nodes of which a test may stop one and still expect writes to succeed. Normally
+    /// these are the nodes that the majority can spare. If the check reports OK although some nodes
+    /// seem indispensable, returns those nodes instead, to put the OK to the test.
     pub fn nodes_to_stop(&self) -> Vec<usize> {
         if self.check_contradicts_topology() {
             return self.topology.indispensable_nodes();
@@ -148,7 +150,7 @@ impl Observation {
         self.elections += 1;
         let now = Instant::now();
 
-        // A failover is no hand-over, so it may leave fewer nodes serving.
+        // Replacing a broken leader is a failover, which may leave fewer nodes serving.
         if self.topology.broken_nodes.contains(&previous.node) {
             self.deposed_at.insert(previous.node, now);
             return Ok(());
@@ -157,10 +159,10 @@ impl Observation {
             return Ok(());
         }
 
-        if let Some(absence) = self.deposed_at.get(&leader.node).map(Instant::elapsed) {
+        if let Some(time_since_deposed) = self.deposed_at.get(&leader.node).map(Instant::elapsed) {
             ensure!(
-                absence >= RETURN_DELAY_MIN,
-                "a hand-over returns to the broken node {} after {absence:.1?}",
+                time_since_deposed >= RETURN_DELAY_MIN,
+                "a hand-over returns to the broken node {} after {time_since_deposed:.1?}",
                 leader.node + 1
             );
         }
@@ -193,8 +195,8 @@ impl Observation {
         Ok(())
     }
 
-    /// Returns whether `duration` has passed and all hand-overs are judged, or whether an OK must
-    /// be tested at once.
+    /// Returns whether the observation can end: no hand-over is pending, and either `duration` has
+    /// passed or the check has reported a doubtful OK.
     pub(super) fn is_complete(&self, duration: Duration) -> bool {
         self.pending_hand_over.is_none()
             && (self.started_at.elapsed() >= duration || self.check_contradicts_topology())

@@ -41,8 +41,9 @@ syswrite($proof, "1" x $bytes) == $bytes or die "can't write: $!\n";
 ioctl($disk, 0x8004587d, $without_flush) or die "FS_IOC_SHUTDOWN: $!\n";
 "#;
 
-/// A shell script that freezes the file system of its standard input 8 times for 0.3 s. It ignores
-/// termination signals other than SIGKILL, because a frozen file system can't be removed.
+/// A shell script that freezes a disk 8 times for 0.3 s. The open mount point is passed as its
+/// standard input. It ignores termination signals, because a disk that is left frozen can't be
+/// removed.
 const STALL_SCRIPT: &str = r#"
 trap "" HUP INT QUIT TERM
 for _ in 1 2 3 4 5 6 7 8; do
@@ -53,8 +54,8 @@ for _ in 1 2 3 4 5 6 7 8; do
 done
 "#;
 
-/// A shell script that freezes the file system of its standard output until its standard input is
-/// closed. That also happens if the harness is killed.
+/// A shell script that freezes a disk, whose open mount point is passed as its standard output. It
+/// thaws the disk when its standard input closes, which also happens if the harness is killed.
 const HANG_SCRIPT: &str = r#"
 trap "" HUP INT PIPE QUIT TERM
 fsfreeze --freeze /proc/self/fd/1 || exit 1
@@ -185,8 +186,8 @@ impl Disk {
         error.downcast_ref().and_then(Errno::from_io_error) == Some(Errno::IO)
     }
 
-    /// Opens the disk for a script that freezes it. After an unmount, a path would refer to the
-    /// host's file system, which a script must never freeze.
+    /// Opens the mount point, so that a script can freeze it through a file descriptor. Passing the
+    /// path would be unsafe: after an unmount, the script would freeze the host's file system.
     #[allow(clippy::disallowed_methods)] // this is not a node's file
     fn open_root(&self) -> Result<File> {
         File::open(&self.mount_point).context("can't open a disk")

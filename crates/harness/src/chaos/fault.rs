@@ -9,8 +9,8 @@ pub enum Fault {
     Kill,
     /// Nodes are paused with SIGSTOP, and later resumed.
     Pause,
-    /// The cluster loses its quorum while clients are refreshing tokens, for longer than the grace
-    /// of those tokens.
+    /// The cluster loses its quorum while clients are refreshing tokens. The outage outlasts the
+    /// grace period, during which a client may present an already used refresh token again.
     Outage,
     /// A node's clock is skewed by up to a day.
     Clock,
@@ -44,7 +44,7 @@ pub enum Fault {
     PacketLoss,
     /// A disk hangs for minutes, during a fault of the network.
     Double,
-    /// Nothing fails, so that any alarm is false.
+    /// The control case: nothing fails, so any election or critical problem is a false alarm.
     None,
 }
 
@@ -122,13 +122,13 @@ impl Fault {
         Err(format!("unknown fault; choose from {names}, none"))
     }
 
-    /// Returns whether the cluster must not react to this fault.
+    /// Returns whether the cluster must tolerate this fault without an election or an alarm.
     pub(super) fn is_harmless(self) -> bool {
         matches!(self, Self::PacketLoss | Self::None)
     }
 
-    /// Returns whether older releases can't pass this fault: they don't pause the grace during an
-    /// outage, and don't notice partial failures.
+    /// Returns whether older releases are known to fail under this fault. They don't pause the
+    /// grace period of refresh tokens during an outage, and don't detect partial failures.
     pub(super) fn needs_current_release(self) -> bool {
         matches!(
             self,

@@ -40,11 +40,10 @@ const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(25);
 const CLOCK_OFFSETS_MS: [i64; 6] = [1_000, -1_500, 60_000, -600_000, 86_400_000, -86_400_000];
 /// Time for all threads of a process to stop after SIGSTOP.
 const SIGSTOP_DELAY: Duration = Duration::from_millis(50);
-/// The grace of the families whose tokens are refreshed during an outage. The grace must be longer
-/// than the few seconds that clients need to reconnect on a busy machine.
+/// The grace period for retrying a refresh in the outage test. It must be longer than the few
+/// seconds that clients need to reconnect on a busy machine.
 const OUTAGE_GRACE: Duration = Duration::from_secs(8);
-/// The interval at which the injector checks that writes succeed, while it waits for a grace to
-/// expire after an outage.
+/// How often the injector checks that writes succeed while it waits out the grace period.
 const SERVING_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of bits that one injection of `Fault::Bit` flips in a node's files, one bit at a
 /// time.
@@ -66,8 +65,8 @@ pub(super) struct InjectedFault {
 }
 
 impl InjectedFault {
-    fn new(nodes: Vec<usize>, proof: impl Into<String>) -> Self {
-        Self { times: 1, nodes, observed_effect: proof.into() }
+    fn new(nodes: Vec<usize>, effect: impl Into<String>) -> Self {
+        Self { times: 1, nodes, observed_effect: effect.into() }
     }
 }
 
@@ -77,6 +76,7 @@ pub(super) struct Injector<'r> {
     /// The nodes that the object workloads must not call.
     pub avoided_nodes: &'r watch::Sender<BTreeSet<usize>>,
     pub resources: &'r NodeResources,
+    /// Counts the workload's writes, and measures the longest gap between them after each fault.
     pub recorder: &'r Recorder,
     pub rng: StdRng,
     /// Nodes that still run the older release.
@@ -157,20 +157,20 @@ impl Injector<'_> {
         logins.refresh_during_outage().await?;
         try_join(self.restart(cluster, &nodes), logins.retry()).await?;
 
-        // Wait until the grace of all spent tokens has expired. The grace pauses during an outage,
-        // and a slow machine may cause a further outage. So count an interval towards the wait only
-        // after a write has succeeded.
+        // Wait out the grace period of all used refresh tokens. That period pauses during an
+        // outage, and a slow machine may cause another outage. So only count an interval after a
+        // write has succeeded.
         for _ in 0..logins.max_grace().as_millis() / SERVING_CHECK_INTERVAL.as_millis() {
             self.wait_for_write().await?;
             sleep(SERVING_CHECK_INTERVAL).await;
         }
 
-        let honest_logins = logins.check().await?;
-        let proof = format!(
-            "{honest_logins} logins outlasted their grace of {OUTAGE_GRACE:?}, and all thieves \
+        let login_count = logins.check().await?;
+        let effect = format!(
+            "{login_count} logins outlasted their grace of {OUTAGE_GRACE:?}, and all thieves \
              were caught"
         );
-        Ok(InjectedFault::new(nodes, proof))
+        Ok(InjectedFault::new(nodes, effect))
     }
 
     /// Skews the clock of one node until the leader detects it, and then corrects the clock.
@@ -228,13 +228,13 @@ impl Injector<'_> {
         // report then differs from this baseline.
         let baseline = inspect(&self.plan.binary, &data_dir).await?;
         let mut flip_count = 0;
-        let mut is_reported = true;
+        let mut all_flips_detected = true;
         let flipped_bit = loop {
             let flipped_bit = FileBit::choose(&data_dir, &mut self.rng)?;
             flipped_bit.flip()?;
             flip_count += 1;
-            is_reported &= inspect(&self.plan.binary, &data_dir).await? != baseline;
-            if flip_count == BIT_FLIP_COUNT || !is_reported {
+            all_flips_detected &= inspect(&self.plan.binary, &data_dir).await? != baseline;
+            if flip_count == BIT_FLIP_COUNT || !all_flips_detected {
                 break flipped_bit;
             }
             // Restore the bit.
@@ -256,9 +256,9 @@ impl Injector<'_> {
             Err(error) => return Err(error.context(location)),
         };
 
-        ensure!(is_reported, "a flipped bit was not reported: {location}; the node {outcome}");
-        let proof = format!("{flip_count} bits, all reported; with {location}, it {outcome}");
-        Ok(InjectedFault { times: flip_count, ..InjectedFault::new(vec![node], proof) })
+        ensure!(all_flips_detected, "a flipped bit was not reported: {location}; the node {outcome}");
+        let effect = format!("{flip_count} bits, all reported; with {location}, it {outcome}");
+        Ok(InjectedFault { times: flip_count, ..InjectedFault::new(vec![node], effect) })
     }
 
     async fn upgrade(&mut self, cluster: &mut Cluster) -> Result<InjectedFault> {
@@ -276,11 +276,11 @@ impl Injector<'_> {
     /// Partitions the network in a randomly chosen way for up to four seconds.
     async fn cut_links(&mut self, cluster: &mut Cluster) -> Result<InjectedFault> {
         let network = self.resources.network.as_ref().context("no network to cut")?;
-        let count = cluster.len();
+        let node_count = cluster.len();
         let leader = cluster.leader(RECOVERY_TIMEOUT).await?;
         let target = if self.rng.random_bool(0.5) { leader } else { self.choose_node(cluster) };
 
-        let (shape, is_cut) = self.choose_partition(count, leader, target);
+        let (shape, is_cut) = self.choose_partition(node_count, leader, target);
 
         let lost_before = network.lost_packet_count()?;
         network.cut(is_cut)?;
@@ -296,14 +296,14 @@ impl Injector<'_> {
         Ok(InjectedFault::new(vec![target], format!("{shape}: {lost_packets} packets lost")))
     }
 
-    /// Chooses a partition of `count` nodes around `target`. Returns its description and its links.
+    /// Chooses a partition around `target`. Returns its description and the links to cut.
     fn choose_partition(
         &mut self,
-        count: usize,
+        node_count: usize,
         leader: usize,
         target: usize,
     ) -> (&'static str, IsLinkCut) {
-        let ring_distance = move |from: usize, to: usize| (from + count - to) % count;
+        let ring_distance = move |from: usize, to: usize| (from + node_count - to) % node_count;
         match self.rng.random_range(0..5) {
             0 => ("alone", Box::new(move |from, to| from == target || to == target)),
             1 => ("receives nothing", Box::new(move |_, to| to == target)),
@@ -311,7 +311,7 @@ impl Injector<'_> {
             3 => {
                 // Cut a minority off from the other nodes. The minority consists of `target`
                 // and the nodes with the next indexes.
-                let is_in_minority = move |node| ring_distance(node, target) < count / 2;
+                let is_in_minority = move |node| ring_distance(node, target) < node_count / 2;
                 (
                     "in the smaller half",
                     Box::new(move |a, b| is_in_minority(a) != is_in_minority(b)),
@@ -319,7 +319,7 @@ impl Injector<'_> {
             }
             // With five or more nodes, cut links so that the nodes form a ring, in which each
             // node reaches only its two neighbours.
-            _ if count > 4 => {
+            _ if node_count > 4 => {
                 let are_not_neighbours =
                     move |a, b| ring_distance(a, b) > 1 && ring_distance(b, a) > 1;
                 ("in a ring", Box::new(are_not_neighbours))
@@ -327,7 +327,7 @@ impl Injector<'_> {
             _ => {
                 // Cut a single link. One end must be the leader, because two followers may
                 // exchange no packets, and the fault would then have no effect.
-                let peer = if target == leader { (target + 1) % count } else { leader };
+                let peer = if target == leader { (target + 1) % node_count } else { leader };
                 let is_pair = move |a, b| (a == target && b == peer) || (a == peer && b == target);
                 ("without its neighbour", Box::new(is_pair))
             }

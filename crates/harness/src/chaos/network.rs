@@ -6,8 +6,9 @@
 //!                    └─ …
 //! ```
 //!
-//! A sender behind a cut link gets no error, as with a broken cable: its packets go to the switch
-//! itself, which counts and drops them. Callers always reach all nodes.
+//! As with a broken cable, a sender gets no error on a cut link. Its packets are redirected to the
+//! switch itself, which counts and drops them. The test's clients (callers) run in the switch's
+//! namespace, and always reach all nodes.
 //!
 //! This process must have private network and mount namespaces ([`Plan::isolated`]), so that
 //! everything here disappears when their last process exits, even after a crash.

@@ -8,14 +8,15 @@ use serde_json::Value;
 use super::network::{SWITCH_INDEX, address, switch_port};
 use super::tool::{ToolError, output, run};
 
-/// The largest frame that passes a tunnel with a wrong MTU.
+/// Larger frames are dropped, to simulate a tunnel with a misconfigured MTU.
 const FRAME_BYTES_MAX: u32 = 1_434;
-/// The rate of a slow link, and its queue of 400 ms.
+/// The rate of a slow link. Its queue holds 400 ms of traffic at that rate.
 const SLOW_LINK_RATE: &str = "2mbit";
 const SLOW_LINK_QUEUE_BYTES: u32 = 100_000;
 
-/// The BPF instructions that load the length of the frame, and a random number (linux/filter.h).
+/// The BPF instruction `ld len`, which loads the frame's length (linux/filter.h).
 const LOAD_LENGTH: &str = "128 0 0 0";
+/// The BPF instruction `ld rand`, which loads a random `u32` from `SKF_AD_OFF + SKF_AD_RANDOM`.
 const LOAD_RANDOM: &str = "32 0 0 4294963256";
 
 /// A rule at one port of the switch. Each port can have one rule for each direction.
@@ -52,12 +53,12 @@ impl TrafficRule {
     pub fn limit_rate(node: usize) -> Result<Self, ToolError> {
         let port = switch_port(node);
         // The lower half of the subnet contains all nodes, but not the switch.
-        let nodes = format!("{}/25", address(0));
+        let subnet = format!("{}/25", address(0));
         run_tc(&format!(
             "qdisc add dev {port} root handle 1: htb\n\
              class add dev {port} parent 1: classid 1:1 htb rate {SLOW_LINK_RATE}\n\
              qdisc add dev {port} parent 1:1 bfifo limit {SLOW_LINK_QUEUE_BYTES}\n\
-             filter add dev {port} parent 1: protocol ip u32 match ip src {nodes} flowid 1:1\n"
+             filter add dev {port} parent 1: protocol ip u32 match ip src {subnet} flowid 1:1\n"
         ))?;
         Ok(Self { port, effect: TrafficEffect::Delays })
     }
@@ -66,7 +67,9 @@ impl TrafficRule {
     fn drop_above(node: usize, load: &str, limit: u32) -> Result<Self, ToolError> {
         let port = switch_port(node);
         let callers = u32::from(address(SWITCH_INDEX));
-        // Each instruction is "OPCODE SKIP_IF_TRUE SKIP_IF_FALSE OPERAND", in decimal.
+        // Each instruction is "OPCODE SKIP_IF_TRUE SKIP_IF_FALSE OPERAND", in decimal. The opcodes
+        // are 32 (`ld`), 21 (`jeq`), 37 (`jgt`) and 6 (`ret`). An IPv4 packet's destination is at
+        // byte 30 of its Ethernet frame.
         let program = [
             "32 0 0 30",                  // Load the destination address.
             &format!("21 3 0 {callers}"), // Pass if it is the callers' address.

@@ -1,4 +1,5 @@
-//! Checks that each token has only one successor, so that a family is a chain and not a tree.
+//! Checks that each refresh token has only one successor, so that a login's tokens (its family)
+//! form a chain and not a tree. A token's generation is its index in that chain.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use super::{CheckReport, FamilyTrace, Rule};
 use crate::history::{ObservedRotation, Successor};
 
 /// Checks that at most one caller rotated each generation. All callers must have received the same
-/// successor, created at the same position. Positions must grow along the chain.
+/// successor, created at the same log position. Log positions must increase along the chain.
 pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
     let mut successors: BTreeMap<Generation, Successor> = BTreeMap::new();
     let mut winner_counts: BTreeMap<Generation, u32> = BTreeMap::new();

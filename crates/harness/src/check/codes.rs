@@ -16,11 +16,11 @@ pub(super) fn check(history: &History, report: &mut CheckReport) {
             report.violations.push(violation(Rule::DoubleRedemption, code, detail));
         }
 
-        let is_inconclusive = |seen: &RedemptionOutcome| {
+        let excuses_missing_winner = |seen: &RedemptionOutcome| {
             matches!(seen, RedemptionOutcome::Unknown | RedemptionOutcome::Gone)
         };
         if winner_count == 0
-            && !code.redemptions.iter().any(|redemption| is_inconclusive(&redemption.seen))
+            && !code.redemptions.iter().any(|redemption| excuses_missing_winner(&redemption.seen))
         {
             let detail = "no caller could redeem a code".to_owned();
             report.violations.push(violation(Rule::Lost, code, detail));
@@ -33,8 +33,9 @@ fn check_responses(history: &History, code: &CodeHistory, report: &mut CheckRepo
     for redemption in &code.redemptions {
         let redeemer = redemption.by;
         let outcome = &redemption.seen;
-        // `First` is a successful redemption, and `Already` means that the code had been redeemed
-        // before. The arms that `continue` are the allowed responses.
+        // The arms that `continue` are the allowed responses. `First` is a successful redemption.
+        // The refusals are `Already` (redeemed before), `Mismatch` (wrong client) and `Gone` (no
+        // such code).
         let (rule, problem) = match (redeemer, outcome) {
             (_, RedemptionOutcome::Unknown)
             | (Redeemer::OtherClient, RedemptionOutcome::Mismatch)

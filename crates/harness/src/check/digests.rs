@@ -1,5 +1,5 @@
 //! Checks that all nodes had identical state, by comparing the state digests that they computed at
-//! the same position.
+//! the same log position.
 
 use std::collections::BTreeMap;
 
@@ -35,9 +35,9 @@ pub(super) fn check(nodes: &[NodeView], report: &mut CheckReport) {
     }
 }
 
-/// Returns the newest position at which every node reported a digest.
+/// Returns the newest log position at which every node reported a digest.
 pub fn common_position(nodes: &[NodeView]) -> Option<Position> {
     let (first, others) = nodes.split_first()?;
-    let is_common = |position: &&Position| others.iter().all(|n| n.digests.contains_key(*position));
+    let is_common = |position: &&Position| others.iter().all(|node_view| node_view.digests.contains_key(*position));
     first.digests.keys().rev().find(is_common).copied()
 }

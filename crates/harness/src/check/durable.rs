@@ -15,7 +15,7 @@ pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
     // The cluster may have rotated the newest acknowledged token without the caller's knowledge.
     // That is possible even if the call returned `Revoked`: its first attempt succeeded, the
     // response was lost, and the family was revoked before the retry.
-    let may_have_rotated = trace.family.rotations.iter().any(|rotation| {
+    let may_have_unseen_rotation = trace.family.rotations.iter().any(|rotation| {
         rotation.presented == newest_generation
             && matches!(rotation.seen, ObservedRotation::Unknown | ObservedRotation::Revoked { .. })
     });
@@ -28,7 +28,7 @@ pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
                 format!("{node} lost the family at generation {}", newest_generation.0),
             )),
             Some(ObservedFamily::Present { head, newest_valid, .. }) => {
-                check_head(node, *head, newest_generation, may_have_rotated, *newest_valid)
+                check_head(node, *head, newest_generation, may_have_unseen_rotation, *newest_valid)
             }
         };
         if let Some((rule, detail)) = problem {
@@ -51,8 +51,8 @@ fn check_head(
     node: &str,
     node_generation: Generation,
     acknowledged_generation: Generation,
-    may_have_rotated: bool,
-    newest_valid: Option<bool>,
+    may_have_unseen_rotation: bool,
+    accepts_newest_token: Option<bool>,
 ) -> Option<(Rule, String)> {
     if node_generation < acknowledged_generation {
         let detail = format!(
@@ -64,7 +64,7 @@ fn check_head(
 
     // A rotation whose response was lost leaves the node one generation ahead of the callers.
     let follows_lost_response =
-        may_have_rotated && node_generation == acknowledged_generation.next();
+        may_have_unseen_rotation && node_generation == acknowledged_generation.next();
     if node_generation > acknowledged_generation && !follows_lost_response {
         let detail = format!(
             "{node} has head {}, but callers only received {}",
@@ -73,7 +73,7 @@ fn check_head(
         return Some((Rule::WrongAnswer, detail));
     }
 
-    if node_generation == acknowledged_generation && newest_valid == Some(false) {
+    if node_generation == acknowledged_generation && accepts_newest_token == Some(false) {
         let detail = format!("{node} refuses the issued token of generation {}", node_generation.0);
         return Some((Rule::Lost, detail));
     }
@@ -89,6 +89,7 @@ fn check_responses(trace: &FamilyTrace<'_>, newest: Generation, report: &mut Che
                 format!("generation {} was refused: {refusal}", rotation.presented.0)
             }
             ObservedRotation::Superseded { head } if rotation.caller == Caller::Owner => {
+                // The head can be one ahead of what callers received, after a lost response.
                 let is_possible_head = rotation.presented < *head && *head <= newest.next();
                 if is_possible_head {
                     continue;

@@ -1,5 +1,6 @@
 //! Checks locks: there is one holder at a time, later holders have larger fences, and guarded
-//! records reject writes with old fences.
+//! records reject writes with old fences. A fence (fencing token) is the log position at which the
+//! lock was granted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -92,9 +93,8 @@ fn check_fences_are_current(
     fences: &BTreeSet<u64>,
     report: &mut CheckReport,
 ) {
-    // A fence equals the position at which its holder acquired the lock. So the position of a
-    // valid write is greater than the write's fence, and no other fence of the lock lies
-    // between the two.
+    // Fences are log positions, so they can be compared with the position of a write. If the lock
+    // was granted at 10 and at 20, a write with fence 10 is only valid at 11 to 19.
     for (write, written) in versions.values() {
         let fence = write.fence.0;
         let position = written.position.0;

@@ -9,7 +9,7 @@ use crate::history::{Call, Caller, EndReason, ObservedFamily, ObservedRotation, 
 /// Checks the revocations of one family, and adds violations of these rules to `report`:
 ///
 /// - Every node reports a revoked family as inactive.
-/// - No rotation succeeds at a position after the revocation, or if it was invoked after the
+/// - No rotation succeeds at a log position after the revocation, or if it was invoked after the
 ///   revocation was acknowledged.
 /// - Every "revoked" refusal can be traced to a call in the history that caused it.
 pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
@@ -23,12 +23,12 @@ fn check_nodes(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
     let earliest_revocation =
         trace.effective_revocations().filter_map(|revocation| revocation.acknowledged).min();
     for (node, state) in &trace.node_states {
-        let Some(ObservedFamily::Present { dead, .. }) = state else { continue };
-        // `dead` is the node's reason why the family has ended, or `None` if it is active.
-        let violation = match (dead, earliest_revocation) {
-            (None, Some(revoked_at)) => Some((
+        let Some(ObservedFamily::Present { dead: end_reason, .. }) = state else { continue };
+        // An active family has no `end_reason`.
+        let violation = match (end_reason, earliest_revocation) {
+            (None, Some(revocation_position)) => Some((
                 Rule::Lost,
-                format!("{node} reports it as active, though revoked at {revoked_at}"),
+                format!("{node} reports it as active, though revoked at {revocation_position}"),
             )),
             (Some(EndReason::Other(reason)), _) => {
                 Some((Rule::FalseRevocation, format!("{node} reports it as ended: {reason}")))
@@ -57,14 +57,14 @@ fn check_successes(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
 
     for rotation in &trace.family.rotations {
         let Some(successor) = rotation.seen.successor() else { continue };
-        let violated_revocation = acknowledged_revocations.iter().find(|(revoked_at, call)| {
-            let was_applied_later = successor.position > *revoked_at;
+        let violated_revocation = acknowledged_revocations.iter().find(|(revocation_position, call)| {
+            let was_applied_later = successor.position > *revocation_position;
             let was_sent_later = rotation.call.invoked > call.returned;
             was_applied_later || was_sent_later
         });
-        if let Some((revoked_at, _)) = violated_revocation {
+        if let Some((revocation_position, _)) = violated_revocation {
             let detail = format!(
-                "revoked at {revoked_at}, yet generation {} got a successor made at {}",
+                "revoked at {revocation_position}, yet generation {} got a successor made at {}",
                 rotation.presented.0, successor.position
             );
             report.violations.push(trace.violation_at(
@@ -107,27 +107,27 @@ fn has_cause_in_history(
         return false;
     }
 
-    let began_in_time =
+    let began_before_refusal =
         |call: Call| refused_call.is_none_or(|refused| call.invoked < refused.returned);
     if cause == RevocationCause::Reuse {
         return trace
             .family
             .rotations
             .iter()
-            .any(|rotation| rotation.caller == Caller::Thief && began_in_time(rotation.call));
+            .any(|rotation| rotation.caller == Caller::Thief && began_before_refusal(rotation.call));
     }
     if cause == RevocationCause::CodeReplay {
         let Some(code) = trace.code else { return false };
         return code
             .redemptions
             .iter()
-            .any(|attempt| attempt.by == Redeemer::Thief && began_in_time(attempt.call));
+            .any(|attempt| attempt.by == Redeemer::Thief && began_before_refusal(attempt.call));
     }
 
     // A revocation with an unknown outcome may have taken effect at any position.
     trace.revocations.iter().any(|revocation| {
         revocation.target.cause() == cause
-            && began_in_time(revocation.call)
-            && revocation.acknowledged.is_none_or(|revoked_at| revoked_at == position)
+            && began_before_refusal(revocation.call)
+            && revocation.acknowledged.is_none_or(|revocation_position| revocation_position == position)
     })
 }

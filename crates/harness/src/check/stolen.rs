@@ -1,5 +1,5 @@
-//! Checks that a spent token presented after its grace period is detected, and that its family is
-//! revoked.
+//! Checks reuse detection. A simulated thief presents an already used refresh token after its grace
+//! period. The cluster must refuse the token and revoke its family (all tokens of that login).
 
 use super::{CheckReport, FamilyTrace, Rule};
 use crate::history::{Caller, ObservedFamily, ObservedRotation};
@@ -25,8 +25,8 @@ pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
         }
 
         // The theft was detected, so every node must have revoked the family.
-        for (node, seen) in &trace.node_states {
-            if let Some(ObservedFamily::Present { dead: None, .. }) = seen {
+        for (node, family_state) in &trace.node_states {
+            if let Some(ObservedFamily::Present { dead: None, .. }) = family_state {
                 let detail = format!("{node} reports it as active after a detected theft");
                 report.violations.push(trace.violation(Rule::MissedTheft, detail));
             }

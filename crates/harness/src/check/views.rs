@@ -10,29 +10,29 @@ use crate::history::History;
 /// revoked user while it claimed to be more recent than the revocation, and must not have denied a
 /// user who was never revoked.
 pub(super) fn check(history: &History, report: &mut CheckReport) {
-    for delay in &history.view_delays {
-        let tenant = &delay.tenant;
-        let subject = &delay.subject;
-        let position = delay.position;
+    for propagation in &history.view_delays {
+        let tenant = &propagation.tenant;
+        let subject = &propagation.subject;
+        let position = propagation.position;
 
-        if delay.denied_after.is_none() {
+        if propagation.denied_after.is_none() {
             let detail = format!(
                 "a view of {tenant} never received the revocation of {subject} at {position}"
             );
-            report.add(Rule::Lost, detail, &[delay]);
+            report.add(Rule::Lost, detail, &[propagation]);
         }
 
-        if delay.wrongly_allowed > 0 {
+        if propagation.wrongly_allowed > 0 {
             let detail = format!(
                 "a view of {tenant} allowed {subject} {} times after the cutoff at {position}",
-                delay.wrongly_allowed
+                propagation.wrongly_allowed
             );
-            report.add(Rule::StaleView, detail, &[delay]);
+            report.add(Rule::StaleView, detail, &[propagation]);
         }
 
-        if delay.wrongly_denied {
+        if propagation.wrongly_denied {
             let detail = format!("a view of {tenant} denied a subject that nobody revoked");
-            report.add(Rule::FalseRevocation, detail, &[delay]);
+            report.add(Rule::FalseRevocation, detail, &[propagation]);
         }
     }
 }

@@ -65,10 +65,10 @@ fn find_violation(login: &LoginHistory) -> Option<(Rule, &'static str)> {
     None
 }
 
-/// Returns whether `read` may legitimately have found an active session after the logout call
-/// `end`. That is possible if a Redis `SET` took effect more than [`LATE_SET_REFUSAL_WINDOW`] after
-/// the logout, because such a `SET` counts as a new login.
-fn may_see_new_login(login: &LoginHistory, end: Call, read: &LoginUse) -> bool {
+/// Returns whether `read` may legitimately have found an active session after `logout`. That is
+/// possible if a Redis `SET` took effect more than [`LATE_SET_REFUSAL_WINDOW`] after the logout,
+/// because such a `SET` counts as a new login.
+fn may_see_new_login(login: &LoginHistory, logout: Call, read: &LoginUse) -> bool {
     let is_late = |save: &LoginUse| {
         // The latest time at which the save can have taken effect and been visible to the read.
         let latest_effect_at = match save.seen {
@@ -76,7 +76,7 @@ fn may_see_new_login(login: &LoginHistory, end: Call, read: &LoginUse) -> bool {
             _ => save.call.returned.min(read.call.returned),
         };
         save.call.invoked < read.call.returned
-            && latest_effect_at.since(end.invoked) > LATE_SET_REFUSAL_WINDOW
+            && latest_effect_at.since(logout.invoked) > LATE_SET_REFUSAL_WINDOW
     };
 
     login.kind == LoginKind::RedisSession

@@ -9,7 +9,7 @@ use super::{Call, FamilyKey, Roots};
 pub struct CodeHistory {
     /// The code's tenant.
     pub tenant: TenantId,
-    /// The roots of the family that is created from the code.
+    /// The user, client and device of the token family that is created from the code.
     pub roots: Roots,
     /// Attempts to redeem the code, in the order of their responses.
     pub redemptions: Vec<Redemption>,

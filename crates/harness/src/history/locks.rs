@@ -10,10 +10,12 @@ use super::Call;
 pub struct Hold {
     /// The lock that was held.
     pub lock: LockName,
-    /// The fence that the cluster returned when it granted the lock.
+    /// The fencing token that the cluster returned when it granted the lock.
     pub fence: Fence,
     /// The period in which the caller is known to have held the lock, or `None` if the caller lost
     /// its lease before it began its work.
+    ///
+    /// [`Call`] serves only as a time interval here.
     pub held: Option<Call>,
 }
 
@@ -37,6 +39,6 @@ pub struct GuardedWrite {
 pub struct GuardedVersion {
     /// The record's version.
     pub version: u64,
-    /// Position of the write.
+    /// The log position of the write.
     pub position: Position,
 }

@@ -16,7 +16,7 @@ pub struct ViewDelay {
     pub tenant: TenantId,
     /// The revoked user.
     pub subject: SubjectId,
-    /// Position of the revocation.
+    /// The log position of the revocation.
     pub position: Position,
     /// When the revocation was acknowledged.
     pub acknowledged: Tick,

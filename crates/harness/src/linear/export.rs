@@ -13,8 +13,8 @@ use serde_json::json;
 
 use super::{History, Linearizability, Operation};
 
-/// Writes a history and its verdict to a new file in the directory `JETON_LINEAR_HISTORIES`. Does
-/// nothing if that variable is not set.
+/// Writes a history and its verdict to a new file in the directory that the environment variable
+/// `JETON_LINEAR_HISTORIES` names. Does nothing if the variable is not set.
 #[allow(clippy::disallowed_methods)] // the file belongs to the test alone
 pub(super) fn write<O: Operation>(History(calls): &History<O>, verdict: &Linearizability<O>) {
     static NEXT_FILE_NUMBER: AtomicU64 = AtomicU64::new(0);

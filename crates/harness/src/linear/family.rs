@@ -1,9 +1,10 @@
-//! The linearizability model of a family: each token has one successor, and a revoked family issues
-//! no more tokens.
+//! The linearizability model of a family, the chain of refresh tokens of one login. Each token has
+//! one successor, and a revoked family issues no more tokens.
 //!
-//! The model follows the manual's table "Rotate", and assumes a grace that is longer than the test.
-//! The response to a retry reflects the state at the time of the retry. So a call that returns
-//! "superseded" or "revoked" may still have rotated the token in an earlier attempt.
+//! The model follows the manual's table "Rotate". It assumes that the grace period, in which a used
+//! token may be presented again, outlasts the test. The response to a retry reflects the state at
+//! the time of the retry. So a call that returns "superseded" or "revoked" may still have rotated
+//! the token in an earlier attempt.
 
 use std::fmt;
 
@@ -20,7 +21,7 @@ pub enum Family {
     Rotate {
         /// The generation of the presented token.
         presented: u64,
-        /// The response.
+        /// The response, or `None` if the outcome is unknown.
         answer: Option<RotateOutcome>,
     },
     /// Checks whether a token is the newest token of an active family.
@@ -67,7 +68,7 @@ impl Operation for Family {
     fn apply(&self, family: &FamilyState) -> Vec<FamilyState> {
         let unchanged_if =
             |possible: bool| if possible { vec![family.clone()] } else { Vec::new() };
-        let with_head = |newest, digest| {
+        let with_newest_token = |newest, digest| {
             vec![FamilyState { newest_generation: newest, digest, revoked: false }]
         };
 
@@ -84,9 +85,9 @@ impl Operation for Family {
                     // The caller received no successor. Model the case in which the call's first
                     // attempt rotated the token, and the response to that attempt was lost.
                     None | Some(RotateOutcome::Superseded { .. } | RotateOutcome::Revoked) => {
-                        with_head(presented + 1, None)
+                        with_newest_token(presented + 1, None)
                     }
-                    Some(RotateOutcome::Rotated(digest)) => with_head(presented + 1, Some(digest)),
+                    Some(RotateOutcome::Rotated(digest)) => with_newest_token(presented + 1, Some(digest)),
                     Some(_) => Vec::new(),
                 }
             }
@@ -98,7 +99,7 @@ impl Operation for Family {
                     Some(RotateOutcome::Replayed(digest))
                         if family.digest.is_none_or(|known| known == digest) =>
                     {
-                        with_head(family.newest_generation, Some(digest))
+                        with_newest_token(family.newest_generation, Some(digest))
                     }
                     Some(_) => Vec::new(),
                 }

@@ -1,4 +1,5 @@
-//! The linearizability model of a lock: it has one holder at a time, and its fences only increase.
+//! The linearizability model of a lock: it has one holder at a time, and its fences (fencing
+//! tokens) only increase.
 //!
 //! The model assumes that no lease expires during the test, and that callers don't queue for a held
 //! lock.
@@ -17,7 +18,7 @@ pub enum Lock {
     Acquire {
         /// The holder.
         holder: u32,
-        /// The response.
+        /// The response, or `None` if the outcome is unknown.
         answer: Option<AcquireOutcome>,
     },
     /// Releases the lock, and returns whether the holder had it.
@@ -67,7 +68,7 @@ impl Operation for Lock {
                 (Some(AcquireOutcome::Granted(fence)), None) if fence > lock.fence => {
                     vec![LockState { held_by: Some((holder, Some(fence))), fence }]
                 }
-                (Some(AcquireOutcome::HeldBy(other)), Some((by, _))) => unchanged_if(by == other),
+                (Some(AcquireOutcome::HeldBy(reported_holder)), Some((actual_holder, _))) => unchanged_if(actual_holder == reported_holder),
                 (Some(_), _) => Vec::new(),
                 // The outcome of the `Acquire` is unknown, and the lock is free. If the call takes
                 // effect now, its caller holds the lock with a fence that is not yet known.
@@ -77,7 +78,7 @@ impl Operation for Lock {
                 (None, Some(_)) => vec![lock.clone()],
             },
             Self::Release { holder, held } => {
-                let is_holder = lock.held_by.is_some_and(|(by, _)| by == holder);
+                let is_holder = lock.held_by.is_some_and(|(actual_holder, _)| actual_holder == holder);
                 match held {
                     Some(held) if held != is_holder => Vec::new(),
                     _ if is_holder => released_state(),

@@ -65,11 +65,15 @@ pub enum RecordRefusal {
     Consumed,
 }
 
+/// The value that remains after a record is consumed.
+const EMPTY_VALUE: u32 = 0;
+
 /// State of a record.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Register {
     /// The record's version and value, if it exists.
     version_and_value: Option<(u64, u32)>,
+    /// Stays set after a deletion, so a consumed record can't be written again.
     consumed: bool,
 }
 
@@ -97,7 +101,7 @@ impl Operation for Record {
     fn apply(&self, record: &Register) -> Vec<Register> {
         // Determine whether the recorded response is possible in the record's current state, and
         // the record's state after the operation.
-        let (is_possible, after) = match self {
+        let (is_possible, next_state) = match self {
             Self::Put { when, value, answer } => {
                 let result = record.evaluate_put(*when);
                 let version_and_value = match result {
@@ -117,7 +121,7 @@ impl Operation for Record {
                 };
                 let record_after = match record.version_and_value {
                     Some((version, _)) if result.is_ok() => {
-                        Register { version_and_value: Some((version + 1, 0)), consumed: true }
+                        Register { version_and_value: Some((version + 1, EMPTY_VALUE)), consumed: true }
                     }
                     _ => record.clone(),
                 };
@@ -131,7 +135,7 @@ impl Operation for Record {
             Self::Get { found } => (*found == record.version_and_value, record.clone()),
         };
 
-        if is_possible { vec![after] } else { Vec::new() }
+        if is_possible { vec![next_state] } else { Vec::new() }
     }
 
     fn without_response(&self) -> Option<Self> {

@@ -20,7 +20,7 @@ pub enum Session {
     },
     /// Ends the session.
     End {
-        /// The session's state before the call.
+        /// The session's state before the call, or `None` if the outcome is unknown.
         #[serde(rename = "answer")]
         before: Option<SessionState>,
     },
@@ -48,20 +48,20 @@ impl Operation for Session {
     type Object = SessionState;
 
     fn apply(&self, state: &SessionState) -> Vec<SessionState> {
-        let is_new = *state == SessionState::Unknown;
-        let (is_possible, after) = match *self {
+        let never_existed = *state == SessionState::Unknown;
+        let (is_possible, next_state) = match *self {
             Self::Create { made } => (
-                made.is_none_or(|created| created == is_new),
-                if is_new { SessionState::Active } else { *state },
+                made.is_none_or(|created| created == never_existed),
+                if never_existed { SessionState::Active } else { *state },
             ),
             Self::End { before } => (
                 before.is_none_or(|observed| observed == *state),
-                if is_new { *state } else { SessionState::Ended },
+                if never_existed { *state } else { SessionState::Ended },
             ),
             Self::Look { found } => (found == *state, *state),
         };
 
-        if is_possible { vec![after] } else { Vec::new() }
+        if is_possible { vec![next_state] } else { Vec::new() }
     }
 
     fn without_response(&self) -> Option<Self> {

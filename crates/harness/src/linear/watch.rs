@@ -29,6 +29,7 @@ pub enum Watch {
 }
 
 impl Operation for Watch {
+    /// The revoked users, in the order of their revocation.
     type Object = Vec<u32>;
 
     fn apply(&self, revoked: &Vec<u32>) -> Vec<Vec<u32>> {
@@ -38,7 +39,7 @@ impl Operation for Watch {
                 revoked_subjects.push(*subject);
                 vec![revoked_subjects]
             }
-            Self::Receive { place, subject } if revoked.get(*place) == subject.as_ref() => {
+            Self::Receive { place: index, subject } if revoked.get(*index) == subject.as_ref() => {
                 vec![revoked.clone()]
             }
             Self::Receive { .. } => Vec::new(),

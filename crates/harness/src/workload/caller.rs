@@ -29,13 +29,16 @@ const LOGOUTS_PER_MILLE: u32 = 2;
 /// The longest time that a caller waits before it abandons a call to simulate a lost response.
 const LOST_REPLY_TIMEOUT_MS_MAX: u64 = 12;
 
-/// The longest time from the start of one successful rotation to the end of the next that rules out
-/// an outage. After a longer time, the cluster may have detected an outage, and restarted the grace
-/// of spent tokens.
+/// If two successful rotations fit within this time, there was no outage between them. In a longer
+/// gap, the cluster may have detected an outage and restarted the grace period of used tokens.
 const OUTAGE_THRESHOLD: Duration = Duration::from_secs(2);
 /// The longest time that the grace of a spent token can last, even if an outage has restarted the
 /// grace. Only time in which the cluster is available counts.
 const RESTARTED_GRACE_MAX: Duration = SHORT_GRACE.saturating_mul(4);
+
+// Offsets for `Caller::client`.
+const USUAL_CLIENT: usize = 0;
+const ALTERNATE_CLIENT: usize = 1;
 
 pub(crate) struct Caller {
     workload: Arc<Workload>,
@@ -126,19 +129,19 @@ impl Caller {
     }
 
     fn choose_scenario(&mut self, family: &OwnedFamily) -> Scenario {
-        let per_mille: u32 = self.rng.random_range(0..1_000);
+        let roll: u32 = self.rng.random_range(0..1_000);
         let has_thieves = TENANTS[family.tenant].has_thieves;
         let can_be_stolen = has_thieves && !family.spent_tokens.is_empty();
 
         // Each scenario has a range of the random number. The ranges of stampedes and thefts
         // overlap, because a tenant has only one of these two scenarios.
-        if per_mille < LOST_REPLIES_PER_MILLE {
+        if roll < LOST_REPLIES_PER_MILLE {
             Scenario::LostReply
-        } else if !has_thieves && per_mille < LOST_REPLIES_PER_MILLE + STAMPEDES_PER_MILLE {
+        } else if !has_thieves && roll < LOST_REPLIES_PER_MILLE + STAMPEDES_PER_MILLE {
             Scenario::Stampede
-        } else if can_be_stolen && per_mille < LOST_REPLIES_PER_MILLE + THEFTS_PER_MILLE {
+        } else if can_be_stolen && roll < LOST_REPLIES_PER_MILLE + THEFTS_PER_MILLE {
             Scenario::Theft
-        } else if per_mille >= 1_000 - LOGOUTS_PER_MILLE {
+        } else if roll >= 1_000 - LOGOUTS_PER_MILLE {
             Scenario::Logout
         } else {
             Scenario::Rotation
@@ -171,7 +174,7 @@ impl Caller {
             FamilyStatus::Ended if self.workload.is_stopped() => {}
             FamilyStatus::Ended => {
                 let new =
-                    self.workload.create_family(self.client(0), family.tenant, family.roots).await;
+                    self.workload.create_family(self.client(USUAL_CLIENT), family.tenant, family.roots).await;
                 if let Ok(family) = new {
                     self.families.push(family);
                 }
@@ -181,7 +184,7 @@ impl Caller {
 
     async fn rotate(&mut self, family: &mut OwnedFamily) -> FamilyStatus {
         let invoked = Instant::now();
-        let (seen, token) = self.present_newest_token(family).await;
+        let (outcome, token) = self.present_newest_token(family).await;
         // A successful rotation extends the period `outage_free`. If the previous success is more
         // than `OUTAGE_THRESHOLD` ago, there may have been an outage, so start a new period.
         if token.is_some() {
@@ -191,7 +194,7 @@ impl Caller {
             self.outage_free.end = invoked;
         }
 
-        apply_response(family, seen, token)
+        apply_response(family, outcome, token)
     }
 
     /// Simulates a lost response: abandons a rotation after a very short timeout, and retries it
@@ -207,14 +210,14 @@ impl Caller {
 
         let invoked_at = recorder.invoke();
         let owner = history::Caller::Owner;
-        if let Ok((seen, _)) = timeout(reply_timeout, rotate(self.client(0))).await {
+        if let Ok((outcome, _)) = timeout(reply_timeout, rotate(self.client(USUAL_CLIENT))).await {
             // The response did arrive, so the retry must return the same result.
-            recorder.record_rotation(invoked_at, &family.key, token.generation(), owner, seen);
+            recorder.record_rotation(invoked_at, &family.key, token.generation(), owner, outcome);
         }
 
-        let (seen, successor) = rotate(self.client(1)).await;
-        recorder.record_rotation(invoked_at, &family.key, token.generation(), owner, seen.clone());
-        apply_response(family, seen, successor)
+        let (outcome, successor) = rotate(self.client(ALTERNATE_CLIENT)).await;
+        recorder.record_rotation(invoked_at, &family.key, token.generation(), owner, outcome.clone());
+        apply_response(family, outcome, successor)
     }
 
     /// Presents one token many times at once, through all nodes.
@@ -239,8 +242,8 @@ impl Caller {
         let responses = join_all(callers).await;
 
         let mut has_ended = false;
-        for (seen, token) in responses {
-            has_ended |= matches!(apply_response(family, seen, token), FamilyStatus::Ended);
+        for (outcome, token) in responses {
+            has_ended |= matches!(apply_response(family, outcome, token), FamilyStatus::Ended);
         }
         if has_ended { FamilyStatus::Ended } else { FamilyStatus::Active }
     }
@@ -252,6 +255,8 @@ impl Caller {
         // unless the cluster has since been available long enough for the grace to expire.
         let latest_grace_start = self.outage_free.start.max(unused_since);
         let may_have_grace = self.outage_free.end < latest_grace_start + RESTARTED_GRACE_MAX;
+        // `spent_tokens` is ordered oldest first, and `choose_scenario` ensures that it isn't
+        // empty.
         let stealable_count = family.spent_tokens.len() - usize::from(may_have_grace);
         if stealable_count == 0 {
             self.families.push(family);
@@ -267,7 +272,7 @@ impl Caller {
         let workload = &self.workload;
         let theft = rotate_and_record(
             workload,
-            self.client(1),
+            self.client(ALTERNATE_CLIENT),
             &family,
             &stolen_token,
             thief_request_id,
@@ -276,7 +281,7 @@ impl Caller {
         let (theft, rotation) = if owner_rotates {
             let rotation = rotate_and_record(
                 workload,
-                self.client(0),
+                self.client(USUAL_CLIENT),
                 &family,
                 &family.token,
                 owner_request_id,
@@ -288,7 +293,7 @@ impl Caller {
             (theft.await, None)
         };
 
-        let owner_status = rotation.map(|(seen, token)| apply_response(&mut family, seen, token));
+        let owner_status = rotation.map(|(outcome, token)| apply_response(&mut family, outcome, token));
         let (theft_response, _) = theft;
         let status = match theft_response {
             // The thief's call has an unknown outcome, so it may have revoked the family. The
@@ -314,7 +319,7 @@ impl Caller {
         let invoked_at = self.workload.recorder.invoke();
         let token = by_token.then_some(&family.token);
         let position =
-            calls::revoke_family(self.client(0), &family.key, token, &family.roots).await;
+            calls::revoke_family(self.client(USUAL_CLIENT), &family.key, token, &family.roots).await;
         self.workload.recorder.record_revocation(invoked_at, target, position);
         if position.is_some() { FamilyStatus::Ended } else { FamilyStatus::Active }
     }
@@ -327,7 +332,7 @@ impl Caller {
         let request_id = RequestId(self.rng.random());
         rotate_and_record(
             &self.workload,
-            self.client(0),
+            self.client(USUAL_CLIENT),
             family,
             &family.token,
             request_id,
@@ -355,25 +360,25 @@ async fn rotate_and_record(
 ) -> (ObservedRotation, Option<RefreshToken>) {
     let invoked_at = workload.recorder.invoke();
     let tenant = &workload.tenants[family.tenant];
-    let (seen, successor) = calls::rotate(client, tenant, token, &family.roots, request_id).await;
+    let (outcome, successor) = calls::rotate(client, tenant, token, &family.roots, request_id).await;
     workload.recorder.record_rotation(
         invoked_at,
         &family.key,
         token.generation(),
         caller,
-        seen.clone(),
+        outcome.clone(),
     );
-    (seen, successor)
+    (outcome, successor)
 }
 
 /// Stores the successor, if the response contained one. Returns whether the owner can keep using
 /// the family.
 fn apply_response(
     family: &mut OwnedFamily,
-    seen: ObservedRotation,
+    outcome: ObservedRotation,
     token: Option<RefreshToken>,
 ) -> FamilyStatus {
-    match seen {
+    match outcome {
         ObservedRotation::Reused { .. }
         | ObservedRotation::Revoked { .. }
         | ObservedRotation::Refused(_) => {

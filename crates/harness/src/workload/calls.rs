@@ -17,8 +17,8 @@ use jeton_core::token::NativeToken;
 use super::plan::{CALL_TIMEOUT, TenantPlan};
 use crate::history::{FamilyKey, ObservedRotation, RedemptionOutcome, Roots, Successor};
 
-/// Timeout for a rotation, including retries. The timeout may exceed the grace: each retry carries
-/// the time of the first attempt, so the cluster doesn't treat a late retry as reuse.
+/// Timeout for a rotation, including retries. It may exceed the token's grace period: each retry
+/// carries the time of the first attempt, so the cluster doesn't treat a late retry as reuse.
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Creates a tenant without a limit on rotations, unless it exists already.
@@ -30,7 +30,7 @@ pub(crate) async fn create_tenant(client: &Client, plan: &TenantPlan) -> Result<
     }
 }
 
-/// Creates a family. Returns its first token and the position of its creation.
+/// Creates a family. Returns its first token and the log position of its creation.
 pub(crate) async fn create_family(
     client: &Client,
     tenant: &TenantId,
@@ -69,8 +69,9 @@ pub(crate) async fn put_code(
     put_result.ok().map(|put| put.position)
 }
 
-/// Creates a family from a code, as the client `as_client`. With `revoke_on_replay`, a code that
-/// was already redeemed revokes the family created from it.
+/// Redeems an authorization code as the OAuth client `as_client`. Returns the outcome, and the log
+/// position of the new family (0 unless the call succeeded). With `revoke_on_replay`, presenting an
+/// already redeemed code revokes the family created from it.
 pub(crate) async fn redeem_code(
     client: &Client,
     tenant: &TenantId,
@@ -156,6 +157,7 @@ fn classify_rotation(rotation: Rotation) -> (ObservedRotation, Option<RefreshTok
     }
 }
 
+/// Converts an issued token for the history, which stores its digest instead of its secret.
 fn observe_successor(
     to_observation: fn(Successor) -> ObservedRotation,
     issued: Issued,

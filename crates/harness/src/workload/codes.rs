@@ -37,12 +37,12 @@ pub(crate) async fn run(workload: Arc<Workload>) {
 
 async fn exercise_code(
     workload: &Workload,
-    tenant: usize,
+    tenant_index: usize,
     roots: Roots,
     code: &str,
     is_stolen: bool,
 ) {
-    let tenant_id = &workload.tenants[tenant];
+    let tenant_id = &workload.tenants[tenant_index];
     if calls::put_code(&workload.clients[0], tenant_id, code, &roots).await.is_none() {
         return;
     }
@@ -50,18 +50,18 @@ async fn exercise_code(
     // An unrelated OAuth client tries to redeem the code twice: first alone, and then concurrently
     // with the instances of the legitimate client.
     let mut redemptions =
-        vec![redeem(workload, 0, tenant, &roots, code, Redeemer::OtherClient).await];
-    let attempts = (0..=CLIENT_INSTANCES).map(|nth| {
+        vec![redeem(workload, 0, tenant_index, &roots, code, Redeemer::OtherClient).await];
+    let attempts = (0..=CLIENT_INSTANCES).map(|attempt| {
         let redeemer =
-            if nth == CLIENT_INSTANCES / 2 { Redeemer::OtherClient } else { Redeemer::Client };
-        redeem(workload, nth, tenant, &roots, code, redeemer)
+            if attempt == CLIENT_INSTANCES / 2 { Redeemer::OtherClient } else { Redeemer::Client };
+        redeem(workload, attempt, tenant_index, &roots, code, redeemer)
     });
     redemptions.extend(join_all(attempts).await);
 
     let is_redeemed =
         redemptions.iter().any(|redemption| matches!(redemption.seen, RedemptionOutcome::First(_)));
     if is_redeemed && is_stolen {
-        redemptions.push(redeem(workload, 1, tenant, &roots, code, Redeemer::Thief).await);
+        redemptions.push(redeem(workload, 1, tenant_index, &roots, code, Redeemer::Thief).await);
     }
 
     workload.recorder.record_code(CodeHistory { tenant: tenant_id.clone(), roots, redemptions });
@@ -69,13 +69,13 @@ async fn exercise_code(
 
 async fn redeem(
     workload: &Workload,
-    attempt_index: usize,
-    tenant: usize,
+    node_index: usize,
+    tenant_index: usize,
     roots: &Roots,
     code: &str,
     redeemer: Redeemer,
 ) -> Redemption {
-    let client = &workload.pinned_clients[attempt_index % workload.pinned_clients.len()];
+    let client = &workload.pinned_clients[node_index % workload.pinned_clients.len()];
     let as_client = match redeemer {
         Redeemer::OtherClient => OTHER_CLIENT,
         Redeemer::Client | Redeemer::Thief => roots.client.as_str(),
@@ -84,14 +84,14 @@ async fn redeem(
 
     let recorder = &workload.recorder;
     let invoked_at = recorder.invoke();
-    let tenant_id = &workload.tenants[tenant];
-    let (seen, position) =
+    let tenant_id = &workload.tenants[tenant_index];
+    let (outcome, position) =
         calls::redeem_code(client, tenant_id, code, roots, as_client, revoke_on_replay).await;
 
     if redeemer == Redeemer::Client
-        && let RedemptionOutcome::First(key) = &seen
+        && let RedemptionOutcome::First(key) = &outcome
     {
         recorder.record_creation(invoked_at, key.clone(), roots.clone(), position);
     }
-    recorder.finish_redemption(invoked_at, redeemer, seen)
+    recorder.finish_redemption(invoked_at, redeemer, outcome)
 }

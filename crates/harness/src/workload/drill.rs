@@ -61,7 +61,7 @@ pub struct Drill {
     pub leader_kills: u32,
     /// Longest time without a successful write after a kill.
     pub unavailable: Duration,
-    /// Whether all nodes reported the same state digest at a common position.
+    /// Whether all nodes reported the same state digest at a common log position.
     pub digests_equal: bool,
     /// The result of checking the drill's history of calls: the violations of Jeton's guarantees,
     /// if any.
@@ -171,11 +171,11 @@ async fn kill_and_restart(
         Kill::All => (0..cluster.len()).collect(),
     };
     let names: Vec<&str> = nodes_to_kill.iter().map(|node| cluster.name(*node)).collect();
-    let node = names.join(", ");
+    let node_names = names.join(", ");
 
     recorder.start_gap_measurement();
     cluster.kill_together(&nodes_to_kill).await?;
-    notify(DrillProgress::Killed { node: node.clone() });
+    notify(DrillProgress::Killed { node: node_names.clone() });
 
     tokio::time::sleep(plan.downtime).await;
     for victim in &nodes_to_kill {
@@ -184,6 +184,6 @@ async fn kill_and_restart(
     for victim in nodes_to_kill {
         cluster.wait_node_ready(victim, Instant::now() + RECOVERY_TIMEOUT).await?;
     }
-    notify(DrillProgress::Recovered { node, unavailable: recorder.stop_gap_measurement() });
+    notify(DrillProgress::Recovered { node: node_names, unavailable: recorder.stop_gap_measurement() });
     Ok(())
 }

@@ -1,4 +1,6 @@
-//! Keys of rows about records.
+//! Builds and parses the row keys of records and their indexes. In the layouts below, `kind` is the
+//! record kind, `key` is the digest of the record's key, and sizes are in bytes. A `guesser` is a
+//! caller whose failed lookups are counted.
 //!
 //! ```text
 //!  RECORD        │ tenant │ kind │ key (16)
@@ -14,13 +16,17 @@ use crate::ids::{KeyDigest, RecordKind, TenantId, UnixMs};
 
 use super::{kind as row, parse_name, push_text, split_tenant, start, take_text};
 
+// The tags that distinguish the two indexes stored under `RECORD_INDEX`.
 const BY_INDEX_KEY: u8 = 0;
 const BY_EXPIRY: u8 = 1;
 
-/// Returns the row key prefix for the row kind `row` and the record kind `kind`. The vector has
+/// The bytes reserved after a prefix: enough for a tag and two digests.
+const SUFFIX_CAPACITY: usize = 40;
+
+/// Returns the row key prefix for the row kind and the record kind. The vector has
 /// spare capacity for the digests that callers append.
-fn kind_prefix(row: u8, tenant: &TenantId, kind: &RecordKind) -> Vec<u8> {
-    let mut key = start(row, tenant, 2 + kind.as_str().len() + 40);
+fn kind_prefix(row_kind: u8, tenant: &TenantId, kind: &RecordKind) -> Vec<u8> {
+    let mut key = start(row_kind, tenant, size_of::<u16>() + kind.as_str().len() + SUFFIX_CAPACITY);
     push_text(&mut key, kind.as_str().as_bytes());
     key
 }
@@ -46,22 +52,22 @@ pub(crate) fn index_entry(
     append_digest(index_prefix(tenant, kind, index), key)
 }
 
-/// Returns the lowest index key of the records that expire at `at` or later. This index only lists
-/// records that are kept after their expiry until `CollectExpired` deletes them.
-pub(crate) fn collectable_from(tenant: &TenantId, kind: &RecordKind, at: UnixMs) -> Vec<u8> {
+/// Returns the row key at which to start a scan for records that expire at `expires_at` or later.
+/// The index by expiry only lists records that are kept until `CollectExpired` deletes them.
+pub(crate) fn collectable_from(tenant: &TenantId, kind: &RecordKind, expires_at: UnixMs) -> Vec<u8> {
     let mut key = kind_prefix(row::RECORD_INDEX, tenant, kind);
     key.push(BY_EXPIRY);
-    key.extend_from_slice(&at.0.to_be_bytes());
+    key.extend_from_slice(&expires_at.0.to_be_bytes());
     key
 }
 
 pub(crate) fn collectable_entry(
     tenant: &TenantId,
     kind: &RecordKind,
-    at: UnixMs,
+    expires_at: UnixMs,
     key: &KeyDigest,
 ) -> Vec<u8> {
-    append_digest(collectable_from(tenant, kind, at), key)
+    append_digest(collectable_from(tenant, kind, expires_at), key)
 }
 
 /// Parses a record's key from its index entry. Both the entries by index key and the entries by

@@ -38,6 +38,7 @@ pub(crate) fn hash_prefix(tenant: &TenantId, db: u8, hash: u64) -> Option<Vec<u8
     is_in_range.then(|| [&database(tenant, db), hash].concat())
 }
 
+/// Returns the key of the row that stores the Redis key `name`.
 pub(crate) fn key(tenant: &TenantId, db: u8, name: &[u8]) -> Vec<u8> {
     let digest = (name.len() > limits::KEY_SHORT_NAME_BYTES).then(|| Sha256::digest(name));
     let name = digest.as_ref().map_or(name, |digest| &digest[..]);
@@ -57,6 +58,7 @@ pub(crate) struct RedisKey<'a> {
     pub(crate) tenant: TenantId,
     pub(crate) db: u8,
     pub(crate) hash: u64,
+    /// The Redis key as the client sent it, or its SHA-256 digest if it is long.
     pub(crate) name: &'a [u8],
 }
 
@@ -93,19 +95,21 @@ pub(crate) fn parse_flush(key: &[u8]) -> Option<(TenantId, u8)> {
     Some((tenant, *db))
 }
 
-pub(crate) fn page(tenant: &TenantId, (created, index): (Position, u64), number: u64) -> Vec<u8> {
-    super::redis_page(tenant, created, index, number)
+/// Returns the row key of one page of a large collection. The pair is the collection's id: the log
+/// position of the command that created it, and an ordinal within that command.
+pub(crate) fn page(tenant: &TenantId, (created, ordinal): (Position, u64), page_number: u64) -> Vec<u8> {
+    super::redis_page(tenant, created, ordinal, page_number)
 }
 
 /// Returns the key of the row that schedules a collection's pages for removal.
-pub(crate) fn dropped(tenant: &TenantId, (created, index): (Position, u64)) -> Vec<u8> {
-    super::redis_dropped(tenant, created, index)
+pub(crate) fn dropped(tenant: &TenantId, (created, ordinal): (Position, u64)) -> Vec<u8> {
+    super::redis_dropped(tenant, created, ordinal)
 }
 
 /// Parses the tenant and the collection id from a key that [`dropped`] built.
 pub(crate) fn parse_dropped(key: &[u8]) -> Option<(TenantId, (Position, u64))> {
     let (tenant, rest) = split_tenant(key)?;
     // The rest must consist of exactly two 8-byte numbers.
-    let ([created, index], []) = rest.as_chunks() else { return None };
-    Some((tenant, (Position(u64::from_be_bytes(*created)), u64::from_be_bytes(*index))))
+    let ([created, ordinal], []) = rest.as_chunks() else { return None };
+    Some((tenant, (Position(u64::from_be_bytes(*created)), u64::from_be_bytes(*ordinal))))
 }

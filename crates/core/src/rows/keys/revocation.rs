@@ -1,4 +1,5 @@
-//! Keys of predicates: while they are active, and after their sweep has finished.
+//! Row keys of predicates, which revoke all logins that match some criteria. A predicate is
+//! *active* until a background sweep has marked each of those logins as revoked.
 
 use crate::ids::{Position, TenantId};
 
@@ -13,7 +14,7 @@ pub(crate) fn range_after_tenant(kind: u8, tenant: Option<&TenantId>) -> (Vec<u8
     (end_of_tenant, end_of_kind)
 }
 
-/// Returns the tenant and the position in the key of an active predicate.
+/// Parses an active predicate's row key into its tenant and the log position of its creation.
 pub(crate) fn parse_active(key: &[u8]) -> Option<(TenantId, Position)> {
     let (tenant, position) = split_tenant(key)?;
     Some((tenant, Position(take_number(position)?)))

@@ -5,8 +5,9 @@
 //!  SUBJECT_BACKFILL │ no tenant
 //! ```
 //!
-//! If the target row is an entry of the expiry index, its key contains a subject. That subject is
-//! replaced by an empty string here, so that the subject index stores no further copy of it.
+//! A *name* is a subject, session id or family id, and the *target* is the row that is listed under
+//! it. A target in the expiry index has the subject in its own key. The subject index stores that
+//! key with an empty subject, to avoid another copy of personal data.
 
 use sha2::{Digest as _, Sha256};
 
@@ -22,6 +23,9 @@ const NAME_DIGEST_BYTES: usize = 16;
 const SUBJECT_TAG: u8 = 1;
 const SESSION_TAG: u8 = 2;
 const FAMILY_TAG: u8 = 3;
+
+/// The bit of a cutoff's mask that is set if the cutoff's key contains a subject.
+const CUTOFF_SUBJECT_BIT: u8 = 1;
 
 /// The digest of a subject, session id or family id, under which the subject index lists rows. The
 /// hash is cryptographic, because callers choose these names and must not be able to cause
@@ -65,6 +69,7 @@ pub(crate) fn entries(tenant: &TenantId, name: NameDigest, kind: u8) -> Vec<u8> 
 
 /// Returns the key of the subject index's entry that lists the row `target` under `name`.
 pub(crate) fn entry(name: NameDigest, target: &[u8]) -> Vec<u8> {
+    // An expiry entry has no tenant of its own, so use that of the row that it refers to.
     let row = if target[0] == kind::EXPIRY { expiry_target(target) } else { Some(target) };
     let tenant = row.and_then(parse_tenant).expect("every indexed row belongs to a tenant");
     build_key(&tenant, name, &with_subject(target, ""))
@@ -80,6 +85,7 @@ pub(crate) fn target(entry: &[u8], subject: &SubjectId) -> Option<Vec<u8>> {
 
 /// Returns the key of the only row of kind [`kind::SUBJECT_BACKFILL`].
 pub(crate) fn backfill() -> [u8; 3] {
+    // The two zero bytes are the length prefix of an empty tenant id.
     [kind::SUBJECT_BACKFILL, 0, 0]
 }
 
@@ -107,17 +113,17 @@ fn split_at_subject(key: &[u8]) -> Option<(&[u8], &str, &[u8])> {
     }
 
     let target = expiry_target(key)?;
-    // Skip the target key's kind and tenant. Except in a reauthentication's key, a tag or mask byte
-    // precedes the names.
+    // Skip the target key's kind and tenant. In a reauthentication's key, the subject follows
+    // directly. The other keys have a tag or mask byte before it.
     let (_, rest) = take_text(&target[1..])?;
-    let (tag, names) = rest.split_first()?;
+    let (tag, after_tag) = rest.split_first()?;
 
     let bytes_from_subject = match (target[0], *tag) {
-        // If a cutoff names a subject, its mask has the lowest bit set and the subject comes first.
-        (kind::CUTOFF, mask) if mask & 1 != 0 => names,
+        // A cutoff's subject precedes its other ids.
+        (kind::CUTOFF, mask) if mask & CUTOFF_SUBJECT_BIT != 0 => after_tag,
         (kind::REAUTHENTICATION, _) => rest,
-        (kind::FAMILY_INDEX, index::ROSTER | index::ROSTER_CLIENT) => names,
-        (kind::SESSION_INDEX, tag) if tag == SessionIndex::BySubject as u8 => names,
+        (kind::FAMILY_INDEX, index::ROSTER | index::ROSTER_CLIENT) => after_tag,
+        (kind::SESSION_INDEX, tag) if tag == SessionIndex::BySubject as u8 => after_tag,
         _ => return None,
     };
 

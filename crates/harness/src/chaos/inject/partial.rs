@@ -35,7 +35,7 @@ enum Impairment {
     PacketLoss,
 }
 
-/// What is needed to prove and to end an [`Impairment`].
+/// An [`Impairment`] in progress, with the state needed to undo it and to verify its effect.
 enum ActiveImpairment {
     HungDisk(HungDisk),
     DiskError(usize),
@@ -58,7 +58,7 @@ impl Injector<'_> {
         let impairments = self.choose_impairments(fault, leader);
         let topology = topology(&impairments, cluster.len());
 
-        // Calls that are bound to an impaired node would only time out.
+        // Keep the workloads away from impaired nodes, where their calls would only time out.
         let mut nodes = topology.broken_nodes.clone();
         nodes.extend(topology.cut_links.iter().flatten());
         self.avoided_nodes.send_replace(nodes.clone());
@@ -71,7 +71,7 @@ impl Injector<'_> {
         for impairment in impairments {
             active_impairments.push(self.begin_impairment(impairment, cluster).await?);
         }
-        let verdict =
+        let availability_summary =
             self.check_availability(&probe, &topology, self.fault_duration(fault), cluster).await;
 
         // Repair the cluster even after a violation, so that the workloads can finish.
@@ -80,15 +80,16 @@ impl Injector<'_> {
             effects.push(self.end_impairment(impairment, cluster).await?);
         }
         let effects = effects.join(", ");
-        let verdict = verdict.with_context(|| effects.clone())?;
+        let availability_summary = availability_summary.with_context(|| effects.clone())?;
 
         self.recorder.start_gap_measurement();
         self.wait_all_ready(cluster).await?;
         self.avoided_nodes.send_replace(BTreeSet::new());
+        // A fault that singles out no node, such as packet loss, is reported for all nodes.
         if nodes.is_empty() {
             nodes.extend(0..cluster.len());
         }
-        Ok(InjectedFault::new(nodes.into_iter().collect(), format!("{effects}; {verdict}")))
+        Ok(InjectedFault::new(nodes.into_iter().collect(), format!("{effects}; {availability_summary}")))
     }
 
     /// Checks the invariants for `duration`. Returns a description of what the cluster did.
@@ -108,6 +109,7 @@ impl Injector<'_> {
             if self.expects_no_alarm() {
                 observation.expect_no_alarm()?;
             } else if let Some(&node) = observation.nodes_to_stop().choose(&mut self.rng) {
+                // Writes must survive the loss of this node in addition to the fault.
                 kill(cluster, &[node]).await?;
                 let write_result = probe.expect_write().await;
                 cluster.restart(node)?;
@@ -134,12 +136,12 @@ impl Injector<'_> {
     }
 
     fn fault_duration(&self, fault: Fault) -> Duration {
-        let share = |percent: u32| FAULT_DURATION_MAX.min(self.plan.duration * percent / 100);
+        let percent_of_run = |percent: u32| FAULT_DURATION_MAX.min(self.plan.duration * percent / 100);
         match fault {
             _ if self.expects_no_alarm() => self.plan.duration,
-            Fault::Double => share(DOUBLE_FAULT_PERCENT),
-            Fault::CutLink => share(SINGLE_FAULT_PERCENT).max(PLACEMENT_TIME),
-            _ => share(SINGLE_FAULT_PERCENT),
+            Fault::Double => percent_of_run(DOUBLE_FAULT_PERCENT),
+            Fault::CutLink => percent_of_run(SINGLE_FAULT_PERCENT).max(PLACEMENT_TIME),
+            _ => percent_of_run(SINGLE_FAULT_PERCENT),
         }
     }
 
@@ -189,6 +191,7 @@ impl Injector<'_> {
         Ok(match impairment {
             Impairment::HungDisk(node) => ActiveImpairment::HungDisk(disks[node].hang().await?),
             Impairment::DiskError(node) => {
+                // A file system that was shut down returns `EIO`. Keep the node running on it.
                 freeze(cluster, &[node]).await?;
                 disks[node].cut_power()?;
                 cluster.process(node).thaw()?;
