@@ -14,7 +14,7 @@ use crate::reply::{EventKind, RevocationCause};
 /// An entry of the revocation feed: all changes that one command caused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedEntry {
-    /// The command's position. Entries are sorted by position, without duplicates.
+    /// The command's log position. Entries are sorted by position, without duplicates.
     pub position: Position,
     /// When the command that caused this feed entry was applied.
     pub at: UnixMs,
@@ -66,14 +66,14 @@ pub enum Change {
         /// The client that the token was issued to.
         client: ClientId,
     },
-    /// A root was suspended.
+    /// A subject, client, family or tenant was suspended.
     Suspended {
-        /// The suspended root.
+        /// The target of the suspension.
         what: Suspendable,
     },
-    /// A root is no longer suspended.
+    /// A subject, client, family or tenant is no longer suspended.
     Resumed {
-        /// The resumed root.
+        /// The target of the lifted suspension.
         what: Suspendable,
     },
     /// An event other than a revocation, such as a password change. The event is sent only to
@@ -173,6 +173,8 @@ impl Change {
     #[inline]
     #[must_use]
     pub fn is_in(family: Option<FamilyId>, kind: &EventKind) -> bool {
+        // `EndsReported` converts to no `Change`: it announces a list of revoked logins that a
+        // sweep has added to the feed itself.
         matches!(kind, EventKind::EndsReported) || Self::from_event(family, kind).is_some()
     }
 }

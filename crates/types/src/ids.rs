@@ -99,17 +99,17 @@ macro_rules! text_ids {
         }
 
         impl Serialize for $name {
-            fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-                to.serialize_str(&self.0)
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.serialize_str(&self.0)
             }
         }
 
         impl<'de> Deserialize<'de> for $name {
             /// Checks the text as [`Self::new`] does, so that input can't contain an invalid
             /// identifier.
-            fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-                struct Text;
-                impl de::Visitor<'_> for Text {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                struct IdVisitor;
+                impl de::Visitor<'_> for IdVisitor {
                     type Value = $name;
                     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                         f.write_str(concat!("a ", $what))
@@ -118,7 +118,7 @@ macro_rules! text_ids {
                         $name::new(text).map_err(E::custom)
                     }
                 }
-                from.deserialize_str(Text)
+                deserializer.deserialize_str(IdVisitor)
             }
         }
 
@@ -141,7 +141,7 @@ fn check_text(what: &'static str, text: &str) -> Result<(), IdError> {
     }
 
     // Fast path: printable ASCII contains no control characters.
-    if text.bytes().all(|b| (b' '..0x7f).contains(&b)) {
+    if text.bytes().all(|b| (b' '..=b'~').contains(&b)) {
         return Ok(());
     }
 
@@ -198,9 +198,9 @@ pub fn cutoff_keys<'a>(
 
 /// A serde visitor for exactly `N` bytes, raw or hexadecimal. It copies all bytes at once, whereas
 /// a derived implementation would deserialize them one by one.
-struct FixedBytes<const N: usize>;
+struct FixedBytesVisitor<const N: usize>;
 
-impl<const N: usize> de::Visitor<'_> for FixedBytes<N> {
+impl<const N: usize> de::Visitor<'_> for FixedBytesVisitor<N> {
     type Value = [u8; N];
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -240,20 +240,20 @@ macro_rules! byte_ids {
 
         impl Serialize for $name {
             /// Raw bytes; hexadecimal in human-readable formats.
-            fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-                if to.is_human_readable() {
-                    return to.collect_str(self);
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                if serializer.is_human_readable() {
+                    return serializer.collect_str(self);
                 }
-                to.serialize_bytes(&self.0)
+                serializer.serialize_bytes(&self.0)
             }
         }
 
         impl<'de> Deserialize<'de> for $name {
-            fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-                if from.is_human_readable() {
-                    return from.deserialize_str(FixedBytes::<16>).map(Self);
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                if deserializer.is_human_readable() {
+                    return deserializer.deserialize_str(FixedBytesVisitor::<16>).map(Self);
                 }
-                from.deserialize_bytes(FixedBytes::<16>).map(Self)
+                deserializer.deserialize_bytes(FixedBytesVisitor::<16>).map(Self)
             }
         }
 
@@ -305,14 +305,14 @@ macro_rules! secret_bytes {
         }
 
         impl Serialize for $name {
-            fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-                to.serialize_bytes(&self.0)
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.serialize_bytes(&self.0)
             }
         }
 
         impl<'de> Deserialize<'de> for $name {
-            fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-                from.deserialize_bytes(FixedBytes::<16>).map(Self)
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                deserializer.deserialize_bytes(FixedBytesVisitor::<16>).map(Self)
             }
         }
 
@@ -369,21 +369,21 @@ macro_rules! fixed_counter {
         impl Serialize for $name {
             /// Writes eight little-endian bytes. Human-readable formats get a string, because JSON
             /// numbers can't represent every `u64` exactly.
-            fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-                if to.is_human_readable() {
-                    return to.collect_str(&self.0);
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                if serializer.is_human_readable() {
+                    return serializer.collect_str(&self.0);
                 }
-                to.serialize_bytes(&self.0.to_le_bytes())
+                serializer.serialize_bytes(&self.0.to_le_bytes())
             }
         }
 
         impl<'de> Deserialize<'de> for $name {
-            fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-                if from.is_human_readable() {
-                    let text = String::deserialize(from)?;
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                if deserializer.is_human_readable() {
+                    let text = String::deserialize(deserializer)?;
                     return text.parse().map(Self).map_err(de::Error::custom);
                 }
-                let bytes = from.deserialize_bytes(FixedBytes::<8>)?;
+                let bytes = deserializer.deserialize_bytes(FixedBytesVisitor::<8>)?;
                 Ok(Self(u64::from_le_bytes(bytes)))
             }
         }
@@ -395,13 +395,18 @@ fixed_counter!(Generation, Position, Fence);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogIndex(pub u64);
 
-/// Position of a command in the order of all commands of the cluster:
-/// `(base + log index) × 2¹¹ + offset in the entry`. In JSON it is a string.
+/// A log position: a number that orders all commands of the cluster. In JSON it is a string.
+///
+/// One Raft log entry holds a batch of commands, so a position combines the entry's index with the
+/// command's offset in the batch: `(base + log index) × 2¹¹ + offset`. For example, with base 0,
+/// the third command of entry 5 has position 5 × 2048 + 2.
+///
+/// `base` is 0 until a restore from a backup raises it, so that positions keep increasing.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct Position(pub u64);
 
 impl Position {
-    /// The number of bits for a command's offset in its log entry.
+    /// The number of low bits that hold a command's offset in its log entry.
     pub const PLACE_BITS: u32 = 11;
 
     /// Returns the position of the command at `offset` in the log entry at `index`.

@@ -1,5 +1,8 @@
 //! Defines all of Jeton's limits. Each constant's name or type gives its unit. A request that
 //! exceeds a limit is refused with an explanation.
+//!
+//! A *family* is the chain of refresh tokens of one login. The *sweep* is the background job that
+//! cleans up rows. Constants that start with `KEY` concern the Redis protocol.
 
 use crate::ids::{self, DurationMs};
 
@@ -13,7 +16,7 @@ pub const ATTRIBUTES_MAX: usize = 16;
 pub const ATTRIBUTE_NAME_BYTES_MAX: usize = 64;
 /// Maximum size of an attribute's value.
 pub const ATTRIBUTE_VALUE_BYTES_MAX: usize = 256;
-/// Maximum size of the sealed successor in a rotation.
+/// Maximum size of the encrypted successor token (seal) that a rotation stores.
 pub const SEAL_BYTES_MAX: usize = 16 * 1024;
 /// Maximum size of a key thumbprint (`jkt`, `x5t#S256`). A SHA-256 in base64url needs 43 bytes.
 pub const THUMBPRINT_BYTES_MAX: usize = 64;
@@ -21,8 +24,9 @@ pub const THUMBPRINT_BYTES_MAX: usize = 64;
 pub const IP_BYTES_MAX: usize = 64;
 /// Maximum size of the free-text reason of a revocation.
 pub const REASON_BYTES_MAX: usize = 256;
-/// Maximum number of a tenant's predicates whose sweep has not finished. At the limit, a caller
-/// that creates another predicate must retry until the oldest sweep is done.
+/// Maximum number of a tenant's predicates whose sweep has not finished. A predicate is a
+/// revocation by criteria such as an IP range, whose matches the sweep must find and mark. At the
+/// limit, a caller that creates another predicate must retry until the oldest sweep is done.
 pub const PREDICATES_MAX: usize = 64;
 /// When a tenant has this many predicates with unfinished sweeps, the sweep steps run at shorter
 /// intervals.
@@ -45,7 +49,7 @@ pub const WORK_MAX: usize = 128 * 1024 * 1024;
 /// The work budget for one step of a job that runs in several steps, such as a sweep, a listing or
 /// a pipeline of commands. The step stops when this budget is used up.
 pub const STEP_WORK_MAX: usize = 16 * 1024 * 1024;
-/// The work budget of one log entry. Once it is spent, the entry's remaining commands are not
+/// The work budget of one log entry. Once it is exhausted, the entry's remaining commands are not
 /// applied. A full batch of ordinary logins fits into this budget.
 pub const ENTRY_WORK_MAX: usize = 64 * 1024 * 1024;
 /// Nodes never throttle a command or read that needs at most this much work.
@@ -121,7 +125,8 @@ pub const RETENTION: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 /// A refresh appears in the history of logins only if the login had been unused for at least this
 /// long.
 pub const LOGIN_IDLE_THRESHOLD: DurationMs = DurationMs::from_secs(4 * 60 * 60);
-/// Longest grace window of a family.
+/// Longest grace period: the time after a rotation in which the spent token may be presented again
+/// without counting as reuse.
 pub const GRACE_MAX: DurationMs = DurationMs::from_secs(60 * 60);
 /// Longest absolute lifetime of a family that a tenant may allow.
 pub const FAMILY_LIFETIME_MAX: DurationMs = DurationMs::from_secs(400 * 24 * 60 * 60);
@@ -183,8 +188,9 @@ pub const RECORD_KINDS_MAX: usize = 256;
 pub const LOCAL_KINDS_MAX: usize = 64;
 /// Maximum lifetime of a record. It does not apply to records without an expiry time.
 pub const RECORD_LIFETIME_MAX: DurationMs = FAMILY_LIFETIME_MAX;
-/// Maximum time for which an expired record stays stored if it has roots, such as a subject. The
-/// limit ensures that a revoked record is removed before the cutoff that revokes it.
+/// Maximum time for which an expired record stays stored if it belongs to something revocable, such
+/// as a subject. The limit ensures that a revoked record is removed before the cutoff that revokes
+/// it.
 pub const RECORD_KEPT_MAX: DurationMs = FAMILY_LIFETIME_MAX;
 /// The longest window that can be configured for the rate limit on failed record lookups.
 pub const ATTEMPTS_WINDOW_MAX: DurationMs = DurationMs::from_secs(24 * 60 * 60);
@@ -210,13 +216,13 @@ pub const KEY_DATABASES: u8 = 16;
 /// Maximum length of a Redis key name.
 pub const KEY_NAME_BYTES_MAX: usize = 16 * 1024;
 /// The longest Redis key name that is stored in full within the storage key of its row. Clusters
-/// below level 13 refuse longer names.
+/// below feature level 13 (release 0.3) refuse longer names.
 pub const KEY_SHORT_NAME_BYTES: usize = 1_024;
 /// Maximum size of a Redis string, or of one element of a Redis collection.
 ///
 /// In two cases, the limit applies to the total size of a collection instead: for a hash that
-/// belongs to a user, and for all collections while the cluster's level is below 13. Each element
-/// then counts as its size plus [`KEY_ELEMENT_BYTES`].
+/// belongs to a user, and for all collections while the cluster's feature level is below 13. Each
+/// element then counts as its size plus [`KEY_ELEMENT_BYTES`].
 pub const KEY_VALUE_BYTES_MAX: usize = 256 * 1024;
 /// The overhead in bytes that is added for each element when the total size of a Redis collection
 /// is compared with [`KEY_VALUE_BYTES_MAX`].

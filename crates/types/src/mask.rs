@@ -21,6 +21,9 @@ pub const MASK_COUNT: u8 = 16;
 
 /// Keeps the entries of `names` (subject, client, device, session) whose bit is set in `mask`, and
 /// clears the other entries. Returns `None` if a selected entry is missing.
+///
+/// For example, with the mask `SUBJECT | DEVICE`, a login's `[alice, web, phone, -]` becomes
+/// `[alice, -, phone, -]`. A login without a device gives `None`: no such cutoff can match it.
 #[inline]
 pub fn masked(names: [Option<&str>; 4], mask: u8) -> Option<[Option<&str>; 4]> {
     let mut selected_names = [None; 4];

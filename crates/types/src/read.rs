@@ -16,7 +16,7 @@ use crate::ids::{
 use crate::limits;
 use crate::reply::Refusal;
 
-/// A family as `GetFamily` returns it: never with a secret, digest or seal.
+/// A family as `GetFamily` returns it: never with a secret, digest or encrypted successor token.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FamilyView {
     /// The family's id.
@@ -45,14 +45,14 @@ pub struct FamilyView {
     pub version: u64,
     /// The generation of the newest token.
     pub generation: Generation,
-    /// The position at which the family was created.
+    /// The log position at which the family was created.
     pub created: Position,
     /// When the family was created.
     pub created_at: UnixMs,
-    /// The position at which the login began. A matching cutoff at a later position revokes the
-    /// family.
+    /// The log position at which the login began. A matching bulk revocation (cutoff) at a later
+    /// position revokes the family.
     pub origin: Position,
-    /// The position at which the user authenticated, if known. A `RequireReauthentication` at a
+    /// The log position at which the user authenticated, if known. A `RequireReauthentication` at a
     /// later position revokes the family.
     pub authenticated_at: Option<Position>,
     /// Time of the last rotation, or of creation.
@@ -108,6 +108,7 @@ impl FamilyQuery {
 
         let mut bytes = vec![ENCODING_VERSION];
         push_text(&mut bytes, tenant.as_str());
+        // Each optional id is a presence byte, followed by the id if it is set.
         for name in
             cutoff_keys(subject.as_ref(), client.as_ref(), device.as_ref(), session.as_ref())
         {
@@ -142,14 +143,17 @@ fn push_text(bytes: &mut Vec<u8>, text: &str) {
 /// Appends a length as a variable-length integer: one byte up to 250, and otherwise the marker 251
 /// or 252 followed by two or four bytes.
 fn push_length(bytes: &mut Vec<u8>, length: usize) {
+    const U16_MARKER: u8 = 251;
+    const U32_MARKER: u8 = 252;
+
     match length {
         0..=250 => bytes.push(length as u8),
         251..=0xffff => {
-            bytes.push(251);
+            bytes.push(U16_MARKER);
             bytes.extend((length as u16).to_le_bytes());
         }
         _ => {
-            bytes.push(252);
+            bytes.push(U32_MARKER);
             bytes.extend((length as u32).to_le_bytes());
         }
     }

@@ -42,7 +42,7 @@ pub use transact::{Transacted, TransactionRun};
 /// The state machine's reply to one command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Reply {
-    /// The position of the command. The cached reply to a retry has the position of the attempt
+    /// The log position of the command. The cached reply to a retry has the position of the attempt
     /// that was applied first.
     pub position: Position,
     /// The state machine's time when it applied the command.
@@ -134,8 +134,8 @@ pub enum Done {
     /// The lock is held, so the caller was queued. This reply's position identifies the waiter.
     /// When the wait is over, a [`LeaseNotice::Settled`] with that position delivers the result.
     Queued {
-        /// The position of the most recent attempt of this `Acquire` request. Retries have the same
-        /// request id, but a later position.
+        /// The log position of the most recent attempt of this `Acquire` request. Retries have the
+        /// same request id, but a later position.
         asked: Position,
     },
     /// The requested leases were renewed, except for the leases in `lost`, which the caller no
@@ -201,7 +201,7 @@ pub enum Done {
     Transacted(Box<Transacted>),
     /// Everything that matches is revoked as of this reply's position.
     RevokedWhere(Box<RevokedWhere>),
-    /// The level that the cluster has from this reply's position on.
+    /// The feature level that the cluster has from this reply's position on.
     LevelInForce(Level),
     /// The state machine's clock was set back by this duration. [`Reply::at`] is the corrected
     /// time.
@@ -261,7 +261,7 @@ pub enum Done {
 pub enum Refusal {
     /// The requested item does not exist, or ended so long ago that it is no longer stored.
     NotFound,
-    /// The target or one of its roots is revoked.
+    /// The target is revoked, or something that it belongs to, such as its subject or session.
     Revoked(RevokedBy),
     /// The target has expired.
     Expired {
@@ -281,11 +281,11 @@ pub enum Refusal {
         head: Generation,
     },
     /// A spent token was presented again. The family is revoked, unless the tenant is in shadow
-    /// mode or the token's MAC key is marked as compromised.
+    /// mode, which only reports reuse, or the token's MAC key is marked as compromised.
     Reused(Reuse),
     /// The request is older than [`crate::limits::REQUEST_TTL`].
     StaleRequest,
-    /// The request id was already used for a different request.
+    /// The request id (idempotency key) was already used for a different request.
     NameReused,
     /// The family is rotated faster than the tenant's limit allows.
     RateLimited {
@@ -345,7 +345,7 @@ pub enum Refusal {
         /// that it is no longer stored.
         by: Option<RevokedBy>,
     },
-    /// Nothing was created, because the subject, client or another root is suspended.
+    /// Nothing was created, because the subject, client, family or tenant is suspended.
     Suspended(RevokedBy),
     /// The caller's values don't match the record's preconditions. The reply reveals nothing else
     /// about the record.
@@ -416,8 +416,8 @@ impl From<Violation> for Refusal {
 pub struct RevokedBy {
     /// The kind of revocation.
     pub cause: RevocationCause,
-    /// The position of the revocation. It is 0 if nothing was explicitly revoked, and the login
-    /// ended because one of its roots, such as its session, expired.
+    /// The log position of the revocation. It is 0 if nothing was explicitly revoked, and the login
+    /// ended because something that it depends on, such as its session, expired.
     pub position: Position,
     /// The time of the revocation.
     pub at: UnixMs,
@@ -426,8 +426,8 @@ pub struct RevokedBy {
 }
 
 impl RevokedBy {
-    /// Returns the refusal for a request that tries to create something under the revoked or
-    /// suspended root, such as a family for a suspended subject. The refusal is `Suspended` for a
+    /// Returns the refusal for a request that tries to create something for a revoked or suspended
+    /// owner, such as a family for a suspended subject. The refusal is `Suspended` for a
     /// suspension, and otherwise `Revoked`.
     #[inline]
     #[doc(hidden)] // Not part of the client's API.
@@ -442,8 +442,8 @@ impl RevokedBy {
         self.cause != RevocationCause::Suspension
     }
 
-    /// Returns whether the login ended because one of its roots, such as its session, expired, and
-    /// not because of an explicit revocation.
+    /// Returns whether the login ended because something that it depends on, such as its session,
+    /// expired, and not because of an explicit revocation.
     #[inline]
     #[doc(hidden)] // Not part of the client's API.
     pub fn is_expiry(&self) -> bool {
@@ -461,7 +461,7 @@ pub enum RevocationCause {
     Token,
     /// The family was revoked because one of its spent tokens was reused.
     Reuse,
-    /// A cutoff (`RevokeWhere`).
+    /// A cutoff: a `RevokeWhere` that selects logins only by subject, client, device or session.
     Cutoff,
     /// The user must authenticate again (`RequireReauthentication`).
     Reauthentication,
@@ -471,7 +471,7 @@ pub enum RevocationCause {
     /// For a session: the session was ended by `EndSession`. For a family: the session that the
     /// family is bound to has ended, for any reason.
     Session,
-    /// The target or one of its roots is suspended (`Suspend`) and can be resumed.
+    /// The target or something that it belongs to is suspended (`Suspend`) and can be resumed.
     Suspension,
     /// The authorization code that the family was created from was presented again.
     CodeReplay,
@@ -583,7 +583,7 @@ pub trait Replies {
 /// A security event. Events are deterministic, so all replicas raise the same events.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Event {
-    /// The position of the command that caused this event.
+    /// The log position of the command that caused this event.
     pub position: Position,
     /// When it happened.
     pub at: UnixMs,
@@ -620,8 +620,8 @@ pub enum EventKind {
         /// The generation of the family's newest token in this store.
         head: Generation,
     },
-    /// A spent token was presented within its grace, but the family no longer stores the token's
-    /// details. A family stores them only for its last [`limits::RING_LEN`] spent tokens.
+    /// A spent token was presented within its grace period, but the family no longer stores the
+    /// token's details. A family stores them only for its last [`limits::RING_LEN`] spent tokens.
     OldTokenInGrace,
     /// A family was revoked.
     FamilyRevoked {
@@ -664,14 +664,14 @@ pub enum EventKind {
         /// The session's user.
         subject: SubjectId,
     },
-    /// A root was suspended.
+    /// A subject, client, family or tenant was suspended.
     Suspended {
-        /// The suspended root.
+        /// The target of the suspension.
         what: Suspendable,
     },
-    /// A root is no longer suspended.
+    /// A subject, client, family or tenant is no longer suspended.
     Resumed {
-        /// The resumed root.
+        /// The target of the lifted suspension.
         what: Suspendable,
     },
     /// A caller tried to consume a record that was already consumed.
@@ -748,8 +748,8 @@ pub struct ActiveLogins {
     /// The number of active families per OAuth client, in descending order, for at most
     /// [`crate::limits::COUNTED_CLIENTS_MAX`] clients.
     pub clients: Vec<(ClientId, u64)>,
-    /// The position of the state in which the active logins were counted. The counts are exact as
-    /// of that position.
+    /// The log position of the state in which the active logins were counted. The counts are exact
+    /// as of that position.
     pub position: Position,
     /// The time of the count. Logins that had expired by then are not included.
     pub at: UnixMs,

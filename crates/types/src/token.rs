@@ -1,4 +1,5 @@
-//! The text format of native tokens.
+//! The text format of native refresh tokens, which Jeton defines. By contrast, an *opaque* token is
+//! any string that the authorization server generates.
 //!
 //! ```text
 //!  jrt_ base64url( version │ kid │ tenant tag │ family │ generation │ secret │ mac )
@@ -27,6 +28,14 @@ pub const PREFIX: &str = "jrt_";
 pub const VERSION: u8 = 1;
 /// Number of bytes of a token before base64url.
 pub const TOKEN_BYTES: usize = 79;
+// The offset of each field in the decoded bytes. The version is at offset 0.
+const KID_OFFSET: usize = 1;
+const TAG_OFFSET: usize = 3;
+const FAMILY_OFFSET: usize = 7;
+const GENERATION_OFFSET: usize = 23;
+const SECRET_OFFSET: usize = 31;
+const MAC_OFFSET: usize = 63;
+
 /// Number of characters of a token's text. Base64 encodes three bytes as four characters, and the
 /// two padding characters at the end are omitted.
 pub const TEXT_CHARS: usize = PREFIX.len() + TOKEN_BYTES.div_ceil(3) * 4 - 2;
@@ -149,7 +158,7 @@ pub struct NativeToken {
 }
 
 impl NativeToken {
-    /// Parses a token. Does not verify its mac.
+    /// Parses a token. Does not verify its MAC.
     ///
     /// # Errors
     /// [`TokenError`] if the text is not the canonical form of a native token.
@@ -169,14 +178,13 @@ impl NativeToken {
             return Err(TokenError::Version { found: bytes[0] });
         }
 
-        // The byte offsets follow the token layout in this module's documentation.
         Ok(Self {
-            kid: Kid(u16::from_be_bytes(first_bytes(&bytes[1..]))),
-            tenant_tag: first_bytes(&bytes[3..]),
-            family: FamilyId(first_bytes(&bytes[7..])),
-            generation: Generation(u64::from_be_bytes(first_bytes(&bytes[23..]))),
-            secret: Secret(first_bytes(&bytes[31..])),
-            mac: Mac(first_bytes(&bytes[63..])),
+            kid: Kid(u16::from_be_bytes(first_bytes(&bytes[KID_OFFSET..]))),
+            tenant_tag: first_bytes(&bytes[TAG_OFFSET..]),
+            family: FamilyId(first_bytes(&bytes[FAMILY_OFFSET..])),
+            generation: Generation(u64::from_be_bytes(first_bytes(&bytes[GENERATION_OFFSET..]))),
+            secret: Secret(first_bytes(&bytes[SECRET_OFFSET..])),
+            mac: Mac(first_bytes(&bytes[MAC_OFFSET..])),
         })
     }
 
@@ -185,12 +193,12 @@ impl NativeToken {
     pub fn format(&self) -> TokenText {
         let mut bytes = Zeroizing::new([0; TOKEN_BYTES]);
         bytes[0] = VERSION;
-        bytes[1..3].copy_from_slice(&self.kid.0.to_be_bytes());
-        bytes[3..7].copy_from_slice(&self.tenant_tag);
-        bytes[7..23].copy_from_slice(&self.family.0);
-        bytes[23..31].copy_from_slice(&self.generation.0.to_be_bytes());
-        bytes[31..63].copy_from_slice(&self.secret.0);
-        bytes[63..].copy_from_slice(&self.mac.0);
+        bytes[KID_OFFSET..TAG_OFFSET].copy_from_slice(&self.kid.0.to_be_bytes());
+        bytes[TAG_OFFSET..FAMILY_OFFSET].copy_from_slice(&self.tenant_tag);
+        bytes[FAMILY_OFFSET..GENERATION_OFFSET].copy_from_slice(&self.family.0);
+        bytes[GENERATION_OFFSET..SECRET_OFFSET].copy_from_slice(&self.generation.0.to_be_bytes());
+        bytes[SECRET_OFFSET..MAC_OFFSET].copy_from_slice(&self.secret.0);
+        bytes[MAC_OFFSET..].copy_from_slice(&self.mac.0);
 
         // Reserve the full length up front. A reallocation would leave parts of the secret in freed
         // memory.

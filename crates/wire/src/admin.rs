@@ -1,4 +1,4 @@
-//! Converts tenants, their settings and their kinds of records between messages and core types.
+//! Converts tenants, their settings and their record kinds between messages and core types.
 
 use jeton_types::command::{
     AttemptLimits, Command, CreateTenant, KeyMaterial, MarkKeyCompromised, OnExpiry, Operation,
@@ -74,7 +74,8 @@ pub fn set_record_kind(request: &pb::SetRecordKindRequest) -> Result<Command, Vi
     checked_command(&request.tenant, &request.request_id, request.age_ms, operation)
 }
 
-/// Encodes the settings of a kind of records.
+/// Encodes the settings of a record kind. `logins` is whether its records represent logins, such as
+/// web sessions.
 #[must_use]
 pub fn record_kind_to_pb(
     kind: &RecordKind,
@@ -93,7 +94,7 @@ pub fn record_kind_to_pb(
     }
 }
 
-/// Decodes the settings of a kind of records.
+/// Decodes the settings of a record kind.
 ///
 /// # Errors
 /// Returns a [`Violation`] that names the invalid field.
@@ -110,6 +111,8 @@ pub fn record_kind_from_pb(
     Ok((kind, RecordKindSettings { on_expiry, attempts }))
 }
 
+/// Validates `operation`, and wraps it in a command. `request_id` is the idempotency key, and
+/// `age_ms` the time since the client's first attempt.
 fn checked_command(
     tenant: &str,
     request_id: &[u8],
@@ -119,8 +122,8 @@ fn checked_command(
     operation.check()?;
     let tenant = check::tenant(tenant)?;
     let id: RequestId = check::request_id("request_id", request_id)?;
-    let name = RequestName { id, age: DurationMs(age_ms) };
-    Ok(Command { tenant: Some(tenant), request: Some(name), operation, caller: None })
+    let id_and_age = RequestName { id, age: DurationMs(age_ms) };
+    Ok(Command { tenant: Some(tenant), request: Some(id_and_age), operation, caller: None })
 }
 
 /// Decodes the settings that are present in `changes`.

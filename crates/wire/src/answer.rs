@@ -23,6 +23,7 @@ pub struct WriteOutcome<T> {
 }
 
 impl<T> WriteOutcome<T> {
+    /// Never fails. The `Result` lets response decoders end with this call.
     pub(crate) fn new(position: u64, outcome: Result<T, Refusal>) -> Result<Self, Violation> {
         Ok(Self { position: Position(position), outcome })
     }
@@ -80,7 +81,7 @@ pub struct IssuedTokenParts {
 pub struct MacWithKeyId {
     /// The id of the key that the MAC was computed with.
     pub kid: Kid,
-    /// The mac over tenant, family, generation and the secret's digest.
+    /// The MAC over tenant, family, generation and the secret's digest.
     pub mac: Mac,
 }
 

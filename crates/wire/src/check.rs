@@ -33,9 +33,10 @@ pub fn client(text: &str) -> Result<ClientId, Violation> {
 /// copy-and-paste leftovers would make a valid token look unknown.
 #[must_use]
 pub fn has_paste_artifacts(token: &str) -> bool {
+    const SCHEME: &[u8] = b"bearer ";
     const QUOTES: [char; 3] = ['"', '\'', '`'];
     let has_scheme =
-        token.as_bytes().get(..7).is_some_and(|prefix| prefix.eq_ignore_ascii_case(b"bearer "));
+        token.as_bytes().get(..SCHEME.len()).is_some_and(|prefix| prefix.eq_ignore_ascii_case(SCHEME));
     has_scheme || token.trim() != token || token.starts_with(QUOTES) || token.ends_with(QUOTES)
 }
 
@@ -68,6 +69,7 @@ pub fn text_opt(field: &str, text: &str) -> Result<Option<Arc<str>>, Violation> 
     Ok((!text.is_empty()).then(|| Arc::from(text)))
 }
 
+/// Decodes the optional thumbprint of a DPoP key or client certificate.
 pub(crate) fn thumbprint(field: &str, text: &str) -> Result<Option<Arc<str>>, Violation> {
     let text = text_opt(field, text)?;
     let is_base64url =

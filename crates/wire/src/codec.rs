@@ -82,17 +82,20 @@ pub fn encoded_len(message: &impl Message) -> usize {
 /// request has more than [`PARTS_MAX`] list entries.
 pub fn decode_message<U: Message + Name + Default>(mut buf: impl bytes::Buf) -> Result<U, Failure> {
     let bytes = buf.copy_to_bytes(buf.remaining());
+    // Count list entries before decoding: a small request with very many empty entries could
+    // exhaust the node's memory.
     if !is_response(U::NAME) && !parts::is_within_limit(U::PACKAGE, U::NAME, &bytes) {
-        return Err(too_many_parts());
+        return Err(too_many_list_entries());
     }
     U::decode(bytes).map_err(|error| decode_failure(U::PACKAGE, U::NAME, &error))
 }
 
+/// Recognizes a response by the naming convention of the .proto files.
 fn is_response(name: &str) -> bool {
     name.ends_with("Response")
 }
 
-fn too_many_parts() -> Failure {
+fn too_many_list_entries() -> Failure {
     let message = format!(
         "the request has too many entries in all its lists: {PARTS_MAX} is the limit, and \
          operations count eight times"

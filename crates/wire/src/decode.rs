@@ -19,7 +19,7 @@ use crate::field::decode_field;
 use crate::pb::v1;
 use crate::query::Query;
 
-/// A checked request.
+/// A decoded and validated request.
 #[derive(Debug, Clone, PartialEq)]
 pub enum CheckedRequest {
     /// The request changes something, so it goes through the log.
@@ -33,7 +33,7 @@ pub enum CheckedRequest {
 pub struct Write {
     /// The command to propose.
     pub command: Command,
-    /// The mac of the presented token. It must be verified before the command is proposed.
+    /// The MAC of the presented token. It must be verified before the command is proposed.
     pub mac: Option<Mac>,
     /// For a transaction, one entry per operation, in the order of
     /// [`jeton_types::command::Transact::parts`]. An entry holds the MAC of the native token that
@@ -54,9 +54,9 @@ impl Write {
         self
     }
 
-    pub(crate) fn with_header(mut self, tenant: TenantId, name: RequestName) -> Self {
+    pub(crate) fn with_header(mut self, tenant: TenantId, id_and_age: RequestName) -> Self {
         self.command.tenant = Some(tenant);
-        self.command.request = Some(name);
+        self.command.request = Some(id_and_age);
         self
     }
 
@@ -65,7 +65,7 @@ impl Write {
     /// operation of the same transaction may create them.
     pub fn presented_tokens(&self) -> impl Iterator<Item = (&Presented, Option<&Mac>)> {
         let operation = &self.command.operation;
-        let own_token = match operation {
+        let standalone_token = match operation {
             Operation::Rotate(rotate) => Some((&rotate.token, self.mac.as_ref())),
             Operation::Touch(touch) => Some((&touch.token, self.mac.as_ref())),
             Operation::RevokeToken(revoke) => Some((&revoke.token, self.mac.as_ref())),
@@ -90,7 +90,7 @@ impl Write {
             }
         });
 
-        own_token.into_iter().chain(part_tokens)
+        standalone_token.into_iter().chain(part_tokens)
     }
 }
 
@@ -123,7 +123,7 @@ pub enum Consistency {
     Bounded(Duration),
 }
 
-/// Decodes the *name* of a write request, which consists of its request id and the time since the
+/// Decodes a write's request id (its idempotency key) and the time since the
 /// client's first attempt.
 pub(crate) fn name(name: Option<v1::RequestName>) -> Result<RequestName, Violation> {
     let name = check::required("request", name)?;

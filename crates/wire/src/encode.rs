@@ -13,21 +13,21 @@ pub struct Header<'a> {
     /// The tenant and the request id. `None` for an operation inside a transaction, which inherits
     /// both from the transaction.
     tenant_and_request: Option<(&'a TenantId, RequestName)>,
-    /// The mac of the presented native token, if any.
+    /// The MAC of the presented native token, if any.
     mac: Option<&'a Mac>,
     /// For a transaction, the MAC of each operation's token, if any.
     part_macs: &'a [Option<Mac>],
 }
 
 impl<'a> Header<'a> {
-    /// Creates a header without MACs. `name` holds the request id, which every retry must repeat,
-    /// and the time since the first attempt.
+    /// Creates a header without MACs. `id_and_age` holds the request id, which every retry must
+    /// repeat, and the time since the first attempt.
     #[must_use]
-    pub fn new(tenant: &'a TenantId, name: RequestName) -> Self {
-        Self { tenant_and_request: Some((tenant, name)), ..Self::default() }
+    pub fn new(tenant: &'a TenantId, id_and_age: RequestName) -> Self {
+        Self { tenant_and_request: Some((tenant, id_and_age)), ..Self::default() }
     }
 
-    /// Adds the mac of the presented token, if it is native.
+    /// Adds the MAC of the presented token, if it is native.
     #[must_use]
     pub fn mac(self, mac: Option<&'a Mac>) -> Self {
         Self { mac, ..self }
@@ -45,10 +45,11 @@ impl<'a> Header<'a> {
     }
 
     pub(crate) fn request(&self) -> Option<v1::RequestName> {
-        let (_, name) = self.tenant_and_request?;
-        Some(v1::RequestName { id: name.id.to_wire(), age_ms: name.age.0 })
+        let (_, id_and_age) = self.tenant_and_request?;
+        Some(v1::RequestName { id: id_and_age.id.to_wire(), age_ms: id_and_age.age.0 })
     }
 
+    /// Encodes `token` with this header's MAC. Always returns `Some`, to fit the protobuf field.
     pub(crate) fn token(&self, token: &Presented) -> Option<v1::PresentedToken> {
         Some(presented(token, self.mac))
     }
@@ -58,7 +59,8 @@ impl<'a> Header<'a> {
     }
 }
 
-/// Encodes a presented token. `mac` is included only if the token is native.
+/// Encodes the refresh token that a request presents. `mac` is included only if the token is
+/// native.
 #[must_use]
 pub fn presented(token: &Presented, mac: Option<&Mac>) -> v1::PresentedToken {
     let token = match token {

@@ -33,7 +33,7 @@ pub mod reason {
     pub const DEADLINE_MISSING: &str = "DEADLINE_MISSING";
     /// The deadline passed.
     pub const DEADLINE_EXCEEDED: &str = "DEADLINE_EXCEEDED";
-    /// The operation was not proposed: there is no leader, or the leader changed.
+    /// The operation was not proposed to the Raft log: there is no leader, or the leader changed.
     pub const NOT_PROPOSED: &str = "NOT_PROPOSED";
     /// The operation was sent, and may or may not take effect. Repeat it under the same request id.
     pub const OUTCOME_UNKNOWN: &str = "OUTCOME_UNKNOWN";
@@ -41,8 +41,8 @@ pub mod reason {
     pub const NOT_FRESH_ENOUGH: &str = "NOT_FRESH_ENOUGH";
     /// The request exceeds the tenant's rotation limit.
     pub const RATE_LIMITED: &str = "RATE_LIMITED";
-    /// The tenant has the maximum number of predicates whose sweep is unfinished. A new predicate
-    /// is accepted once the oldest sweep has finished.
+    /// The tenant has the maximum number of revocations whose matching rows a background sweep is
+    /// still marking. Another such revocation is accepted once the oldest sweep has finished.
     pub const SWEEPS_PENDING: &str = "SWEEPS_PENDING";
     /// Too many requests are waiting. The node, or the client, accepts no more for now.
     pub const OVERLOADED: &str = "OVERLOADED";
@@ -81,7 +81,7 @@ pub mod reason {
     /// The revocation feed no longer contains the position from which the watcher wants to resume.
     /// The watcher must start again from a snapshot.
     pub const COMPACTED: &str = "COMPACTED";
-    /// The position from which a watcher wants to resume the revocation feed comes from another
+    /// The log position from which a watcher wants to resume the revocation feed comes from another
     /// cluster.
     pub const WRONG_CLUSTER: &str = "WRONG_CLUSTER";
     /// A watcher received its events too slowly and was disconnected.

@@ -35,6 +35,8 @@ pub(crate) trait Wire<P>: Sized {
 ///
 /// If the path begins with `/`, this function only removes the slash. The members of a protobuf
 /// `oneof` use such paths, so that the name of the `oneof` doesn't appear in their error messages.
+///
+/// With the field `a`, the path `b` becomes `a.b`, `[0]` becomes `a[0]`, and `/b` becomes `b`.
 pub(crate) fn prefix_path(field: &str, violation: Violation) -> Violation {
     let path = match violation.field.as_bytes().first() {
         _ if field.is_empty() => return violation,
@@ -51,6 +53,7 @@ pub(crate) fn decode_field<P, T: Wire<P>>(field: &str, pb: P) -> Result<T, Viola
     T::from_wire(pb).map_err(|violation| prefix_path(field, violation))
 }
 
+/// Creates a violation with an empty path. [`decode_field`] adds the field's name.
 fn invalid(problem: impl ToString) -> Violation {
     Violation::new("", problem.to_string())
 }
@@ -84,7 +87,7 @@ impl<P, T: Wire<P>> Wire<P> for Box<T> {
     }
 }
 
-macro_rules! impl_identity {
+macro_rules! impl_passthrough {
     ($($type:ty),*) => {$(
         impl Wire<$type> for $type {
             fn to_wire(&self) -> $type {
@@ -97,7 +100,7 @@ macro_rules! impl_identity {
         }
     )*};
 }
-impl_identity!(bool, u32, u64, Bytes);
+impl_passthrough!(bool, u32, u64, Bytes);
 
 macro_rules! impl_numbers {
     ($($type:ident),*) => {$(
@@ -116,7 +119,7 @@ impl_numbers!(DurationMs, Fence, Generation, Position, UnixMs);
 
 /// Implements [`Wire`] for `Option<T>`, so that `None` is encoded as an empty protobuf string or
 /// empty bytes.
-macro_rules! unless_empty {
+macro_rules! impl_empty_as_none {
     ($($type:ty = $pb:ty),* $(,)?) => {$(
         impl Wire<$pb> for Option<$type> {
             fn to_wire(&self) -> $pb {
@@ -141,7 +144,7 @@ macro_rules! impl_text_ids {
                 Self::new(&pb).map_err(invalid)
             }
         }
-        unless_empty!($type = String);
+        impl_empty_as_none!($type = String);
     )*};
 }
 impl_text_ids!(
@@ -163,7 +166,7 @@ macro_rules! impl_byte_ids {
                 bytes.map(Self)
             }
         }
-        unless_empty!($type = Bytes);
+        impl_empty_as_none!($type = Bytes);
     )*};
 }
 impl_byte_ids!(
@@ -183,7 +186,7 @@ impl Wire<String> for IpRange {
         pb.parse().map_err(|error: IpRangeError| invalid(error))
     }
 }
-unless_empty!(IpRange = String);
+impl_empty_as_none!(IpRange = String);
 
 /// Returns a client's error message for an unknown enum value.
 pub(crate) fn unknown_enum_value(number: i32) -> String {
@@ -302,9 +305,9 @@ macro_rules! impl_lists {
 
             fn from_wire(pb: Vec<$pb>) -> Result<Self, Violation> {
                 #[allow(unused_mut, reason = "only some lists are sorted")]
-                let mut all: Self = decode_list(pb)?;
-                $(all.sort_by_key($key);)?
-                Ok(all)
+                let mut items: Self = decode_list(pb)?;
+                $(items.sort_by_key($key);)?
+                Ok(items)
             }
         }
     )*};

@@ -1,4 +1,5 @@
-//! Converts identities between messages and core types.
+//! Converts caller identities between protobuf messages and core types. An identity is an account
+//! for Jeton's own API, with credentials and roles.
 
 use std::sync::Arc;
 
@@ -95,7 +96,8 @@ pub fn decode_keys(field: &str, keys: &[pb::ApiKey]) -> Result<Vec<RequestedKey>
 
 /// Normalizes a certificate name: DNS names become lower case, and URIs stay unchanged.
 fn normalize_certificate_name(name: &str) -> Arc<str> {
-    if name.contains(':') { Arc::from(name) } else { name.to_ascii_lowercase().into() }
+    let is_uri = name.contains(':');
+    if is_uri { Arc::from(name) } else { name.to_ascii_lowercase().into() }
 }
 
 impl Wire<i32> for Role {
@@ -129,13 +131,13 @@ impl Wire<i32> for Role {
 /// # Errors
 /// Returns a [`Violation`] that names the invalid field.
 pub fn grants(grants: &[pb::Grant]) -> Result<Vec<Grant>, Violation> {
-    let grant = |(index, grant): (usize, &pb::Grant)| {
+    let decode_grant = |(index, grant): (usize, &pb::Grant)| {
         let field = |name: &str| format!("identity.grants[{index}].{name}");
         let role = decode_field(&field("role"), grant.role)?;
         Ok(Grant { role, tenant: decode_field(&field("tenant"), grant.tenant.clone())? })
     };
     let mut grants: Vec<Grant> =
-        grants.iter().enumerate().map(grant).collect::<Result<_, Violation>>()?;
+        grants.iter().enumerate().map(decode_grant).collect::<Result<_, Violation>>()?;
     grants.sort();
     grants.dedup();
     Ok(grants)
@@ -154,13 +156,13 @@ pub fn grants_to_pb(grants: &[Grant]) -> Vec<pb::Grant> {
 /// Encodes keys, without their hashes.
 #[must_use]
 pub fn keys_to_pb(keys: &[ApiKey]) -> Vec<pb::ApiKey> {
-    let key = |key: &ApiKey| pb::ApiKey {
+    let encode_key = |key: &ApiKey| pb::ApiKey {
         number: key.number,
         sha256: bytes::Bytes::new(),
         made_at_unix_ms: key.made_at.0,
         ends_at_unix_ms: key.ends_at.map(|at| at.0),
     };
-    keys.iter().map(key).collect()
+    keys.iter().map(encode_key).collect()
 }
 
 /// Encodes an identity, without the hashes of its keys.

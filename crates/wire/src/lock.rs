@@ -16,6 +16,7 @@ use crate::check::{self, Violation};
 use crate::field::{Wire, decode_field};
 use crate::pb::v1;
 
+/// Converts the three values that identify a lease: lock, holder and fencing token.
 impl Wire<v1::LeaseName> for LeaseName {
     fn to_wire(&self) -> v1::LeaseName {
         v1::LeaseName {
@@ -34,6 +35,7 @@ impl Wire<v1::LeaseName> for LeaseName {
     }
 }
 
+/// Converts a required field. Its path is left empty here, because `decode_field` adds it.
 impl Wire<Option<v1::LeaseName>> for LeaseName {
     fn to_wire(&self) -> Option<v1::LeaseName> {
         Some(Wire::to_wire(self))

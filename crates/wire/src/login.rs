@@ -17,6 +17,7 @@ impl Wire<v1::LoginEvent> for LoginEvent {
             session: self.session.to_wire(),
             ip: self.ip.to_wire(),
             kind: self.kind.to_wire(),
+            // The version of the app.
             release: self.release.to_wire(),
         }
     }
@@ -42,7 +43,7 @@ impl Wire<Option<Kind>> for LoginEventKind {
             Self::SignedIn(expires_at) => Kind::SignedInUntilUnixMs(expires_at.to_wire()),
             Self::Refreshed(idle_time) => Kind::RefreshedAfterMs(idle_time.to_wire()),
             Self::Reused(reuse) => Kind::Reused(reuse.to_wire()),
-            Self::Revoked(by) => Kind::Revoked(by.to_wire()),
+            Self::Revoked(revocation) => Kind::Revoked(revocation.to_wire()),
         })
     }
 
@@ -53,7 +54,7 @@ impl Wire<Option<Kind>> for LoginEventKind {
             }
             Some(Kind::RefreshedAfterMs(idle_time)) => Self::Refreshed(Wire::from_wire(idle_time)?),
             Some(Kind::Reused(reuse)) => Self::Reused(decode_field("reused", reuse)?),
-            Some(Kind::Revoked(by)) => Self::Revoked(decode_field("revoked", by)?),
+            Some(Kind::Revoked(revocation)) => Self::Revoked(decode_field("revoked", revocation)?),
             None => return Err(Violation::new("", "is unknown to this client")),
         })
     }

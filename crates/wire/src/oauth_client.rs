@@ -83,6 +83,7 @@ pub fn kind_to_pb(kind: &OauthKind) -> (pb::OauthClientKind, &str) {
     }
 }
 
+/// Converts which tokens a client may revoke or introspect: none, its own, or any.
 impl Wire<i32> for Reach {
     fn to_wire(&self) -> i32 {
         let variant = match self {

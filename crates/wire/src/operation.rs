@@ -4,9 +4,10 @@
 //! To add an operation, add a row to the table. Then create the module that the row names, with the
 //! four conversion functions that [`crate::token`] describes.
 //!
-//! The `table!` macro generates this module's API from the rows. It passes each row's `$section`
-//! (`parts`, `writes` or `reads`) to the smaller macros. In those macros, a rule that starts with
-//! `$writes` handles both `parts` and `writes`. `$service::$module` is the row's module.
+//! The `define_operations!` macro generates this module's API from the rows. It passes each row's
+//! `$section` (`parts`, `writes` or `reads`) to the smaller macros. `parts` are the writes that a
+//! transaction may contain, so `$write_section` matches both `parts` and `writes`.
+//! `$service::$module` is the row's module.
 //!
 //! A *reply* comes from the state machine. The server encodes it as a protobuf *response*, which
 //! the client decodes into the operation's `Answer`. `done` is the result in a successful reply. A
@@ -37,8 +38,8 @@ mod command {
     pub(super) use jeton_types::command::*;
 }
 
-/// Invokes the macro `$with` with the table of all operations, to generate code for each of them.
-/// Each row has three columns:
+/// Invokes the macro `$callback` with the table of all operations, to generate code for each of
+/// them. Each row has three columns:
 ///
 /// * The operation's name in the protobuf messages.
 /// * The module with its conversions, as `service::operation`. The second part is also the
@@ -47,8 +48,8 @@ mod command {
 ///   a transaction, and otherwise the generated module that defines the response's `Outcome`.
 #[macro_export]
 macro_rules! operations {
-    ($with:ident) => {
-        $with! {
+    ($callback:ident) => {
+        $callback! {
             // Writes that can be part of a transaction.
             parts {
                 Rotate token::rotate rotate_response;
@@ -159,21 +160,22 @@ macro_rules! set_refusal {
 
 /// Sets the position in a response. A read response also gets the read's maximum staleness.
 macro_rules! set_position {
-    (reads $response:ident $at:ident) => {
-        $response.read = Some($at)
+    (reads $response:ident $mark:ident) => {
+        $response.read = Some($mark)
     };
-    ($writes:ident $response:ident $at:ident) => {
-        $response.position = $at.position
+    ($write_section:ident $response:ident $mark:ident) => {
+        $response.position = $mark.position
     };
 }
 
 /// Returns the request id of a write. Reads have none.
-macro_rules! request_name {
+macro_rules! request_id_field {
     (reads $request:ident) => {{
+        // Avoids a warning about an unused variable.
         let _ = $request;
         None
     }};
-    ($writes:ident $request:ident) => {
+    ($write_section:ident $request:ident) => {
         Some(&mut $request.request)
     };
 }
@@ -193,22 +195,22 @@ macro_rules! decode_checked {
         let consistency = decode::consistency(consistency)?;
         CheckedRequest::Read(Read { tenant, query, consistency })
     }};
-    ($writes:ident $service:ident $module:ident $request:ident) => {{
+    ($write_section:ident $service:ident $module:ident $request:ident) => {{
         let mut request = $request;
         let tenant = check::tenant(&request.tenant)?;
-        let name = decode::name(request.request.take())?;
+        let id_and_age = decode::name(request.request.take())?;
         let write = crate::$service::$module::decode_request(request)?;
-        CheckedRequest::Write(write.with_header(tenant, name))
+        CheckedRequest::Write(write.with_header(tenant, id_and_age))
     }};
 }
 
 /// Builds the response to a write.
-macro_rules! encode_done {
+macro_rules! encode_success {
     (reads $name:ident $service:ident $module:ident $position:ident $done:ident $mac:ident) => {{
         let _ = ($position, $done, $mac);
         Err(internal_error("a read received the reply of a write"))
     }};
-    ($writes:ident $name:ident $service:ident $module:ident
+    ($write_section:ident $name:ident $service:ident $module:ident
         $position:ident $done:ident $mac:ident) => {{
         let mut response = crate::$service::$module::encode_response($done, $mac)?;
         response.position = $position.0;
@@ -228,9 +230,9 @@ pub trait Mutation {
     fn decode_response(response: Response) -> Option<Result<Self::Answer, Violation>>;
 }
 
-macro_rules! mutation {
+macro_rules! impl_mutation {
     (reads $name:ident $service:ident $module:ident) => {};
-    ($writes:ident $name:ident $service:ident $module:ident) => {
+    ($write_section:ident $name:ident $service:ident $module:ident) => {
         impl Mutation for command::$name {
             type Answer = crate::$service::$module::Answer;
 
@@ -248,9 +250,9 @@ macro_rules! mutation {
     };
 }
 
-macro_rules! table {
+macro_rules! define_operations {
     ($($section:ident {
-        $($name:ident $service:ident::$module:ident $location:ident;)*
+        $($name:ident $service:ident::$module:ident $refusal_location:ident;)*
     })*) => {
         /// Identifies an operation of the API.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -321,7 +323,7 @@ macro_rules! table {
         /// Returns the request id field of a write; `None` for a read.
         pub fn name(request: &mut Request) -> Option<&mut Option<v1::RequestName>> {
             match request {
-                $($(Request::$name(r) => request_name!($section r),)*)*
+                $($(Request::$name(r) => request_id_field!($section r),)*)*
             }
         }
 
@@ -392,24 +394,28 @@ macro_rules! table {
             };
             match kind {
                 $($(Kind::$name => {
-                    encode_done!($section $name $service $module position done mac)
+                    encode_success!($section $name $service $module position done mac)
                 })*)*
             }
         }
 
-        /// Builds the response to a refused operation. `at` holds a position and a maximum
+        /// Builds the response to a refused operation. `mark` holds a position and a maximum
         /// staleness. The response to a read includes both, and the response to a write only the
         /// position.
         ///
         /// # Errors
         /// Returns a [`Failure`] for refusals that [`crate::refusal`] maps to errors.
-        pub fn refuse(kind: Kind, at: v1::ReadMark, refusal: Refusal) -> Result<Response, Failure> {
+        pub fn refuse(
+            kind: Kind,
+            mark: v1::ReadMark,
+            refusal: Refusal,
+        ) -> Result<Response, Failure> {
             let refusal = encode_refusal(kind, refusal)?;
             Ok(match kind {
                 $($(
                     Kind::$name => response_with(Response::$name, |response| {
-                        set_position!($section response at);
-                        set_refusal!($location response refusal);
+                        set_position!($section response mark);
+                        set_refusal!($refusal_location response refusal);
                     }),
                 )*)*
             })
@@ -420,14 +426,14 @@ macro_rules! table {
         pub fn outcome(response: &Response) -> Option<(Kind, Option<&v1::Refusal>)> {
             Some(match response {
                 Response::Failure(_) => return None,
-                $($(Response::$name(r) => (Kind::$name, refusal_in!($location r)),)*)*
+                $($(Response::$name(r) => (Kind::$name, refusal_in!($refusal_location r)),)*)*
             })
         }
 
-        $($(mutation!($section $name $service $module);)*)*
+        $($(impl_mutation!($section $name $service $module);)*)*
     };
 }
-operations!(table);
+operations!(define_operations);
 
 /// Encodes a refusal. Record operations get their own messages, because the default messages refer
 /// to tokens and to signing in.
@@ -458,6 +464,8 @@ pub fn refusal_message(kind: Kind, refusal: &Refusal) -> Option<&'static str> {
     })
 }
 
+/// Creates a default message, lets `fill` set its fields, and wraps it in a `Response` variant. The
+/// message type is inferred from `wrap`, so the table doesn't have to name it.
 fn response_with<R: Default>(wrap: fn(R) -> Response, fill: impl FnOnce(&mut R)) -> Response {
     let mut response = R::default();
     fill(&mut response);

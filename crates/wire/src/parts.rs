@@ -40,24 +40,24 @@ pub(crate) fn is_within_limit(package: &str, name: &str, request: &[u8]) -> bool
     };
 
     let mut remaining_entries = PARTS_MAX;
-    match count_parts(index, request, DEPTH_MAX, &mut remaining_entries) {
+    match count_entries(index, request, DEPTH_MAX, &mut remaining_entries) {
         Ok(()) | Err(ScanError::Malformed) => true,
-        Err(ScanError::TooManyParts) => false,
+        Err(ScanError::TooManyEntries) => false,
     }
 }
 
 /// Why the scan of a message stopped early.
 enum ScanError {
     Malformed,
-    TooManyParts,
+    TooManyEntries,
 }
 
 /// Counts the list and map entries of an encoded message, and subtracts each entry's weight from
 /// the allowance in `remaining_entries`.
-fn count_parts(
+fn count_entries(
     message_index: usize,
     mut bytes: &[u8],
-    depth: usize,
+    remaining_depth: usize,
     remaining_entries: &mut usize,
 ) -> Result<(), ScanError> {
     let (_name, fields) = MESSAGES[message_index];
@@ -72,18 +72,18 @@ fn count_parts(
             }
         };
 
-        let (part, rest) = split_length_delimited(bytes).ok_or(ScanError::Malformed)?;
+        let (value, rest) = split_length_delimited(bytes).ok_or(ScanError::Malformed)?;
         bytes = rest;
 
         if field.weight > *remaining_entries {
-            return Err(ScanError::TooManyParts);
+            return Err(ScanError::TooManyEntries);
         }
         *remaining_entries -= field.weight;
 
         if let Some(nested) = field.nested
-            && depth > 0
+            && remaining_depth > 0
         {
-            count_parts(nested, part, depth - 1, remaining_entries)?;
+            count_entries(nested, value, remaining_depth - 1, remaining_entries)?;
         }
     }
     Ok(())

@@ -51,7 +51,7 @@ pub enum Query {
     /// The numbers of families, sessions, records and Redis keys that a revocation would match.
     /// This is the revocation's dry run.
     Matching(Box<RevokeWhere>),
-    /// The state of a revocation.
+    /// The state of a revocation, which is identified by its log position.
     Revocation(Position),
     /// A record.
     Record {
@@ -60,7 +60,8 @@ pub enum Query {
         /// Selects the record: either by its primary key, or by an index key. If several records
         /// share the index key, the newest is selected.
         by: RecordName,
-        /// Whether to return the record even if one of its roots is suspended.
+        /// Whether to return the record even if it belongs to a suspended subject, client, family
+        /// or tenant.
         include_suspended: bool,
     },
     /// One page of the records that are indexed under a given index key.
@@ -113,7 +114,7 @@ pub struct RecordPageQuery {
     pub after: Option<KeyDigest>,
     /// Maximum number of records in the page: 1 to [`jeton_types::limits::PAGE_ROWS_MAX`].
     pub records_max: u32,
-    /// Whether to include records that have a suspended root.
+    /// Whether to include records of a suspended subject, client, family or tenant.
     pub include_suspended: bool,
 }
 
@@ -123,8 +124,8 @@ pub struct RecordPageQuery {
 pub struct FlightQuery {
     /// The lock whose holder computes the result.
     pub lock: LockName,
-    /// The query accepts a result only if the lock holder that published it had a higher fence than
-    /// this value.
+    /// The query accepts a result only if the lock holder that published it had a higher fencing
+    /// token than this value.
     pub after: Fence,
     /// How long to wait for the lock's holder to publish the result.
     pub wait: DurationMs,

@@ -1,4 +1,5 @@
-//! Records, with one file for each operation.
+//! Converts the messages of record operations, with one file for each operation. A record is a
+//! value that an application stores under a kind and a key, such as an authorization code.
 
 pub mod collect_expired;
 pub mod consume;
@@ -18,6 +19,7 @@ use crate::check::Violation;
 use crate::field::{Wire, decode_field};
 use crate::pb::v1;
 
+/// Converts the owners of a record. Revoking any of them also revokes the record.
 impl Wire<v1::RecordRoots> for RecordRoots {
     fn to_wire(&self) -> v1::RecordRoots {
         v1::RecordRoots {

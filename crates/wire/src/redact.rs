@@ -1,5 +1,5 @@
-//! Prints messages without their secrets. Digests, macs, seals and payloads never reach a log, even
-//! if code formats a message with `{:?}`.
+//! Prints messages without their secrets. Digests, MACs, encrypted tokens and payloads never reach
+//! a log, even if code formats a message with `{:?}`.
 
 use std::fmt;
 
@@ -24,7 +24,8 @@ prints_only! { admin_v1:
     SetStreamRequest { stream }
 }
 
-/// Implements `Debug` for the `outcome` enums that may contain a token.
+/// Implements `Debug` for the `outcome` enums that may contain a token. Each variant delegates to
+/// the `Debug` of its message, which omits the secrets.
 macro_rules! prints_outcomes {
     ($($message:ident { $($variant:ident)* })*) => {$(
         impl fmt::Debug for v1::$message::Outcome {

@@ -1,4 +1,5 @@
-//! Converts refusals to messages and back, and defines which of them are gRPC errors.
+//! Converts refusals to messages and back, and defines which of them are gRPC errors. A refusal is
+//! the state machine's decision against a request, such as "the token has expired".
 //!
 //! | refusal | on token and revocation calls | on admin calls |
 //! |---|---|---|
@@ -23,7 +24,7 @@ use crate::check::{self, Violation};
 use crate::failure::{Failure, reason};
 use crate::field::{Wire, decode_field, stored_text, unknown_enum_value};
 use crate::pb::v1;
-use v1::refusal::Code as Pb;
+use v1::refusal::Code as WireCode;
 
 /// Encodes a refusal for use in a regular response.
 ///
@@ -44,94 +45,94 @@ fn encode_as_data(refusal: Refusal) -> v1::Refusal {
     let code = match refusal {
         Refusal::Revoked(by) => {
             pb.revoked = Some(by.to_wire());
-            Pb::Revoked
+            WireCode::Revoked
         }
         Refusal::Expired { absolute, idle } => {
             pb.expired = Some(v1::Expired { absolute_unix_ms: absolute.0, idle_unix_ms: idle.0 });
-            Pb::Expired
+            WireCode::Expired
         }
-        Refusal::ClientMismatch => Pb::ClientMismatch,
-        Refusal::BindingMismatch => Pb::BindingMismatch,
+        Refusal::ClientMismatch => WireCode::ClientMismatch,
+        Refusal::BindingMismatch => WireCode::BindingMismatch,
         Refusal::Integrity { head } => {
             pb.head_generation = head.0;
-            Pb::Integrity
+            WireCode::Integrity
         }
         Refusal::Reused(reuse) => {
             pb.reused = Some(reuse.to_wire());
-            Pb::Reused
+            WireCode::Reused
         }
-        Refusal::StaleRequest => Pb::StaleRequest,
-        Refusal::NameReused => Pb::NameReused,
-        Refusal::AlreadyExists => Pb::AlreadyExists,
+        Refusal::StaleRequest => WireCode::StaleRequest,
+        Refusal::NameReused => WireCode::NameReused,
+        Refusal::AlreadyExists => WireCode::AlreadyExists,
         Refusal::VersionMismatch { version } => {
             pb.current_version = version;
-            Pb::VersionMismatch
+            WireCode::VersionMismatch
         }
-        Refusal::TenantUnknown => Pb::TenantUnknown,
+        Refusal::TenantUnknown => WireCode::TenantUnknown,
         Refusal::LimitReached { limit, max } => {
             pb.limit = limit.to_string();
             pb.limit_max = max;
-            Pb::LimitReached
+            WireCode::LimitReached
         }
-        Refusal::NotFound => Pb::NotFound,
+        Refusal::NotFound => WireCode::NotFound,
         Refusal::SessionDead { by } => {
             pb.revoked = by.to_wire();
-            Pb::SessionDead
+            WireCode::SessionDead
         }
         Refusal::Suspended(by) => {
             pb.revoked = Some(by.to_wire());
-            Pb::Suspended
+            WireCode::Suspended
         }
         Refusal::Spent { head } => {
             pb.head_generation = head.0;
-            Pb::Spent
+            WireCode::Spent
         }
-        Refusal::DigestInUse => Pb::DigestInUse,
+        Refusal::DigestInUse => WireCode::DigestInUse,
         Refusal::CapReached { max } => {
             pb.limit_max = u64::from(max);
-            Pb::CapReached
+            WireCode::CapReached
         }
         Refusal::Held { holder, remaining } => {
             pb.held = Some(v1::Held { holder: holder.to_wire(), remaining_ms: remaining.0 });
-            Pb::Held
+            WireCode::Held
         }
-        Refusal::Lost => Pb::Lost,
-        Refusal::PreconditionFailed => Pb::PreconditionFailed,
+        Refusal::Lost => WireCode::Lost,
+        Refusal::PreconditionFailed => WireCode::PreconditionFailed,
         Refusal::Already { at, family } => {
-            pb.already = Some(encode_already(at, family));
-            Pb::Already
+            pb.already = Some(encode_already_consumed(at, family));
+            WireCode::Already
         }
         Refusal::AttemptsExceeded { retry_after } => {
             pb.retry_after_ms = retry_after.0;
-            Pb::AttemptsExceeded
+            WireCode::AttemptsExceeded
         }
-        Refusal::Replay => Pb::Replay,
+        Refusal::Replay => WireCode::Replay,
         Refusal::Code(code) => encode_code_refusal(&mut pb, code),
         // A refusal that has no protobuf code is sent with only its message. This doesn't concern
         // the refusals that become gRPC errors, because `encode` has already handled those.
-        _ => Pb::Unspecified,
+        _ => WireCode::Unspecified,
     };
 
     pb.code = code.into();
     pb
 }
 
-fn encode_already(at: UnixMs, family: Option<FamilyId>) -> v1::Already {
+fn encode_already_consumed(at: UnixMs, family: Option<FamilyId>) -> v1::Already {
     v1::Already { at_unix_ms: at.0, family_id: family.to_wire() }
 }
 
 /// Adds the details of a refused authorization code to `pb`, and returns the protobuf refusal code.
-fn encode_code_refusal(pb: &mut v1::Refusal, code: CodeRefusal) -> Pb {
+fn encode_code_refusal(pb: &mut v1::Refusal, code: CodeRefusal) -> WireCode {
     match code {
-        CodeRefusal::NotFound => Pb::CodeNotFound,
-        CodeRefusal::PreconditionFailed => Pb::CodePreconditionFailed,
+        CodeRefusal::NotFound => WireCode::CodeNotFound,
+        CodeRefusal::PreconditionFailed => WireCode::CodePreconditionFailed,
         CodeRefusal::Already { at, family } => {
-            pb.already = Some(encode_already(at, family));
-            Pb::CodeAlready
+            pb.already = Some(encode_already_consumed(at, family));
+            WireCode::CodeAlready
         }
         CodeRefusal::Expired { at } => {
             pb.expired = Some(v1::Expired { absolute_unix_ms: at.0, idle_unix_ms: at.0 });
-            Pb::CodeExpired
+            WireCode::CodeExpired
         }
     }
 }
@@ -248,8 +249,8 @@ pub fn message(refusal: &Refusal) -> String {
         Refusal::Revoked(by) if by.cause == RevocationCause::Suspension => {
             "it is suspended: it is active again when the suspension ends"
         }
-        // Position 0 means that there was no revocation: a root of the login has expired or never
-        // existed.
+        // Position 0 means that there was no revocation: something that the login depends on, such
+        // as its session, has expired or never existed.
         Refusal::Revoked(by) if by.position == Position(0) => {
             "what it belongs to has ended or never existed: the user must sign in again"
         }
@@ -394,43 +395,43 @@ pub fn failure(refusal: Refusal) -> Failure {
 /// # Errors
 /// [`Violation`] if the message violates the protocol, or belongs to a newer version of it.
 pub fn decode(pb: v1::Refusal) -> Result<Refusal, Violation> {
-    Ok(match Pb::try_from(pb.code) {
-        Ok(Pb::NotFound) => Refusal::NotFound,
-        Ok(Pb::Revoked) => {
+    Ok(match WireCode::try_from(pb.code) {
+        Ok(WireCode::NotFound) => Refusal::NotFound,
+        Ok(WireCode::Revoked) => {
             Refusal::Revoked(decode_revoked(require_field("refusal.revoked", pb.revoked)?)?)
         }
-        Ok(Pb::Expired) => {
+        Ok(WireCode::Expired) => {
             let expired = require_field("refusal.expired", pb.expired)?;
             Refusal::Expired {
                 absolute: UnixMs(expired.absolute_unix_ms),
                 idle: UnixMs(expired.idle_unix_ms),
             }
         }
-        Ok(Pb::ClientMismatch) => Refusal::ClientMismatch,
-        Ok(Pb::BindingMismatch) => Refusal::BindingMismatch,
-        Ok(Pb::Integrity) => Refusal::Integrity { head: Generation(pb.head_generation) },
-        Ok(Pb::Reused) => Refusal::Reused(decode_field(
+        Ok(WireCode::ClientMismatch) => Refusal::ClientMismatch,
+        Ok(WireCode::BindingMismatch) => Refusal::BindingMismatch,
+        Ok(WireCode::Integrity) => Refusal::Integrity { head: Generation(pb.head_generation) },
+        Ok(WireCode::Reused) => Refusal::Reused(decode_field(
             "refusal.reused",
             require_field("refusal.reused", pb.reused)?,
         )?),
-        Ok(Pb::StaleRequest) => Refusal::StaleRequest,
-        Ok(Pb::NameReused) => Refusal::NameReused,
-        Ok(Pb::AlreadyExists) => Refusal::AlreadyExists,
-        Ok(Pb::VersionMismatch) => Refusal::VersionMismatch { version: pb.current_version },
-        Ok(Pb::TenantUnknown) => Refusal::TenantUnknown,
-        Ok(Pb::LimitReached) => Refusal::LimitReached { limit: pb.limit.into(), max: pb.limit_max },
-        Ok(Pb::Spent) => Refusal::Spent { head: Generation(pb.head_generation) },
-        Ok(Pb::DigestInUse) => Refusal::DigestInUse,
-        Ok(Pb::CapReached) => Refusal::CapReached {
+        Ok(WireCode::StaleRequest) => Refusal::StaleRequest,
+        Ok(WireCode::NameReused) => Refusal::NameReused,
+        Ok(WireCode::AlreadyExists) => Refusal::AlreadyExists,
+        Ok(WireCode::VersionMismatch) => Refusal::VersionMismatch { version: pb.current_version },
+        Ok(WireCode::TenantUnknown) => Refusal::TenantUnknown,
+        Ok(WireCode::LimitReached) => Refusal::LimitReached { limit: pb.limit.into(), max: pb.limit_max },
+        Ok(WireCode::Spent) => Refusal::Spent { head: Generation(pb.head_generation) },
+        Ok(WireCode::DigestInUse) => Refusal::DigestInUse,
+        Ok(WireCode::CapReached) => Refusal::CapReached {
             max: require_field("refusal.limit_max", pb.limit_max.try_into().ok())?,
         },
-        Ok(Pb::SessionDead) => {
+        Ok(WireCode::SessionDead) => {
             Refusal::SessionDead { by: pb.revoked.map(decode_revoked).transpose()? }
         }
-        Ok(Pb::Suspended) => {
+        Ok(WireCode::Suspended) => {
             Refusal::Suspended(decode_revoked(require_field("refusal.revoked", pb.revoked)?)?)
         }
-        Ok(Pb::Held) => {
+        Ok(WireCode::Held) => {
             let held_lock = require_field("refusal.held", pb.held)?;
             let remaining = DurationMs(held_lock.remaining_ms);
             Refusal::Held {
@@ -438,35 +439,35 @@ pub fn decode(pb: v1::Refusal) -> Result<Refusal, Violation> {
                 remaining,
             }
         }
-        Ok(Pb::Lost) => Refusal::Lost,
-        Ok(Pb::PreconditionFailed) => Refusal::PreconditionFailed,
-        Ok(Pb::Already) => {
-            let (at, family) = decode_already(pb.already)?;
+        Ok(WireCode::Lost) => Refusal::Lost,
+        Ok(WireCode::PreconditionFailed) => Refusal::PreconditionFailed,
+        Ok(WireCode::Already) => {
+            let (at, family) = decode_already_consumed(pb.already)?;
             Refusal::Already { at, family }
         }
-        Ok(Pb::AttemptsExceeded) => {
+        Ok(WireCode::AttemptsExceeded) => {
             Refusal::AttemptsExceeded { retry_after: DurationMs(pb.retry_after_ms) }
         }
-        Ok(Pb::Replay) => Refusal::Replay,
-        Ok(Pb::CodeNotFound) => Refusal::Code(CodeRefusal::NotFound),
-        Ok(Pb::CodePreconditionFailed) => Refusal::Code(CodeRefusal::PreconditionFailed),
-        Ok(Pb::CodeAlready) => {
-            let (at, family) = decode_already(pb.already)?;
+        Ok(WireCode::Replay) => Refusal::Replay,
+        Ok(WireCode::CodeNotFound) => Refusal::Code(CodeRefusal::NotFound),
+        Ok(WireCode::CodePreconditionFailed) => Refusal::Code(CodeRefusal::PreconditionFailed),
+        Ok(WireCode::CodeAlready) => {
+            let (at, family) = decode_already_consumed(pb.already)?;
             Refusal::Code(CodeRefusal::Already { at, family })
         }
-        Ok(Pb::CodeExpired) => {
+        Ok(WireCode::CodeExpired) => {
             let expired = require_field("refusal.expired", pb.expired)?;
             Refusal::Code(CodeRefusal::Expired { at: UnixMs(expired.absolute_unix_ms) })
         }
-        Ok(Pb::Unspecified) | Err(_) => {
+        Ok(WireCode::Unspecified) | Err(_) => {
             let problem = format!("{} is unknown to this client: {}", pb.code, pb.message);
             return Err(Violation::new("refusal.code", problem));
         }
     })
 }
 
-fn require_field<T>(field: &str, part: Option<T>) -> Result<T, Violation> {
-    part.ok_or_else(|| Violation::new(field, "is missing in the response"))
+fn require_field<T>(field: &str, value: Option<T>) -> Result<T, Violation> {
+    value.ok_or_else(|| Violation::new(field, "is missing in the response"))
 }
 
 fn decode_revoked(mut by: v1::Revoked) -> Result<RevokedBy, Violation> {
@@ -476,7 +477,7 @@ fn decode_revoked(mut by: v1::Revoked) -> Result<RevokedBy, Violation> {
     Ok(RevokedBy { reason, ..decode_field("refusal.revoked", by)? })
 }
 
-fn decode_already(pb: Option<v1::Already>) -> Result<(UnixMs, Option<FamilyId>), Violation> {
+fn decode_already_consumed(pb: Option<v1::Already>) -> Result<(UnixMs, Option<FamilyId>), Violation> {
     let pb = check::required("refusal.already", pb)?;
     Ok((UnixMs(pb.at_unix_ms), decode_field("refusal.already.family_id", pb.family_id)?))
 }

@@ -29,6 +29,7 @@ pub(crate) fn encode_issued(
 ) -> Result<v1::IssuedToken, Failure> {
     let (kid, mac) = match (rotated.kid, mac) {
         (Some(kid), Some(mac)) => (kid.0, Bytes::copy_from_slice(&mac.0)),
+        // Key ids start at 1, so 0 marks an opaque token.
         (None, None) => (0, Bytes::new()),
         (Some(_), None) => return Err(internal_error("an issued token has no mac")),
         (None, Some(_)) => return Err(internal_error("an opaque token has a mac")),

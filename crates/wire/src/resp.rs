@@ -19,13 +19,16 @@ pub const REQUEST_WORDS_MAX: usize = 10_000;
 /// Maximum number of arguments that Redis accepts.
 const ARRAY_LEN_MAX: usize = 1_024 * 1_024;
 /// Maximum length of the header line of an array or bulk string.
-const LINE_BYTES_MAX: usize = 64;
+const HEADER_BYTES_MAX: usize = 64;
 /// Maximum length of an inline command.
 pub const INLINE_BYTES_MAX: usize = 64 * 1024;
 /// Commands whose arguments are all keys, so that they can be split into batches.
 pub const MULTI_KEY_COMMANDS: [&str; 5] = ["del", "unlink", "exists", "touch", "mget"];
 /// Maximum total size of the arguments of one of the [`MULTI_KEY_COMMANDS`].
 const MULTI_KEY_BYTES_MAX: usize = 64 << 20;
+/// Length of the `\r\n` that follows each argument.
+const CRLF_LEN: usize = 2;
+
 /// Maximum length of a bulk string that Redis accepts.
 const BULK_BYTES_MAX: usize = 512 * 1024 * 1024;
 
@@ -100,7 +103,7 @@ impl RequestParser {
                     },
                 }
 
-                let Some(line) = read_line(input, LINE_BYTES_MAX)? else { return Ok(None) };
+                let Some(line) = read_line(input, HEADER_BYTES_MAX)? else { return Ok(None) };
                 self.begin_request(&line)?;
                 continue;
             }
@@ -112,7 +115,7 @@ impl RequestParser {
                     return Err(ProtocolError::ExpectedBulk(*first));
                 }
 
-                let Some(line) = read_line(input, LINE_BYTES_MAX)? else { return Ok(None) };
+                let Some(line) = read_line(input, HEADER_BYTES_MAX)? else { return Ok(None) };
                 self.begin_arg(&line)?;
                 continue;
             };
@@ -154,10 +157,10 @@ impl RequestParser {
 
         self.total_bytes += len;
         if self.is_too_large() {
+            // Free the arguments read so far. The rest of the request is skipped as it arrives.
             self.args = Vec::new();
         }
-        // The two extra bytes are the CRLF after the argument.
-        self.arg_bytes_remaining = Some(len + 2);
+        self.arg_bytes_remaining = Some(len + CRLF_LEN);
         Ok(())
     }
 
@@ -178,11 +181,11 @@ impl RequestParser {
             return Ok(false);
         }
 
-        let arg = input.split_to(unread_bytes - 2).freeze();
+        let arg = input.split_to(unread_bytes - CRLF_LEN).freeze();
         if !input.starts_with(b"\r\n") {
             return Err(ProtocolError::MissingCrlf);
         }
-        input.advance(2);
+        input.advance(CRLF_LEN);
         self.args.push(arg);
         Ok(true)
     }
@@ -210,8 +213,9 @@ impl RequestParser {
         // `total_bytes` includes the declared length of the argument that is still arriving.
         // Subtract that length, which is `missing` without the two bytes of CRLF.
         let received_bytes =
-            self.total_bytes - self.arg_bytes_remaining.map_or(0, |missing| missing - 2);
-        received_bytes + self.args.len() * (LINE_BYTES_MAX + size_of::<Bytes>())
+            self.total_bytes - self.arg_bytes_remaining.map_or(0, |missing| missing - CRLF_LEN);
+        // Each argument also costs its `Bytes` handle, and its header in the shared input buffer.
+        received_bytes + self.args.len() * (HEADER_BYTES_MAX + size_of::<Bytes>())
     }
 
     /// Returns whether the current request must be discarded. Multi-key commands have a higher
@@ -221,9 +225,10 @@ impl RequestParser {
             Some(name) => MULTI_KEY_COMMANDS
                 .iter()
                 .any(|command| name.eq_ignore_ascii_case(command.as_bytes())),
-            // The parser has no command name for this request. The request may still be a multi-key
-            // command, but only if the name has not been read yet and its declared length is short.
-            None => self.args_remaining == self.arg_count && self.total_bytes <= LINE_BYTES_MAX,
+            // `args` is empty either because the request was already discarded, or because the
+            // command name is still arriving. In the second case, postpone the decision, unless the
+            // name is too long for a command.
+            None => self.args_remaining == self.arg_count && self.total_bytes <= HEADER_BYTES_MAX,
         };
         self.exceeds_normal_limits()
             && (self.total_bytes > MULTI_KEY_BYTES_MAX || !may_be_multi_key())
@@ -362,8 +367,8 @@ impl Version {
         self.write_aggregate(out, if self == Self::Three { b'>' } else { b'*' }, parts);
     }
 
-    fn write_aggregate(self, out: &mut Vec<u8>, kind: u8, replies: &[RedisAnswer]) {
-        write_header(out, kind, replies.len() as i64);
+    fn write_aggregate(self, out: &mut Vec<u8>, type_byte: u8, replies: &[RedisAnswer]) {
+        write_header(out, type_byte, replies.len() as i64);
         replies.iter().for_each(|reply| self.write(reply, out));
     }
 
@@ -375,8 +380,8 @@ impl Version {
     }
 }
 
-fn write_header(out: &mut Vec<u8>, kind: u8, number: i64) {
-    out.push(kind);
+fn write_header(out: &mut Vec<u8>, type_byte: u8, number: i64) {
+    out.push(type_byte);
     out.extend_from_slice(number.to_string().as_bytes());
     out.extend_from_slice(b"\r\n");
 }
@@ -388,8 +393,8 @@ fn write_bulk(out: &mut Vec<u8>, text: &[u8]) {
 }
 
 /// Writes one line. Control characters become spaces, so untrusted text can't end the line early.
-fn write_line(out: &mut Vec<u8>, kind: u8, text: &str) {
-    out.push(kind);
+fn write_line(out: &mut Vec<u8>, type_byte: u8, text: &str) {
+    out.push(type_byte);
     out.extend(text.bytes().map(|byte| if byte.is_ascii_control() { b' ' } else { byte }));
     out.extend_from_slice(b"\r\n");
 }
@@ -439,11 +444,11 @@ mod tests {
     proptest! {
         #[test]
         fn parsing_is_independent_of_chunk_boundaries(
-            all in prop::collection::vec(arbitrary_args(), 1..8),
-            pieces in prop::collection::vec(1_usize..30, 1..20),
+            requests in prop::collection::vec(arbitrary_args(), 1..8),
+            chunk_sizes in prop::collection::vec(1_usize..30, 1..20),
         ) {
-            let parsed = parse(&encode(&all), &pieces).unwrap();
-            let sent = all.into_iter().map(|words| {
+            let parsed = parse(&encode(&requests), &chunk_sizes).unwrap();
+            let sent = requests.into_iter().map(|words| {
                 Request::Command(words.into_iter().map(Bytes::from).collect())
             });
             prop_assert_eq!(parsed, sent.collect::<Vec<_>>());
@@ -459,15 +464,15 @@ mod tests {
                 ],
                 0..200,
             ),
-            pieces in prop::collection::vec(1_usize..30, 1..20),
-            all in prop::collection::vec(arbitrary_args(), 1..4),
+            chunk_sizes in prop::collection::vec(1_usize..30, 1..20),
+            requests in prop::collection::vec(arbitrary_args(), 1..4),
             at in any::<prop::sample::Index>(),
         ) {
-            let _ = parse(&bytes, &pieces);
-            let mut damaged = encode(&all);
+            let _ = parse(&bytes, &chunk_sizes);
+            let mut damaged = encode(&requests);
             let at = at.index(damaged.len());
             damaged.splice(at..at, bytes);
-            let _ = parse(&damaged, &pieces);
+            let _ = parse(&damaged, &chunk_sizes);
         }
     }
 
@@ -475,12 +480,12 @@ mod tests {
     fn oversized_request_is_skipped() {
         let oversized_value = vec![b'x'; REQUEST_BYTES_MAX];
         let excess_args = vec![b"SET".to_vec(); REQUEST_WORDS_MAX + 1];
-        let all = [
+        let requests = [
             vec![b"SET".to_vec(), b"a".to_vec(), oversized_value],
             excess_args,
             vec![b"PING".to_vec()],
         ];
-        let parsed = parse(&encode(&all), &[10_000]).unwrap();
+        let parsed = parse(&encode(&requests), &[10_000]).unwrap();
 
         let too_many_bytes = Request::TooLarge { arg_count: 3, bytes: REQUEST_BYTES_MAX + 4 };
         let too_many_args = Request::TooLarge { arg_count: 10_001, bytes: 30_003 };
@@ -501,7 +506,7 @@ mod tests {
         assert_eq!(error("*1\r\n$999999999999\r\n"), ProtocolError::InvalidBulkLength);
         assert_eq!(error("*1\r\nGET\r\n"), ProtocolError::ExpectedBulk(b'G'));
         assert_eq!(error("*1\r\n$3\r\nGETS\r\n"), ProtocolError::MissingCrlf);
-        assert_eq!(error(&"*".repeat(LINE_BYTES_MAX)), ProtocolError::LineTooLong);
+        assert_eq!(error(&"*".repeat(HEADER_BYTES_MAX)), ProtocolError::LineTooLong);
 
         // Empty requests are ignored without an error.
         let no_requests: Vec<Request> = Vec::new();
@@ -511,9 +516,9 @@ mod tests {
     #[test]
     fn inline_commands_are_parsed() {
         let parsed = parse(b"SET a  1\r\nPING\n", &[3]).unwrap();
-        let command_from_args = |command_from_args: &[&'static str]| {
+        let command_from_args = |args: &[&'static str]| {
             Request::Command(
-                command_from_args.iter().map(|word| Bytes::from_static(word.as_bytes())).collect(),
+                args.iter().map(|word| Bytes::from_static(word.as_bytes())).collect(),
             )
         };
         assert_eq!(parsed, [command_from_args(&["SET", "a", "1"]), command_from_args(&["PING"])]);

@@ -1,4 +1,5 @@
-//! Revocations, suspensions and access tokens, with one file for each operation.
+//! Converts the messages for revocations, suspensions and access tokens, with one file for each
+//! operation.
 
 use bytes::Bytes;
 use jeton_types::command::{Criteria, Except, Suspendable};
@@ -74,7 +75,8 @@ impl Wire<v1::RevokeWhereRequest> for Criteria {
 /// Builds a request that contains only the criteria. If there are no criteria, it sets
 /// `whole_tenant`, which the API requires for revoking everything.
 fn encode_criteria(matching: &Criteria) -> v1::RevokeWhereRequest {
-    v1::RevokeWhereRequest { whole_tenant: !matching.names_any(), ..matching.to_wire() }
+    let has_criteria = matching.names_any();
+    v1::RevokeWhereRequest { whole_tenant: !has_criteria, ..matching.to_wire() }
 }
 
 /// Decodes the families and sessions that a revocation spares. `field` is the path of `families` in

@@ -1,8 +1,8 @@
 //! gRPC calls that transfer their messages as bytes.
 //!
-//! The client encodes its request, and `RpcClient` sends the bytes. On the server, `Limits`
-//! enforces the size limit, decodes the request, and calls the service's method. The response takes
-//! the same path back.
+//! The client encodes its request, and `RpcClient` sends the bytes. On the server, the methods of
+//! [`server::Limits`] check the request's size, decode it, and call the service's method. The
+//! response takes the same path back.
 //!
 //! For unary calls, only encoding and decoding are generic over the message type. The transport
 //! code handles plain bytes, so it is compiled once instead of for each of a hundred methods.

@@ -1,4 +1,4 @@
-//! Sessions, with one file for each operation, and the page tokens of their listings.
+//! Converts the messages of session operations, with one file for each operation.
 //!
 //! A page token is the hex-encoded id of the last session or client on the previous page. It needs
 //! no protection, because a caller that is allowed to list may start at any point.

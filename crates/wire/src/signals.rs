@@ -1,4 +1,5 @@
-//! Converts issuers and streams between messages and core types.
+//! Converts the admin messages for OpenID Shared Signals: issuers, which sign security events, and
+//! streams, which deliver the events to receivers.
 
 use std::sync::Arc;
 
@@ -47,7 +48,8 @@ impl Wire<i32> for Status {
     }
 }
 
-/// Encodes a stream, without the credentials for its receiver.
+/// Encodes a stream, without the credentials for its receiver. `behind_since` is the time of the
+/// oldest event that the receiver has not acknowledged.
 #[must_use]
 pub fn stream_to_pb(
     tenant: &TenantId,
@@ -86,6 +88,7 @@ pub fn stream_to_pb(
 /// A decoded `SetStream` request: the fields of a stream that the caller wants to change.
 #[derive(Debug)]
 pub struct StreamChange {
+    /// The stream as the caller sent it. The decoded fields below are `None` if they were not set.
     requested: pb::Stream,
     delivery: Option<Delivery>,
     /// The value of the `Authorization` header for the receiver.
@@ -131,18 +134,18 @@ pub fn decode_stream_change(
 }
 
 impl StreamChange {
-    /// Applies the change to the stream `before`, or creates a stream if `before` is `None`. Fields
+    /// Applies the change to the `existing` stream, or creates a stream if there is none. Fields
     /// that the request leaves unset keep their values.
     ///
     /// # Errors
     /// Returns a [`Violation`] if a new stream has no delivery method, or if an authorization is
     /// set for a stream that doesn't push.
-    pub fn apply_to(self, before: Option<Stream>) -> Result<Stream, Violation> {
+    pub fn apply_to(self, existing: Option<Stream>) -> Result<Stream, Violation> {
         let Self { requested, delivery, authorization, status } = self;
-        let is_new = before.is_none();
+        let is_new = existing.is_none();
         let new_stream = || Stream { audience: requested.id.as_str().into(), ..Stream::default() };
-        let previous_stream = before.unwrap_or_else(new_stream);
-        let or_current =
+        let previous_stream = existing.unwrap_or_else(new_stream);
+        let non_empty_or =
             |value: String, current| if value.is_empty() { current } else { Arc::from(value) };
 
         // `redirected` records that the stream's owner has changed the push URL that an operator
@@ -180,11 +183,11 @@ impl StreamChange {
         };
 
         Ok(Stream {
-            owner: or_current(requested.owner, previous_stream.owner),
-            audience: or_current(requested.audience, previous_stream.audience),
+            owner: non_empty_or(requested.owner, previous_stream.owner),
+            audience: non_empty_or(requested.audience, previous_stream.audience),
             delivery,
             events,
-            description: or_current(requested.description, previous_stream.description),
+            description: non_empty_or(requested.description, previous_stream.description),
             status: status.unwrap_or(previous_stream.status),
             reason: "".into(),
             pairwise: requested.pairwise.unwrap_or(previous_stream.pairwise),

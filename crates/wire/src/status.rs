@@ -78,6 +78,7 @@ impl From<&Status> for Failure {
     /// the transport or from a server other than Jeton, so the call's outcome is unknown.
     fn from(status: &Status) -> Self {
         let mut failure = Self::new(status.code(), reason::TRANSPORT, status.message().to_owned());
+        // Missing details decode as a default message with code 0, so the guard rejects them too.
         let details = match rpc::Status::decode(status.details()) {
             Ok(details) if details.code == status.code() as i32 => details,
             _ => return failure,

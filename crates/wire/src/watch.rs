@@ -60,16 +60,16 @@ pub fn encode_event(cluster: ClusterId, entry: &FeedEntry) -> v1::RevocationEven
 }
 
 fn encode_change(change: &Change) -> v1::RevocationChange {
-    use v1::revocation_change::Change as Pb;
+    use v1::revocation_change::Change as WireChange;
     let pb = match change {
-        Change::FamilyRevoked { family, cause } => Some(Pb::FamilyRevoked(v1::FamilyRevoked {
+        Change::FamilyRevoked { family, cause } => Some(WireChange::FamilyRevoked(v1::FamilyRevoked {
             family_id: family.to_wire(),
             cause: cause.to_wire(),
         })),
-        Change::SessionEnded { session } => Some(Pb::SessionEnded(session.to_wire())),
+        Change::SessionEnded { session } => Some(WireChange::SessionEnded(session.to_wire())),
         Change::Cutoff { subject, client, device, session, except } => {
             let (except_family_ids, except_sessions) = revocation::encode_except(except);
-            Some(Pb::Cutoff(v1::CutoffMade {
+            Some(WireChange::Cutoff(v1::CutoffMade {
                 subject: subject.to_wire(),
                 client: client.to_wire(),
                 device: device.to_wire(),
@@ -78,14 +78,14 @@ fn encode_change(change: &Change) -> v1::RevocationChange {
                 except_sessions,
             }))
         }
-        Change::Reauthentication { subject } => Some(Pb::ReauthenticationOf(subject.to_wire())),
+        Change::Reauthentication { subject } => Some(WireChange::ReauthenticationOf(subject.to_wire())),
         Change::AccessTokenRevoked { jti, client } => {
             let jti = jti.to_wire();
             let client = client.to_wire();
-            Some(Pb::AccessTokenRevoked(v1::AccessTokenRevoked { jti, client }))
+            Some(WireChange::AccessTokenRevoked(v1::AccessTokenRevoked { jti, client }))
         }
-        Change::Suspended { what } => Some(Pb::Suspended(encode_root(what))),
-        Change::Resumed { what } => Some(Pb::Resumed(encode_root(what))),
+        Change::Suspended { what } => Some(WireChange::Suspended(encode_suspension_target(what))),
+        Change::Resumed { what } => Some(WireChange::Resumed(encode_suspension_target(what))),
         // A kind of change that this function can't encode is sent as an empty message. The client
         // then reports a decoding error, instead of silently missing the change.
         _ => None,
@@ -93,7 +93,7 @@ fn encode_change(change: &Change) -> v1::RevocationChange {
     v1::RevocationChange { change: pb }
 }
 
-fn encode_root(what: &Suspendable) -> v1::SuspendedRoot {
+fn encode_suspension_target(what: &Suspendable) -> v1::SuspendedRoot {
     use v1::suspended_root::Root;
     let root = match what {
         Suspendable::Subject(subject) => Root::Subject(subject.to_wire()),
@@ -116,16 +116,16 @@ pub fn decode_event(pb: v1::RevocationEvent) -> Result<(ClusterId, FeedEntry), V
 }
 
 fn decode_change(pb: v1::RevocationChange) -> Result<Change, Violation> {
-    use v1::revocation_change::Change as Pb;
+    use v1::revocation_change::Change as WireChange;
     Ok(match check::required("changes.change", pb.change)? {
-        Pb::FamilyRevoked(message) => Change::FamilyRevoked {
+        WireChange::FamilyRevoked(message) => Change::FamilyRevoked {
             family: decode_field("family_id", message.family_id)?,
             cause: decode_field("cause", message.cause)?,
         },
-        Pb::SessionEnded(session) => {
+        WireChange::SessionEnded(session) => {
             Change::SessionEnded { session: decode_field("session", session)? }
         }
-        Pb::Cutoff(message) => Change::Cutoff {
+        WireChange::Cutoff(message) => Change::Cutoff {
             subject: decode_field("subject", message.subject)?,
             client: decode_field("client", message.client)?,
             device: decode_field("device", message.device)?,
@@ -135,19 +135,19 @@ fn decode_change(pb: v1::RevocationChange) -> Result<Change, Violation> {
                 &message.except_sessions,
             )?,
         },
-        Pb::ReauthenticationOf(subject) => {
+        WireChange::ReauthenticationOf(subject) => {
             Change::Reauthentication { subject: decode_field("subject", subject)? }
         }
-        Pb::AccessTokenRevoked(message) => Change::AccessTokenRevoked {
+        WireChange::AccessTokenRevoked(message) => Change::AccessTokenRevoked {
             jti: decode_field("jti", message.jti)?,
             client: decode_field("client", message.client)?,
         },
-        Pb::Suspended(message) => Change::Suspended { what: decode_root(message)? },
-        Pb::Resumed(message) => Change::Resumed { what: decode_root(message)? },
+        WireChange::Suspended(message) => Change::Suspended { what: decode_suspension_target(message)? },
+        WireChange::Resumed(message) => Change::Resumed { what: decode_suspension_target(message)? },
     })
 }
 
-fn decode_root(pb: v1::SuspendedRoot) -> Result<Suspendable, Violation> {
+fn decode_suspension_target(pb: v1::SuspendedRoot) -> Result<Suspendable, Violation> {
     use v1::suspended_root::Root;
     Ok(match check::required("root", pb.root)? {
         Root::Subject(subject) => Suspendable::Subject(decode_field("subject", subject)?),
@@ -173,7 +173,7 @@ mod tests {
         let session = SessionId::new("sid").expect("the id should be valid");
         let family = FamilyId([7; 16]);
         let jti = Jti::new("t").expect("the id should be valid");
-        let roots = [
+        let targets = [
             Suspendable::Subject(subject.clone()),
             Suspendable::Client(client.clone()),
             Suspendable::Family(family),
@@ -200,7 +200,7 @@ mod tests {
             Change::Reauthentication { subject },
             Change::AccessTokenRevoked { jti, client },
         ];
-        for what in roots {
+        for what in targets {
             changes.push(Change::Suspended { what: what.clone() });
             changes.push(Change::Resumed { what });
         }

@@ -29,11 +29,11 @@ pub struct RevokeWhere {
 /// field is set, the revocation affects the whole tenant.
 ///
 /// Subject, client, device and session are *exact keys*. A revocation with only exact keys is a
-/// *cutoff*. A cutoff also revokes logins that are created later but have an earlier origin, such
-/// as a family created from an older authorization code.
+/// *cutoff*. A cutoff also revokes logins that are created later but stem from an earlier sign-in,
+/// such as a family created from an older authorization code.
 ///
 /// A revocation with any other criterion is a *predicate*. It revokes the families and sessions
-/// that match at its position, and everything that depends on them.
+/// that match at the moment when it is applied, and everything that depends on them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Criteria {
     /// Matches only the families and sessions of this subject.
@@ -109,8 +109,8 @@ pub struct RevokeGrant {
 pub struct SweepRevocation {
     /// The tenant of the revocation.
     pub tenant: TenantId,
-    /// The position of the predicate to sweep. The command does nothing unless that predicate is
-    /// the tenant's oldest with an unfinished sweep.
+    /// The log position of the predicate to sweep. The command does nothing unless that predicate
+    /// is the tenant's oldest with an unfinished sweep.
     pub revocation: Position,
     /// The maximum number of rows to visit, up to [`crate::limits::SWEEP_ROWS_MAX`].
     pub rows_max: u32,

@@ -1,8 +1,8 @@
 //! Commands about sessions and suspensions.
 //!
 //! A *session* is a user's single sign-on at the authorization server. A *suspension* is a
-//! revocation that can be lifted again. Its target is a *root*: a subject, client, refresh token
-//! family or tenant on which tokens depend.
+//! revocation that can be lifted again. Its target is a subject, client, refresh token family or
+//! tenant.
 
 use std::sync::Arc;
 
@@ -32,8 +32,9 @@ pub struct CreateSession {
     pub lifetime: Option<DurationMs>,
     /// Idle lifetime; the tenant's `idle_default` if `None`.
     pub idle: Option<DurationMs>,
-    /// The cluster's position at the time when the caller checked the user's credentials. Defaults
-    /// to the position at which the session is created.
+    /// The cluster's log position at the time when the caller checked the user's credentials.
+    /// Defaults to the position at which the session is created. Setting it lets a revocation
+    /// between the check and the creation take effect.
     pub authenticated_at: Option<Position>,
     /// How the user authenticated.
     pub proof: Option<Proof>,
@@ -96,7 +97,7 @@ pub enum Suspendable {
 /// The arguments of [`super::Operation::Suspend`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Suspend {
-    /// The root to suspend.
+    /// The subject, client, family or tenant to suspend.
     pub what: Suspendable,
     /// A free-text reason, which is returned in the refusals that this suspension causes.
     pub reason: Option<Arc<str>>,
@@ -105,6 +106,6 @@ pub struct Suspend {
 /// The arguments of [`super::Operation::Resume`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resume {
-    /// The root to resume.
+    /// The subject, client, family or tenant to resume.
     pub what: Suspendable,
 }

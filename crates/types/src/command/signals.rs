@@ -1,4 +1,5 @@
-//! Commands about issuers, streams, and the events that receivers get.
+//! Commands for OpenID Shared Signals: an issuer signs security events, and a stream delivers them
+//! to an external receiver.
 
 pub mod issuer;
 pub mod signal;

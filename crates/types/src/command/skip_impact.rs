@@ -7,6 +7,7 @@ impl Operation {
     /// Returns whether the operation may revoke, delete or consume something.
     #[must_use]
     pub fn may_revoke(&self) -> bool {
+        // `Ending` ranks how an operation can take access away, and `Nothing` is the lowest rank.
         self.ending() > Ending::Nothing
     }
 

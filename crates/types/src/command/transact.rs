@@ -69,7 +69,7 @@ pub enum Comparison {
     LockHeld {
         /// The lock's name.
         lock: LockName,
-        /// The fence that the holder received when it acquired the lock.
+        /// The fencing token that the holder received when it acquired the lock.
         fence: Fence,
     },
 }
@@ -127,7 +127,8 @@ impl Transact {
     ///
     /// # Errors
     /// Returns a [`Violation`] if there are no operations or too many, if a branch rotates a family
-    /// twice, or if a branch writes a record and later deletes by one of that record's index keys.
+    /// twice, deletes by the same index key twice, or writes a record and later deletes by one of
+    /// that record's index keys.
     pub fn check(&self) -> Result<(), Violation> {
         check_count("compare", self.compare.len(), limits::TRANSACTION_COMPARISONS_MAX)?;
         if self.then.is_empty() && self.otherwise.is_empty() {
@@ -161,6 +162,8 @@ fn check_branch(branch: &str, parts: &[Part]) -> Result<(), Violation> {
     for (part_index, part) in parts.iter().enumerate() {
         match part {
             Part::Rotate(command) => {
+                // Only a native token contains its family id. An opaque token would need a lookup,
+                // so it can't be checked here.
                 if let Presented::Native(token) = &command.token
                     && !rotated_families.insert(token.family)
                 {

@@ -10,6 +10,9 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+/// How many more bits an IPv6 address has than an IPv4 address.
+const IPV6_EXTRA_BITS: u8 = 128 - 32;
+
 /// An IP address range in CIDR notation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct IpRange {
@@ -53,7 +56,7 @@ impl IpRange {
 /// Returns the address's width (32 or 128), and its bits shifted to the top of a `u128`.
 fn left_aligned_bits(address: IpAddr) -> (u8, u128) {
     match address {
-        IpAddr::V4(address) => (32, u128::from(address.to_bits()) << 96),
+        IpAddr::V4(address) => (32, u128::from(address.to_bits()) << IPV6_EXTRA_BITS),
         IpAddr::V6(address) => (128, address.to_bits()),
     }
 }
@@ -65,7 +68,7 @@ fn network_address(address: IpAddr, prefix: u8) -> IpAddr {
     let (_, address_bits) = left_aligned_bits(address);
     let bits = address_bits & mask;
     match address {
-        IpAddr::V4(_) => std::net::Ipv4Addr::from_bits((bits >> 96) as u32).into(),
+        IpAddr::V4(_) => std::net::Ipv4Addr::from_bits((bits >> IPV6_EXTRA_BITS) as u32).into(),
         IpAddr::V6(_) => Ipv6Addr::from_bits(bits).into(),
     }
 }
@@ -95,10 +98,10 @@ impl FromStr for IpRange {
         // Convert an IPv4-mapped range such as `::ffff:10.0.0.0/104` to `10.0.0.0/8`. `contains`
         // treats mapped addresses as IPv4, so the IPv6 form would never match.
         if network.is_ipv6()
-            && prefix >= 96
+            && prefix >= IPV6_EXTRA_BITS
             && let v4 @ IpAddr::V4(_) = network.to_canonical()
         {
-            return Ok(Self { network: v4, prefix: prefix - 96 });
+            return Ok(Self { network: v4, prefix: prefix - IPV6_EXTRA_BITS });
         }
         Ok(range)
     }

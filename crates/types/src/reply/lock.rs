@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{DurationMs, Fence, HolderId, LockName, Position, TenantId};
 use crate::reply::Reply;
 
-/// The reply to a caller that has acquired a lock. The caller's fence is larger than the fence of
-/// every earlier holder.
+/// The reply to a caller that has acquired a lock. The caller's fencing token is larger than that
+/// of every earlier holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Granted {
     /// The fencing token: the position at which the lock was granted.

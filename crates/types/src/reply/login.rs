@@ -9,7 +9,7 @@ use crate::reply::{Reuse, RevokedBy};
 /// same events.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoginEvent {
-    /// The position of the command that caused this event.
+    /// The log position of the command that caused this event.
     pub position: Position,
     /// When it happened.
     pub at: UnixMs,

@@ -14,11 +14,11 @@ pub struct ConsumedRecord {
     pub value: Bytes,
     /// When the record was created.
     pub created_at: UnixMs,
-    /// The position at which the record's login began. Anything that is created from the record,
-    /// such as a family, inherits this origin, and is therefore revoked by a matching cutoff at a
-    /// later position.
+    /// The log position at which the record's login began. Anything that is created from the
+    /// record, such as a family, inherits this origin, and is therefore revoked by a matching
+    /// cutoff at a later position.
     pub origin: Position,
-    /// The cluster's position at the time when the user's credentials were checked.
+    /// The cluster's log position at the time when the user's credentials were checked.
     pub authenticated_at: Option<Position>,
     /// When the record would have expired if it had not been consumed.
     pub expires_at: Option<UnixMs>,
@@ -37,12 +37,12 @@ pub struct RecordView {
     pub value: Bytes,
     /// The current version. Pass it with an update to detect concurrent changes.
     pub version: u64,
-    /// The position at which the record was created.
+    /// The log position at which the record was created.
     pub created: Position,
     /// When the record was created.
     pub created_at: UnixMs,
-    /// The position at which the record's login began. A matching cutoff at a later position
-    /// revokes the record.
+    /// The log position at which the record's login began. A matching bulk revocation (cutoff) at a
+    /// later position revokes the record.
     pub origin: Position,
     /// When the record expires; `None` if it never does.
     pub expires_at: Option<UnixMs>,
@@ -53,7 +53,7 @@ pub struct RecordView {
     pub consumed_at: Option<UnixMs>,
     /// The record's index keys, in ascending order.
     pub index: Vec<KeyDigest>,
-    /// The subject, client and other roots whose revocation also revokes the record.
+    /// The subject, client and other owners whose revocation also revokes the record.
     pub roots: RecordRoots,
     /// The family that the record belongs to, or that was created from the record.
     pub family: Option<FamilyId>,
@@ -77,7 +77,7 @@ pub struct RecordPage {
 /// Why an authorization code could not be used to create a family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CodeRefusal {
-    /// The code does not exist, or one of its roots is revoked.
+    /// The code does not exist, or something that it belongs to, such as its subject, is revoked.
     NotFound,
     /// The caller's values don't match the code's preconditions.
     PreconditionFailed,

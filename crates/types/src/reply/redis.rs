@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{ChannelMessage, RedisError};
 
-/// The result of [`crate::command::Operation::RunKeys`].
+/// The result of [`crate::command::Operation::RunKeys`], which executes a batch of Redis commands.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "KeysRan")]
 pub struct KeysRan {
@@ -91,12 +91,14 @@ impl RedisAnswer {
     /// Returns a conservative estimate of the reply's encoded size in a row.
     #[must_use]
     pub fn estimated_size(&self) -> usize {
+        const OVERHEAD_BYTES: usize = 8;
+
         let total_size = |replies: &[Self]| replies.iter().map(Self::estimated_size).sum::<usize>();
-        8 + match self {
+        OVERHEAD_BYTES + match self {
             Self::Text(text) => text.len(),
-            Self::Word(words)
-            | Self::Error(RedisError::Message(words) | RedisError::OverLimit { words, .. }) => {
-                words.len()
+            Self::Word(message)
+            | Self::Error(RedisError::Message(message) | RedisError::OverLimit { words: message, .. }) => {
+                message.len()
             }
             Self::List(replies) | Self::Set(replies) => total_size(replies),
             Self::Map(pairs) | Self::Pairs(pairs) => {
@@ -107,7 +109,8 @@ impl RedisAnswer {
     }
 }
 
-/// Formats a float with the fewest digits that round-trip.
+/// Formats a float with the fewest digits that round-trip. Very small and very large numbers use
+/// exponent notation, such as `1e21`.
 #[must_use]
 pub fn format_float(number: f64) -> String {
     let magnitude = number.abs();

@@ -13,7 +13,8 @@ use crate::ids::{FamilyId, Generation, Kid, SecretDigest, UnixMs};
 pub struct FamilyCreated {
     /// The family's first token, which has generation 0.
     pub first: Rotated,
-    /// The families that were revoked to keep the subject within its cap, oldest first.
+    /// The families that were revoked to keep the subject within its limit on active families,
+    /// oldest first.
     pub evicted: Vec<FamilyId>,
     /// Whether the tenant has more family rows than its soft quota.
     pub over_soft_quota: bool,
@@ -35,7 +36,8 @@ pub struct Rotated {
     pub idle_expires_at: UnixMs,
 }
 
-/// The repeated reply to an earlier rotation.
+/// The reply to a refresh with a token that was already rotated, for example because the first
+/// response was lost. It returns the same successor again.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Replayed {
     /// The original reply.

@@ -59,11 +59,11 @@ pub struct SessionView {
     /// The number of distinct OAuth clients that had a family bound to the session, or that
     /// `TouchSession` added.
     pub clients: u32,
-    /// The position at which the session was created.
+    /// The log position at which the session was created.
     pub created: Position,
     /// When the session was created.
     pub created_at: UnixMs,
-    /// The position at which the user's credentials were checked. A matching cutoff or
+    /// The log position at which the user's credentials were checked. A matching cutoff or
     /// `RequireReauthentication` at a later position revokes the session.
     pub authenticated_at: Position,
     /// Time of the last touch, or of creation.

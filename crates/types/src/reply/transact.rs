@@ -20,8 +20,8 @@ pub enum TransactionRun {
     /// All operations took effect. Contains their replies, in order.
     Completed(Vec<Reply>),
     /// One operation was refused, so no operation took effect. The refusal's side effects still
-    /// apply: a reuse revokes its family, a failed lookup counts towards the rate limit, and events
-    /// are raised.
+    /// apply: the reuse of a spent refresh token revokes its family, a failed lookup counts towards
+    /// the rate limit, and events are raised.
     Stopped {
         /// Index of the refused operation in its branch.
         operation: u32,

@@ -4,7 +4,7 @@
 #[must_use]
 pub fn encode(bytes: &[u8]) -> String {
     let digit = |value: u8| char::from(b"0123456789abcdef"[usize::from(value)]);
-    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
+    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 0x0f)]).collect()
 }
 
 /// Decodes hexadecimal text in either case. Returns `None` if `text` is invalid.
@@ -12,6 +12,7 @@ pub fn encode(bytes: &[u8]) -> String {
 pub fn decode(text: &str) -> Option<Vec<u8>> {
     let digit = |byte: u8| char::from(byte).to_digit(16);
     let pairs = text.as_bytes().chunks(2).map(|pair| {
+        // An odd number of digits leaves an incomplete last pair.
         let &[high, low] = pair else { return None };
         u8::try_from(digit(high)? << 4 | digit(low)?).ok()
     });

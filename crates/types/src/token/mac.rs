@@ -15,7 +15,7 @@ use crate::ids::{FamilyId, Generation, Kid, Mac, SecretDigest, TenantId, first_b
 /// Domain separator that distinguishes token MACs from other uses of a tenant's key.
 const DOMAIN: &[u8] = b"jeton/mac/1";
 
-/// Computes the mac of a token.
+/// Computes the MAC of a token.
 #[must_use]
 pub fn compute(
     key: &KeyMaterial,
@@ -28,7 +28,7 @@ pub fn compute(
 }
 
 fn token_mac(
-    key: Hmac<Sha256>,
+    keyed_hmac: Hmac<Sha256>,
     tenant: &TenantId,
     family: FamilyId,
     generation: Generation,
@@ -37,8 +37,8 @@ fn token_mac(
     let tenant = tenant.as_str().as_bytes();
     let generation = generation.0.to_be_bytes();
     // Identifiers have at most 256 bytes, so the length fits into a `u16`.
-    let len = (tenant.len() as u16).to_be_bytes();
-    Mac(first_bytes(&finish_hmac(key, &[DOMAIN, &len, tenant, &family.0, &generation, &digest.0])))
+    let tenant_len = (tenant.len() as u16).to_be_bytes();
+    Mac(first_bytes(&finish_hmac(keyed_hmac, &[DOMAIN, &tenant_len, tenant, &family.0, &generation, &digest.0])))
 }
 
 /// Computes the HMAC-SHA256 of the concatenated parts.
@@ -87,8 +87,8 @@ impl TenantKeys {
     /// after a key rotation.
     #[must_use]
     pub fn pepper(&self) -> Option<[u8; 32]> {
-        let (_, key) = self.keys.first()?;
-        Some(finish_hmac(key.clone(), &[b"jeton/mint/1"]))
+        let (_, keyed_hmac) = self.keys.first()?;
+        Some(finish_hmac(keyed_hmac.clone(), &[b"jeton/mint/1"]))
     }
 
     /// Verifies the token's `mac` in constant time. Returns `false` if the MAC is wrong, or if the
@@ -99,7 +99,7 @@ impl TenantKeys {
             .is_some_and(|expected| expected == *mac)
     }
 
-    /// Computes the mac of a token with the key `kid`; `None` if the tenant has no such key.
+    /// Computes the MAC of a token with the key `kid`; `None` if the tenant has no such key.
     #[must_use]
     pub fn mac(
         &self,
@@ -108,7 +108,7 @@ impl TenantKeys {
         generation: Generation,
         digest: SecretDigest,
     ) -> Option<Mac> {
-        let (_, key) = self.keys.iter().find(|(id, _)| *id == kid)?;
-        Some(token_mac(key.clone(), &self.tenant, family, generation, digest))
+        let (_, keyed_hmac) = self.keys.iter().find(|(id, _)| *id == kid)?;
+        Some(token_mac(keyed_hmac.clone(), &self.tenant, family, generation, digest))
     }
 }

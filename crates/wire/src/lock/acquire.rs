@@ -1,4 +1,5 @@
-//! Encodes and decodes the messages of `Acquire`.
+//! Converts the messages of `Acquire`, which requests a lease on a lock, and optionally waits until
+//! the lock is free.
 
 use jeton_types::command::Acquire;
 use jeton_types::ids::Mac;
@@ -59,11 +60,11 @@ impl Wire<v1::LockGrant> for Granted {
     }
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
 ///
 /// `Done::Queued` needs no encoding, because it is never sent to the caller. The node keeps the
 /// call open, and responds when the wait for the lock is over.
-pub(crate) fn encode_response(done: Done, _: Option<&Mac>) -> Result<v1::AcquireResponse, Failure> {
+pub(crate) fn encode_response(done: Done, _issued_token_mac: Option<&Mac>) -> Result<v1::AcquireResponse, Failure> {
     let Done::Granted(granted) = done else { return Err(reply_mismatch()) };
     let outcome = Outcome::Granted(granted.to_wire());
     Ok(v1::AcquireResponse { outcome: Some(outcome), ..Default::default() })

@@ -46,11 +46,12 @@ pub(crate) fn decode_request(request: v1::AwaitRequest) -> Result<Query, Violati
     }
 
     let lock = decode_field("lock", request.lock)?;
+    // Only a result that was published with a higher fencing token is returned.
     let after = Fence(request.after_fence);
     Ok(Query::Flight(FlightQuery { lock, after, wait }))
 }
 
-/// Builds the response.
+/// Builds the response. `read` holds the log position and maximum staleness of the data.
 #[must_use]
 pub fn encode_response(read: v1::ReadMark, flight: Flight) -> v1::AwaitResponse {
     let outcome = match flight {

@@ -50,7 +50,7 @@ impl Wire<v1::Lock> for LockView {
     }
 }
 
-/// Builds the response.
+/// Builds the response. `read` holds the log position and maximum staleness of the data.
 #[must_use]
 pub fn encode_response(read: v1::ReadMark, view: impl Borrow<LockView>) -> v1::GetLockResponse {
     let view: &LockView = view.borrow();

@@ -41,8 +41,8 @@ pub(crate) fn decode_request(request: v1::PublishRequest) -> Result<Write, Viola
     Ok(Write::new(command))
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
-pub(crate) fn encode_response(done: Done, _: Option<&Mac>) -> Result<v1::PublishResponse, Failure> {
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
+pub(crate) fn encode_response(done: Done, _issued_token_mac: Option<&Mac>) -> Result<v1::PublishResponse, Failure> {
     let Done::Published = done else { return Err(reply_mismatch()) };
     Ok(v1::PublishResponse::default())
 }

@@ -1,4 +1,4 @@
-//! Encodes and decodes the messages of `Release`.
+//! Converts the messages of `Release`, which gives up the lease on a lock.
 
 use jeton_types::command::Release;
 use jeton_types::ids::Mac;
@@ -32,8 +32,8 @@ pub(crate) fn decode_request(request: v1::ReleaseRequest) -> Result<Write, Viola
     Ok(Write::new(command))
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
-pub(crate) fn encode_response(done: Done, _: Option<&Mac>) -> Result<v1::ReleaseResponse, Failure> {
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
+pub(crate) fn encode_response(done: Done, _issued_token_mac: Option<&Mac>) -> Result<v1::ReleaseResponse, Failure> {
     let Done::Released = done else { return Err(reply_mismatch()) };
     Ok(v1::ReleaseResponse::default())
 }

@@ -13,7 +13,7 @@ use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::reply::reply_mismatch;
 
-/// The decoded response.
+/// The decoded response: the indexes of the leases that could not be renewed.
 pub type Answer = WriteOutcome<Vec<u32>>;
 
 /// Builds the request.
@@ -32,8 +32,8 @@ pub(crate) fn decode_request(request: v1::RenewRequest) -> Result<Write, Violati
     Ok(Write::new(command))
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
-pub(crate) fn encode_response(done: Done, _: Option<&Mac>) -> Result<v1::RenewResponse, Failure> {
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
+pub(crate) fn encode_response(done: Done, _issued_token_mac: Option<&Mac>) -> Result<v1::RenewResponse, Failure> {
     let Done::Renewed { lost } = done else { return Err(reply_mismatch()) };
     Ok(v1::RenewResponse { lost, ..Default::default() })
 }

@@ -1,6 +1,4 @@
-//! Converts the messages of `Withdraw`, which cancels the `Acquire` with a given request id. A
-//! client always cancels the `Acquire` with all its retries. Only nodes set the command's `asked`
-//! field, with which the `Acquire` is cancelled only if it has not been retried in the meantime.
+//! Converts the messages of `Withdraw`, which cancels the `Acquire` with a given request id.
 
 use jeton_types::command::Withdraw;
 use jeton_types::ids::Mac;
@@ -34,15 +32,17 @@ pub(crate) fn decode_request(request: v1::WithdrawRequest) -> Result<Write, Viol
     let command = Withdraw {
         lock: decode_field("lock", request.lock)?,
         acquire: decode_field("acquire_id", request.acquire_id)?,
+        // Cancel the `Acquire` even if it was retried. Only a node limits the cancellation to one
+        // attempt, by giving that attempt's log position, when a caller disconnects.
         asked: None,
     };
     Ok(Write::new(command))
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
     done: Done,
-    _: Option<&Mac>,
+    _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::WithdrawResponse, Failure> {
     let Done::Withdrawn = done else { return Err(reply_mismatch()) };
     Ok(v1::WithdrawResponse::default())

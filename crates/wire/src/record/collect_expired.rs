@@ -56,10 +56,10 @@ pub(crate) fn decode_request(request: v1::CollectExpiredRequest) -> Result<Write
     Ok(Write::new(Operation::CollectExpired(command)))
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
     done: Done,
-    _: Option<&Mac>,
+    _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::CollectExpiredResponse, Failure> {
     let Done::Collected { count, more } = done else { return Err(reply_mismatch()) };
     Ok(v1::CollectExpiredResponse { count, more, ..Default::default() })

@@ -21,6 +21,7 @@ pub type Answer = WriteOutcome<ConsumedRecord>;
 impl Wire<v1::Consumption> for Consume {
     fn to_wire(&self) -> v1::Consumption {
         v1::Consumption {
+            // Identifies the end user for the rate limit on failed lookups.
             guesser: self.guesser.to_wire(),
             kind: self.kind.to_wire(),
             key: self.key.to_wire(),
@@ -38,6 +39,7 @@ impl Wire<v1::Consumption> for Consume {
             preconditions: decode_field("preconditions", pb.preconditions)?,
             revoke_on_replay: decode_field("revoke_on_replay", pb.revoke_on_replay)?,
             keep_value: decode_field("keep_value", pb.keep_value)?,
+            // The family id is a field of the enclosing request: see `decode_request`.
             family: None,
         })
     }
@@ -86,9 +88,10 @@ impl Wire<v1::ConsumedRecord> for ConsumedRecord {
     }
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
-pub(crate) fn encode_response(done: Done, _: Option<&Mac>) -> Result<v1::ConsumeResponse, Failure> {
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
+pub(crate) fn encode_response(done: Done, _issued_token_mac: Option<&Mac>) -> Result<v1::ConsumeResponse, Failure> {
     let Done::Consumed(record) = done else { return Err(reply_mismatch()) };
+    // `First` means that this caller was the first to consume the record.
     let outcome = Outcome::First(record.to_wire());
     Ok(v1::ConsumeResponse { outcome: Some(outcome), ..Default::default() })
 }

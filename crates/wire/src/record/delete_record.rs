@@ -13,7 +13,7 @@ use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::reply::reply_mismatch;
 
-/// The decoded response.
+/// The decoded response: whether the record existed.
 pub type Answer = WriteOutcome<bool>;
 
 /// Builds the request.
@@ -26,6 +26,7 @@ pub fn encode_request(header: Header<'_>, command: &DeleteRecord) -> v1::DeleteR
         key: command.key.to_wire(),
         version: command.version.to_wire(),
         created_position: command.created.to_wire(),
+        // Set to report a theft: the device and IP address that reused a spent token.
         reused_from: command.reused_from.to_wire(),
     }
 }
@@ -42,10 +43,10 @@ pub(crate) fn decode_request(request: v1::DeleteRecordRequest) -> Result<Write, 
     Ok(Write::new(command))
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
     done: Done,
-    _: Option<&Mac>,
+    _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::DeleteRecordResponse, Failure> {
     let Done::RecordDeleted { existed } = done else { return Err(reply_mismatch()) };
     Ok(v1::DeleteRecordResponse { existed, ..Default::default() })

@@ -61,7 +61,7 @@ pub fn encode_page_token(after: &KeyDigest) -> String {
     hex::encode(&after.0)
 }
 
-/// Builds the response.
+/// Builds the response. `read` holds the log position and maximum staleness of the data.
 #[must_use]
 pub fn encode_response(read: v1::ReadMark, page: RecordPage) -> v1::FindRecordsResponse {
     let page = v1::RecordPage {

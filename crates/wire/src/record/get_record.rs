@@ -1,4 +1,5 @@
-//! Encodes and decodes the messages of `GetRecord`.
+//! Converts the messages of `GetRecord`, which reads a record by its primary key or by an index
+//! key.
 
 use bytes::Bytes;
 use jeton_types::command::RecordName;
@@ -23,11 +24,11 @@ pub type Answer = ReadOutcome<RecordView>;
 pub fn encode_request(
     tenant: &TenantId,
     kind: &RecordKind,
-    by: &RecordName,
+    selector: &RecordName,
     include_suspended: bool,
     consistency: Consistency,
 ) -> v1::GetRecordRequest {
-    let (key, index_key) = match by {
+    let (key, index_key) = match selector {
         RecordName::Key(key) => (key.to_wire(), Bytes::new()),
         RecordName::Index(key) => (Bytes::new(), key.to_wire()),
     };
@@ -45,7 +46,7 @@ pub fn encode_request(
 /// Validates and decodes the request on the server.
 pub(crate) fn decode_request(request: v1::GetRecordRequest) -> Result<Query, Violation> {
     let kind = decode_field("kind", request.kind)?;
-    let by = if request.index_key.is_empty() {
+    let selector = if request.index_key.is_empty() {
         RecordName::Key(decode_field("key", request.key)?)
     } else if request.key.is_empty() {
         RecordName::Index(decode_field("index_key", request.index_key)?)
@@ -54,10 +55,10 @@ pub(crate) fn decode_request(request: v1::GetRecordRequest) -> Result<Query, Vio
         return Err(Violation::new("index_key", problem));
     };
 
-    Ok(Query::Record { kind, by, include_suspended: request.include_suspended })
+    Ok(Query::Record { kind, by: selector, include_suspended: request.include_suspended })
 }
 
-/// Builds the response.
+/// Builds the response. `read` holds the log position and maximum staleness of the data.
 #[must_use]
 pub fn encode_response(read: v1::ReadMark, record: RecordView) -> v1::GetRecordResponse {
     let outcome = Some(Outcome::Record(Box::new(record.to_wire())));

@@ -27,6 +27,7 @@ pub fn encode_request(header: Header<'_>, command: &LookUpRecord) -> v1::LookUpR
         request: header.request(),
         by: command.by.to_wire(),
         kind: command.kind.to_wire(),
+        // The digest of the end user's session id or IP address, which the rate limit counts by.
         guesser: command.guesser.to_wire(),
     }
 }
@@ -60,10 +61,10 @@ impl Wire<Option<By>> for RecordName {
     }
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
     done: Done,
-    _: Option<&Mac>,
+    _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::LookUpRecordResponse, Failure> {
     let Done::RecordFound(record) = done else { return Err(reply_mismatch()) };
     let outcome = Outcome::Record(record.to_wire());

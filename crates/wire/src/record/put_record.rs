@@ -1,4 +1,5 @@
-//! Encodes and decodes the messages of `PutRecord`.
+//! Converts the messages of `PutRecord`, which creates or replaces a record, such as an
+//! authorization code or a web session.
 
 use jeton_types::command::{PutRecord, PutWhen, RecordKey, RecordLogin};
 use jeton_types::ids::Mac;
@@ -14,7 +15,7 @@ use crate::pb::v1;
 use crate::pb::v1::put_record_request::When;
 use crate::reply::reply_mismatch;
 
-/// The decoded response.
+/// The decoded response: the record's new version.
 pub type Answer = WriteOutcome<u64>;
 
 /// Builds the request.
@@ -29,6 +30,7 @@ pub fn encode_request(header: Header<'_>, command: &PutRecord) -> v1::PutRecordR
         value: command.value.to_wire(),
         lifetime_ms: command.lifetime.to_wire(),
         index_keys: command.index.to_wire(),
+        // The subject, client and other owners whose revocation also revokes the record.
         roots: command.roots.to_wire(),
         family_id: command.family.to_wire(),
         preconditions: command.preconditions.to_wire(),
@@ -66,6 +68,7 @@ pub(crate) fn decode_request(request: v1::PutRecordRequest) -> Result<Write, Vio
     Ok(Write::new(command))
 }
 
+/// Converts the condition of the write: the record must be absent, or have a given version.
 impl Wire<Option<When>> for PutWhen {
     fn to_wire(&self) -> Option<When> {
         match self {
@@ -80,6 +83,7 @@ impl Wire<Option<When>> for PutWhen {
             None => Ok(Self::Always),
             Some(When::Absent(true)) => Ok(Self::Absent),
             Some(When::Absent(false)) => {
+                // The leading `/` keeps the name of the enclosing `oneof` out of the field's path.
                 Err(Violation::new("/absent", "is false: set it to true, or leave it out"))
             }
             Some(When::Version(version)) => Ok(Self::Version(version)),
@@ -107,10 +111,10 @@ impl Wire<v1::RecordKey> for RecordKey {
     }
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
     done: Done,
-    _: Option<&Mac>,
+    _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::PutRecordResponse, Failure> {
     let Done::RecordPut { version } = done else { return Err(reply_mismatch()) };
     Ok(v1::PutRecordResponse { version, ..Default::default() })

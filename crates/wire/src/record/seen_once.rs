@@ -42,10 +42,10 @@ pub(crate) fn decode_request(request: v1::SeenOnceRequest) -> Result<Write, Viol
     Ok(Write::new(command))
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
     done: Done,
-    _: Option<&Mac>,
+    _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::SeenOnceResponse, Failure> {
     let Done::Fresh = done else { return Err(reply_mismatch()) };
     Ok(v1::SeenOnceResponse::default())

@@ -13,7 +13,7 @@ use crate::field::{Wire, decode_field};
 use crate::pb::v1;
 use crate::reply::reply_mismatch;
 
-/// The decoded response.
+/// The decoded response: the record's new version.
 pub type Answer = WriteOutcome<u64>;
 
 /// Builds the request.
@@ -48,6 +48,7 @@ pub(crate) fn decode_request(request: v1::UpdateRecordRequest) -> Result<Write, 
     Ok(Write::new(command))
 }
 
+/// The wrapper message distinguishes "keep the index keys" (unset) from an empty list.
 impl Wire<v1::IndexKeys> for Vec<KeyDigest> {
     fn to_wire(&self) -> v1::IndexKeys {
         v1::IndexKeys { keys: self.to_wire() }
@@ -58,10 +59,10 @@ impl Wire<v1::IndexKeys> for Vec<KeyDigest> {
     }
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
     done: Done,
-    _: Option<&Mac>,
+    _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::UpdateRecordResponse, Failure> {
     let Done::RecordPut { version } = done else { return Err(reply_mismatch()) };
     Ok(v1::UpdateRecordResponse { version, ..Default::default() })

@@ -43,6 +43,7 @@ impl Wire<v1::Record> for RecordView {
             roots: decode_field("roots", pb.roots)?,
             family: decode_field("family_id", pb.family_id)?,
             idle: decode_field("idle_ms", pb.idle_ms)?,
+            // Only the node that serves the read uses this flag, so it is not transmitted.
             to_renew: false,
         })
     }

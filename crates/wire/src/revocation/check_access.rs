@@ -55,6 +55,7 @@ impl Wire<v1::AccessClaims> for AccessClaims {
     }
 }
 
+/// Converts which check caused an access token to be denied.
 impl Wire<i32> for Basis {
     fn to_wire(&self) -> i32 {
         let variant = match self {

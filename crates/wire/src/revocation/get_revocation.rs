@@ -1,4 +1,5 @@
-//! `GetRevocation`: returns the state of a revocation.
+//! `GetRevocation`: returns a revocation's criteria, the logins that it spared, and the progress of
+//! marking its matches. A revocation's id is its log position.
 
 use jeton_types::ids::{Position, TenantId, UnixMs};
 use jeton_types::reply::{RevocationView, SweepProgress};
@@ -58,7 +59,7 @@ impl Wire<v1::RevocationSweep> for SweepProgress {
     }
 }
 
-/// Builds the response.
+/// Builds the response. `read` holds the log position and maximum staleness of the data.
 #[must_use]
 pub fn encode_response(read: v1::ReadMark, view: &RevocationView) -> v1::GetRevocationResponse {
     let (kept_family_ids, kept_sessions) = encode_except(&view.kept);

@@ -41,11 +41,12 @@ pub(crate) fn decode_request(
     Ok(Write::new(command))
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
     done: Done,
-    _: Option<&Mac>,
+    _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::RequireReauthenticationResponse, Failure> {
+    // `Cut` means success: the requirement takes effect at the command's log position.
     let Done::Cut = done else { return Err(reply_mismatch()) };
     Ok(v1::RequireReauthenticationResponse::default())
 }

@@ -1,4 +1,4 @@
-//! Encodes and decodes the messages of `RevokeFamily`.
+//! Converts the messages of `RevokeFamily`, which revokes all refresh tokens of one login.
 
 use jeton_types::command::RevokeFamily;
 use jeton_types::ids::Mac;
@@ -25,6 +25,7 @@ pub fn encode_request(header: Header<'_>, command: &RevokeFamily) -> v1::RevokeF
         request: header.request(),
         family_id: command.family.to_wire(),
         reason: command.reason.to_wire(),
+        // Set to report a theft: the device and IP address that reused a spent token.
         reused_from: command.reused_from.to_wire(),
     }
 }
@@ -39,10 +40,10 @@ pub(crate) fn decode_request(request: v1::RevokeFamilyRequest) -> Result<Write, 
     Ok(Write::new(command))
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
     done: Done,
-    _: Option<&Mac>,
+    _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::RevokeFamilyResponse, Failure> {
     let outcome = Outcome::Result(to_revocation(&done)?.to_wire());
     Ok(v1::RevokeFamilyResponse { outcome: Some(outcome), ..Default::default() })

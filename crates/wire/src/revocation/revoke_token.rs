@@ -35,10 +35,10 @@ pub(crate) fn decode_request(request: v1::RevokeTokenRequest) -> Result<Write, V
     Ok(Write::new(Operation::RevokeToken(RevokeToken { token, client })).with_mac(mac))
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
     done: Done,
-    _: Option<&Mac>,
+    _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::RevokeTokenResponse, Failure> {
     let outcome = Outcome::Result(to_revocation(&done)?.to_wire());
     Ok(v1::RevokeTokenResponse { outcome: Some(outcome), ..Default::default() })

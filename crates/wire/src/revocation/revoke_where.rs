@@ -25,7 +25,7 @@ pub type Answer = WriteOutcome<RevokeWhereResult>;
 /// The result of a revocation or a dry run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RevokeWhereResult {
-    /// The revocation and its exceptions. Empty for a dry run.
+    /// The revocation and its exceptions. It has only default values for a dry run.
     pub revoked: RevokedWhere,
     /// The number of matches; `None` if they could not be counted.
     pub matched: Option<MatchCount>,
@@ -81,7 +81,7 @@ pub fn encode_dry_run(tenant: &TenantId, revoke: &RevokeWhere) -> v1::RevokeWher
 pub(crate) fn decode_request(pb: v1::RevokeWhereRequest) -> Result<CheckedRequest, Violation> {
     let tenant = check::tenant(&pb.tenant)?;
     // A dry run is a read, so it has no request id.
-    let request_name = if pb.dry_run { None } else { Some(decode::name(pb.request.clone())?) };
+    let id_and_age = if pb.dry_run { None } else { Some(decode::name(pb.request.clone())?) };
     let reason = decode_field("reason", pb.reason.clone())?;
     let except = decode_except(&pb.except_family_ids, &pb.except_sessions, "except_family_ids")?;
     let whole_tenant = pb.whole_tenant;
@@ -90,11 +90,11 @@ pub(crate) fn decode_request(pb: v1::RevokeWhereRequest) -> Result<CheckedReques
     // Revoking a grant is a separate command, which allows no other criteria or options.
     let grant: Option<GrantId> = decode_field("grant", pb.grant.clone())?;
     if let Some(grant) = grant {
-        if let Some(request_name) = request_name
+        if let Some(id_and_age) = id_and_age
             && selects_only_grant(&pb)
         {
             let write = Write::new(Operation::RevokeGrant(RevokeGrant { grant, reason }));
-            return Ok(CheckedRequest::Write(write.with_header(tenant, request_name)));
+            return Ok(CheckedRequest::Write(write.with_header(tenant, id_and_age)));
         }
         let problem = "can't be combined with other criteria, exceptions or a dry run";
         return Err(Violation::new("grant", problem));
@@ -104,9 +104,9 @@ pub(crate) fn decode_request(pb: v1::RevokeWhereRequest) -> Result<CheckedReques
     check_scope(&matching, whole_tenant, all_users)?;
     let revoke = Box::new(RevokeWhere { matching, except, reason, all_users });
 
-    if let Some(request_name) = request_name {
+    if let Some(id_and_age) = id_and_age {
         let write = Write::new(Operation::RevokeWhere(revoke));
-        return Ok(CheckedRequest::Write(write.with_header(tenant, request_name)));
+        return Ok(CheckedRequest::Write(write.with_header(tenant, id_and_age)));
     }
 
     // `operation::decode` checks the limits only for writes, so check the dry run here.
@@ -149,10 +149,10 @@ fn check_scope(matching: &Criteria, whole_tenant: bool, all_users: bool) -> Resu
     Ok(())
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
     done: Done,
-    _: Option<&Mac>,
+    _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::RevokeWhereResponse, Failure> {
     let Done::RevokedWhere(revoked) = done else { return Err(reply_mismatch()) };
     // The position 0 is a placeholder, which `operation::reply` overwrites.

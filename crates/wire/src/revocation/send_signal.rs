@@ -1,4 +1,5 @@
-//! `SendSignal`: sends OpenID CAEP events that are not revocations.
+//! `SendSignal`: sends OpenID CAEP events other than revocations, such as a password change, to all
+//! streams that have requested the event's type.
 
 use jeton_types::command::{Operation, Signal};
 use jeton_types::ids::{Mac, SubjectId};
@@ -41,10 +42,10 @@ pub(crate) fn decode_request(request: v1::SendSignalRequest) -> Result<Write, Vi
     Ok(Write::new(Operation::SendSignal(Box::new(signal))))
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
     done: Done,
-    _: Option<&Mac>,
+    _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::SendSignalResponse, Failure> {
     let Done::SignalSent = done else { return Err(reply_mismatch()) };
     Ok(v1::SendSignalResponse::default())

@@ -1,4 +1,5 @@
-//! Encodes and decodes the messages of `Suspend`.
+//! Converts the messages of `Suspend`, which blocks the tokens of a subject, client, token family
+//! or tenant until `Resume` is called.
 
 use jeton_types::command::Suspend;
 use jeton_types::ids::Mac;
@@ -13,7 +14,7 @@ use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::reply::reply_mismatch;
 
-/// The decoded response.
+/// The decoded response: `true` if the target was already suspended.
 pub type Answer = WriteOutcome<bool>;
 
 /// Builds the request.
@@ -36,8 +37,8 @@ pub(crate) fn decode_request(request: v1::SuspendRequest) -> Result<Write, Viola
     Ok(Write::new(command))
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
-pub(crate) fn encode_response(done: Done, _: Option<&Mac>) -> Result<v1::SuspendResponse, Failure> {
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
+pub(crate) fn encode_response(done: Done, _issued_token_mac: Option<&Mac>) -> Result<v1::SuspendResponse, Failure> {
     let Done::Suspended { already } = done else { return Err(reply_mismatch()) };
     Ok(v1::SuspendResponse { already, ..Default::default() })
 }

@@ -1,4 +1,5 @@
-//! `TrackAccessToken`: reserves an index in a status list for an access token.
+//! `TrackAccessToken`: reserves an index in an OAuth Token Status List for an access token.
+//! Resource servers look up that index to learn whether the token is revoked.
 
 use jeton_types::access::{AccessClaims, StatusPlace};
 use jeton_types::command::{Operation, TrackAccessToken};
@@ -38,9 +39,9 @@ pub(crate) fn decode_request(request: v1::TrackAccessTokenRequest) -> Result<Wri
     }
 
     // A token without any identifying claim could never be matched by a revocation.
-    let names = claims.as_claims();
-    let ids = [names.jti, names.subject, names.client, names.device, names.session];
-    if ids.iter().all(Option::is_none) && names.family.is_none() {
+    let borrowed_claims = claims.as_claims();
+    let ids = [borrowed_claims.jti, borrowed_claims.subject, borrowed_claims.client, borrowed_claims.device, borrowed_claims.session];
+    if ids.iter().all(Option::is_none) && borrowed_claims.family.is_none() {
         let problem = "name nothing that could be revoked: send the token's subject and client, or \
                        its family";
         return Err(Violation::new("claims", problem));
@@ -61,10 +62,10 @@ impl Wire<v1::StatusPlace> for StatusPlace {
     }
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
     done: Done,
-    _: Option<&Mac>,
+    _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::TrackAccessTokenResponse, Failure> {
     let Done::AccessTokenTracked(entry) = done else { return Err(reply_mismatch()) };
     let outcome = Outcome::Place(entry.to_wire());

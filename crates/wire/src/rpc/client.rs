@@ -75,10 +75,10 @@ impl<T: Connection> RpcClient<T> {
     }
 
     /// Makes a unary call.
-    pub fn unary<Q, R>(&self, path: &'static str, request: Request<Q>) -> ResponseFuture<R>
+    pub fn unary<Req, Resp>(&self, path: &'static str, request: Request<Req>) -> ResponseFuture<Resp>
     where
-        Q: Message,
-        R: Message + Name + Default + 'static,
+        Req: Message,
+        Resp: Message + Name + Default + 'static,
     {
         let request = request.map(|message| message.encode_to_vec().into());
         let response = self.send(PathAndQuery::from_static(path), request);
@@ -89,32 +89,32 @@ impl<T: Connection> RpcClient<T> {
     }
 
     /// Makes a server-streaming call.
-    pub fn server_streaming<Q, R>(
+    pub fn server_streaming<Req, Resp>(
         &self,
         path: &'static str,
-        request: Request<Q>,
-    ) -> ResponseFuture<Streaming<R>>
+        request: Request<Req>,
+    ) -> ResponseFuture<Streaming<Resp>>
     where
-        Q: Message + 'static,
-        R: Message + Name + Default + 'static,
+        Req: Message + 'static,
+        Resp: Message + Name + Default + 'static,
     {
         self.streaming(path, request.map(|message| tonic::codegen::tokio_stream::once(message)))
     }
 
     /// Makes a bidirectional streaming call.
-    pub fn streaming<S, R>(
+    pub fn streaming<S, Resp>(
         &self,
         path: &'static str,
         request: Request<S>,
-    ) -> ResponseFuture<Streaming<R>>
+    ) -> ResponseFuture<Streaming<Resp>>
     where
         S: tonic::codegen::tokio_stream::Stream<Item: Message + 'static> + Send + 'static,
-        R: Message + Name + Default + 'static,
+        Resp: Message + Name + Default + 'static,
     {
         let mut grpc = self.0.clone();
         Box::pin(async move {
             wait_until_ready(&mut grpc).await?;
-            let codec = WireCodec::<S::Item, R>::default();
+            let codec = WireCodec::<S::Item, Resp>::default();
             grpc.streaming(request, PathAndQuery::from_static(path), codec).await
         })
     }

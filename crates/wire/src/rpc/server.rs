@@ -1,7 +1,4 @@
 //! The server's side of a gRPC call.
-//!
-//! In the generic functions, `Q` is the request message, `R` the response message, `S` a stream of
-//! responses, and `A` the future that the method's handler returns.
 
 pub use std::convert::Infallible;
 pub use std::sync::Arc;
@@ -39,20 +36,20 @@ impl Limits {
         Box::pin(async move {
             let mut grpc =
                 Grpc::new(BytesCodec).apply_max_message_size_config(self.message_bytes_max, None);
-            Ok(grpc.unary(MethodCall(Some(method)), request).await)
+            Ok(grpc.unary(OneShotService(Some(method)), request).await)
         })
     }
 
     /// Serves a unary call.
-    pub fn unary<Q, R, A>(
+    pub fn unary<Req, Resp, Fut>(
         self,
         request: http::Request<Body>,
-        method: impl FnOnce(Request<Q>) -> A + Send + 'static,
+        method: impl FnOnce(Request<Req>) -> Fut + Send + 'static,
     ) -> HttpResponseFuture
     where
-        Q: Message + Name + Default + 'static,
-        R: Message,
-        A: Future<Output = Result<Response<R>, Status>> + Send,
+        Req: Message + Name + Default + 'static,
+        Resp: Message,
+        Fut: Future<Output = Result<Response<Resp>, Status>> + Send,
     {
         let bytes_handler = |request: Request<Bytes>| -> ResponseFuture<Bytes> {
             Box::pin(async move {
@@ -66,42 +63,42 @@ impl Limits {
     }
 
     /// Serves a server-streaming call.
-    pub fn server_streaming<Q, R, S, A>(
+    pub fn server_streaming<Req, Resp, RespStream, Fut>(
         self,
         request: http::Request<Body>,
-        method: impl FnOnce(Request<Q>) -> A + Send + 'static,
+        method: impl FnOnce(Request<Req>) -> Fut + Send + 'static,
     ) -> HttpResponseFuture
     where
-        Q: Message + Name + Default + 'static,
-        R: Message + 'static,
-        S: Stream<Item = Result<R, Status>> + Send + 'static,
-        A: Future<Output = Result<Response<S>, Status>> + Send + 'static,
+        Req: Message + Name + Default + 'static,
+        Resp: Message + 'static,
+        RespStream: Stream<Item = Result<Resp, Status>> + Send + 'static,
+        Fut: Future<Output = Result<Response<RespStream>, Status>> + Send + 'static,
     {
-        let codec = WireCodec::<R, Q>::default();
+        let codec = WireCodec::<Resp, Req>::default();
         Box::pin(async move {
             let mut grpc =
                 Grpc::new(codec).apply_max_message_size_config(self.message_bytes_max, None);
-            Ok(grpc.server_streaming(MethodCall(Some(method)), request).await)
+            Ok(grpc.server_streaming(OneShotService(Some(method)), request).await)
         })
     }
 
     /// Serves a bidirectional streaming call.
-    pub fn streaming<Q, R, S, A>(
+    pub fn streaming<Req, Resp, RespStream, Fut>(
         self,
         request: http::Request<Body>,
-        method: impl FnOnce(Request<Streaming<Q>>) -> A + Send + 'static,
+        method: impl FnOnce(Request<Streaming<Req>>) -> Fut + Send + 'static,
     ) -> HttpResponseFuture
     where
-        Q: Message + Name + Default + 'static,
-        R: Message + 'static,
-        S: Stream<Item = Result<R, Status>> + Send + 'static,
-        A: Future<Output = Result<Response<S>, Status>> + Send + 'static,
+        Req: Message + Name + Default + 'static,
+        Resp: Message + 'static,
+        RespStream: Stream<Item = Result<Resp, Status>> + Send + 'static,
+        Fut: Future<Output = Result<Response<RespStream>, Status>> + Send + 'static,
     {
-        let codec = WireCodec::<R, Q>::default();
+        let codec = WireCodec::<Resp, Req>::default();
         Box::pin(async move {
             let mut grpc =
                 Grpc::new(codec).apply_max_message_size_config(self.message_bytes_max, None);
-            Ok(grpc.streaming(MethodCall(Some(method)), request).await)
+            Ok(grpc.streaming(OneShotService(Some(method)), request).await)
         })
     }
 }
@@ -113,22 +110,22 @@ pub fn unknown_method() -> HttpResponseFuture {
 }
 
 /// Adapts an `FnOnce` handler to a `Service`, which tonic calls only once.
-struct MethodCall<F>(Option<F>);
+struct OneShotService<F>(Option<F>);
 
-impl<F, Q, R, A> Service<Request<Q>> for MethodCall<F>
+impl<F, Req, Resp, Fut> Service<Request<Req>> for OneShotService<F>
 where
-    F: FnOnce(Request<Q>) -> A,
-    A: Future<Output = Result<R, Status>>,
+    F: FnOnce(Request<Req>) -> Fut,
+    Fut: Future<Output = Result<Resp, Status>>,
 {
-    type Response = R;
+    type Response = Resp;
     type Error = Status;
-    type Future = A;
+    type Future = Fut;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Q>) -> A {
+    fn call(&mut self, request: Request<Req>) -> Fut {
         let method = self.0.take().expect("tonic calls the handler only once");
         method(request)
     }

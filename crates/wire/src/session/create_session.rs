@@ -1,4 +1,4 @@
-//! Encodes and decodes the messages of `CreateSession`.
+//! Converts the messages of `CreateSession`, which stores a user's single sign-on session.
 
 use jeton_types::command::CreateSession;
 use jeton_types::ids::Mac;
@@ -31,6 +31,7 @@ pub fn encode_request(header: Header<'_>, command: &CreateSession) -> v1::Create
         lifetime_ms: command.lifetime.to_wire(),
         idle_ms: command.idle.to_wire(),
         authenticated_at_position: command.authenticated_at.to_wire(),
+        // How and when the user authenticated (`amr`, `acr` and `auth_time`).
         proof: command.proof.to_wire(),
     }
 }
@@ -70,10 +71,10 @@ impl Wire<v1::CreatedSession> for SessionCreated {
     }
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
     done: Done,
-    _: Option<&Mac>,
+    _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::CreateSessionResponse, Failure> {
     let Done::SessionCreated(created) = done else { return Err(reply_mismatch()) };
     let outcome = Outcome::Created(created.to_wire());

@@ -1,4 +1,5 @@
-//! Encodes and decodes the messages of `EndSession`.
+//! Converts the messages of `EndSession`, which ends a single sign-on session, and lists the OAuth
+//! clients to notify.
 
 use jeton_types::command::EndSession;
 use jeton_types::ids::{ClientId, Mac};
@@ -49,10 +50,10 @@ pub(crate) fn decode_request(request: v1::EndSessionRequest) -> Result<Write, Vi
     Ok(Write::new(command))
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
     done: Done,
-    _: Option<&Mac>,
+    _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::EndSessionResponse, Failure> {
     let ended = match done {
         Done::SessionEnded(session) => {

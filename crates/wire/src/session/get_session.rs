@@ -36,7 +36,7 @@ pub(crate) fn decode_request(request: v1::GetSessionRequest) -> Result<Query, Vi
     Ok(Query::Session(session))
 }
 
-/// Builds the response.
+/// Builds the response. `read` holds the log position and maximum staleness of the data.
 ///
 /// # Errors
 /// Returns a [`Failure`] if the refusal that explains why the session is inactive (`dead`) can only

@@ -1,8 +1,8 @@
-//! `ListSessionClients`: lists the OAuth clients that have had a family bound to a given session,
-//! or that `TouchSession` has added to the session.
+//! `ListSessionClients`: lists the OAuth clients that have had a refresh token family bound to a
+//! given session, or that `TouchSession` has added to the session.
 
 use jeton_types::ids::{ClientId, SessionId, TenantId};
-use jeton_types::reply::Page as Rows;
+use jeton_types::reply::Page as CorePage;
 
 use super::{decode_client, encode_page_token, parse_page_token};
 use crate::answer::{Page, ReadOutcome, decode_page};
@@ -44,11 +44,11 @@ pub(crate) fn decode_request(request: v1::ListSessionClientsRequest) -> Result<Q
     }))
 }
 
-/// Builds the response.
+/// Builds the response. `read` holds the log position and maximum staleness of the data.
 #[must_use]
 pub fn encode_response(
     read: v1::ReadMark,
-    page: Rows<ClientId, ClientId>,
+    page: CorePage<ClientId, ClientId>,
 ) -> v1::ListSessionClientsResponse {
     let page = v1::ClientPage {
         clients: page.rows.iter().map(|client| client.to_wire()).collect(),

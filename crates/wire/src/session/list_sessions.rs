@@ -1,7 +1,7 @@
 //! `ListSessions`: lists a subject's sessions.
 
 use jeton_types::ids::{SessionId, SubjectId, TenantId};
-use jeton_types::reply::{Page as Rows, SessionView};
+use jeton_types::reply::{Page as CorePage, SessionView};
 
 use super::{encode_page_token, parse_page_token, view};
 use crate::answer::{Page, ReadOutcome, decode_page};
@@ -46,14 +46,14 @@ pub(crate) fn decode_request(request: v1::ListSessionsRequest) -> Result<Query, 
     }))
 }
 
-/// Builds the response.
+/// Builds the response. `read` holds the log position and maximum staleness of the data.
 ///
 /// # Errors
 /// Returns a [`Failure`] if the refusal that explains why a session is inactive (`dead`) can only
 /// be sent as a gRPC error.
 pub fn encode_response(
     read: v1::ReadMark,
-    page: Rows<SessionView, SessionId>,
+    page: CorePage<SessionView, SessionId>,
 ) -> Result<v1::ListSessionsResponse, Failure> {
     let page = v1::SessionPage {
         sessions: page.rows.into_iter().map(view::encode).collect::<Result<_, _>>()?,

@@ -1,4 +1,5 @@
-//! Encodes and decodes the messages of `TouchSession`.
+//! Converts the messages of `TouchSession`, which restarts a session's idle timeout, and optionally
+//! updates its data.
 
 use jeton_types::command::TouchSession;
 use jeton_types::ids::Mac;
@@ -28,6 +29,7 @@ pub fn encode_request(header: Header<'_>, command: &TouchSession) -> v1::TouchSe
         attributes: command.attributes.to_wire(),
         payload: command.payload.to_wire(),
         client: command.client.to_wire(),
+        // How and when the user authenticated (`amr`, `acr` and `auth_time`).
         proof: command.proof.to_wire(),
     }
 }
@@ -61,10 +63,10 @@ impl Wire<v1::TouchedSession> for SessionTouched {
     }
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
     done: Done,
-    _: Option<&Mac>,
+    _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::TouchSessionResponse, Failure> {
     let Done::SessionTouched(touched) = done else { return Err(reply_mismatch()) };
     let outcome = Outcome::Touched(touched.to_wire());

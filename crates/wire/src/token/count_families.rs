@@ -1,4 +1,5 @@
-//! Encodes and decodes the messages of `CountFamilies`.
+//! Converts the messages of `CountFamilies`, which counts the refresh token families (logins) that
+//! match a filter.
 
 use std::borrow::Borrow;
 
@@ -59,11 +60,11 @@ pub(crate) fn decode_request(request: v1::CountFamiliesRequest) -> Result<Query,
     Ok(Query::FamilyCount(filter))
 }
 
-/// Builds the response.
+/// Builds the response. `read` holds the log position and maximum staleness of the data.
 #[must_use]
-pub fn encode_response(read: v1::ReadMark, view: impl Borrow<Count>) -> v1::CountFamiliesResponse {
-    let view: &Count = view.borrow();
-    v1::CountFamiliesResponse { read: Some(read), outcome: Some(Outcome::Count(view.to_wire())) }
+pub fn encode_response(read: v1::ReadMark, count: impl Borrow<Count>) -> v1::CountFamiliesResponse {
+    let count: &Count = count.borrow();
+    v1::CountFamiliesResponse { read: Some(read), outcome: Some(Outcome::Count(count.to_wire())) }
 }
 
 /// Decodes the number of families.

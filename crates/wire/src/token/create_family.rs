@@ -1,4 +1,5 @@
-//! Encodes and decodes the messages of `CreateFamily`.
+//! Converts the messages of `CreateFamily`, which starts the chain of refresh tokens for a new
+//! login.
 
 use jeton_types::command::CreateFamily;
 use jeton_types::ids::{FamilyId, Mac};
@@ -22,7 +23,8 @@ pub type Answer = WriteOutcome<CreatedFamily>;
 pub struct CreatedFamily {
     /// The family's first token.
     pub token: IssuedTokenParts,
-    /// The families that were revoked to keep the subject within its cap, oldest first.
+    /// The families that were revoked to keep the subject within its limit on active families,
+    /// oldest first.
     pub evicted: Vec<FamilyId>,
     /// Whether the number of stored families exceeds the tenant's soft quota.
     pub over_soft_quota: bool,
@@ -50,12 +52,15 @@ pub fn encode_request(header: Header<'_>, command: &CreateFamily) -> v1::CreateF
         grace_ms,
         grace_until_used,
         authenticated_at_position: command.authenticated_at.to_wire(),
+        // The limit on the subject's active families.
         cap: command.cap.to_wire(),
         session: command.session.to_wire(),
+        // The authorization code to consume atomically with the creation.
         code: command.code.to_wire(),
         grant: command.grant.to_wire(),
         parent_family_id: command.parent.to_wire(),
         issued_at_unix_ms: command.issued_at.to_wire(),
+        // The client has generated the token, so the node doesn't have to.
         mint: false,
     }
 }
@@ -110,7 +115,7 @@ fn check_request(request: &v1::CreateFamilyRequest) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
     done: Done,
     mac: Option<&Mac>,

@@ -1,5 +1,5 @@
-//! Converts the fields of a family, for its creation and for reads. Reads never return a secret,
-//! digest or seal.
+//! Converts the fields of a family (the chain of refresh tokens of one login), for its creation and
+//! for reads. Reads never return a secret, digest or encrypted successor token.
 
 use std::mem::take;
 
@@ -11,6 +11,7 @@ use crate::field::{Wire, decode_field, stored_attributes, stored_text};
 use crate::pb::v1;
 use crate::{Failure, refusal};
 
+/// Converts the limit on a subject's active families.
 impl Wire<v1::FamilyCap> for FamilyCap {
     fn to_wire(&self) -> v1::FamilyCap {
         v1::FamilyCap {

@@ -33,6 +33,7 @@ impl Wire<v1::FamilyFilter> for FamilyQuery {
     }
 }
 
+/// Converts and validates the required `filter` field. `decode_field` fills in the empty paths.
 impl Wire<Option<v1::FamilyFilter>> for FamilyQuery {
     fn to_wire(&self) -> Option<v1::FamilyFilter> {
         Some(Wire::to_wire(self))
@@ -40,10 +41,11 @@ impl Wire<Option<v1::FamilyFilter>> for FamilyQuery {
 
     fn from_wire(filter: Option<v1::FamilyFilter>) -> Result<Self, Violation> {
         let query: Self = Wire::from_wire(check::required("", filter)?)?;
+        // Validate the number and sizes of the attributes.
         command::attributes("attributes", &query.attributes)?;
 
-        let has_root = query.subject.is_some() || query.client.is_some() || query.device.is_some();
-        if !has_root && query.session.is_none() && query.grant.is_none() {
+        let filters_by_id = query.subject.is_some() || query.client.is_some() || query.device.is_some() || query.session.is_some() || query.grant.is_some();
+        if !filters_by_id {
             let problem = "names no root: name a subject, client, device, session or grant";
             return Err(Violation::new("", problem));
         }

@@ -59,7 +59,7 @@ pub(crate) fn decode_request(request: v1::GetFamilyRequest) -> Result<Query, Vio
     }
 }
 
-/// Builds the response.
+/// Builds the response. `read` holds the log position and maximum staleness of the data.
 ///
 /// # Errors
 /// Returns a [`Failure`] if the refusal that explains why the family is inactive (`dead`) can only

@@ -1,4 +1,4 @@
-//! `ListFamilies`, and the page tokens of its listings.
+//! `ListFamilies`: lists the refresh token families (logins) that match a filter, page by page.
 //!
 //! A page token contains a digest of the query, and a cursor at the last scanned family. It needs
 //! no protection, because a caller that is allowed to list families may start at any point.
@@ -113,13 +113,15 @@ pub fn decode_response(response: v1::ListFamiliesResponse) -> Result<Answer, Vio
 /// each page below the message size limit.
 #[must_use]
 pub fn estimated_size(view: &FamilyView) -> usize {
-    let pairs = |pairs: &[(Arc<str>, Arc<str>)]| {
-        pairs.iter().map(|(name, value)| name.len() + value.len() + 8).sum::<usize>()
+    const ATTRIBUTE_OVERHEAD_BYTES: usize = 8;
+    const OTHER_FIELDS_BYTES: usize = 256;
+
+    let attributes_size = |pairs: &[(Arc<str>, Arc<str>)]| {
+        pairs.iter().map(|(name, value)| name.len() + value.len() + ATTRIBUTE_OVERHEAD_BYTES).sum::<usize>()
     };
     let device_len = view.device.as_ref().map_or(0, |device| device.as_str().len());
-    // 256 bytes is an allowance for all other fields.
-    256 + view.subject.as_str().len()
+    OTHER_FIELDS_BYTES + view.subject.as_str().len()
         + view.client.as_str().len()
         + device_len
-        + pairs(&view.attributes)
+        + attributes_size(&view.attributes)
 }

@@ -1,4 +1,6 @@
-//! Encodes and decodes the messages of `Rotate`.
+//! Converts the messages of `Rotate`, which exchanges a refresh token for its successor. The caller
+//! generates the successor's secret, and sends its digest and a *seal*: the successor, encrypted
+//! under a key derived from the presented token.
 
 use bytes::Bytes;
 use jeton_types::command::{Losers, Operation, Rotate};
@@ -55,6 +57,8 @@ impl std::fmt::Debug for Rotated {
     }
 }
 
+/// Converts the policy for callers that lose a race to rotate the same token. They either get the
+/// winner's successor (`Replay`), or their own successor is accepted too (`Adopt`).
 impl Wire<i32> for Losers {
     fn to_wire(&self) -> i32 {
         let variant = match self {
@@ -120,7 +124,7 @@ pub(crate) fn decode_request(request: v1::RotateRequest) -> Result<Write, Violat
     Ok(Write::new(Operation::Rotate(Box::new(rotate))).with_mac(mac))
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
     done: Done,
     mac: Option<&Mac>,

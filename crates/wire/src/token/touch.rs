@@ -1,4 +1,5 @@
-//! Encodes and decodes the messages of `Touch`.
+//! Converts the messages of `Touch`, which reports whether the OAuth client has received its newest
+//! refresh token.
 
 use jeton_types::command::{Operation, Touch};
 use jeton_types::ids::Mac;
@@ -33,8 +34,8 @@ pub(crate) fn decode_request(request: v1::TouchRequest) -> Result<Write, Violati
     Ok(Write::new(Operation::Touch(touch)).with_mac(mac))
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
-pub(crate) fn encode_response(done: Done, _: Option<&Mac>) -> Result<v1::TouchResponse, Failure> {
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
+pub(crate) fn encode_response(done: Done, _issued_token_mac: Option<&Mac>) -> Result<v1::TouchResponse, Failure> {
     let refusal = match done {
         Done::Touched => None,
         // The family already has a newer token, so the presented token is reported as spent.

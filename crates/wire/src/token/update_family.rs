@@ -1,4 +1,5 @@
-//! Encodes and decodes the messages of `UpdateFamily`.
+//! Converts the messages of `UpdateFamily`, which changes the attributes, payload or grace period
+//! of a refresh token family.
 
 use jeton_types::command::UpdateFamily;
 use jeton_types::ids::Mac;
@@ -13,7 +14,7 @@ use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::reply::reply_mismatch;
 
-/// The decoded response.
+/// The decoded response: the family's new version.
 pub type Answer = WriteOutcome<u64>;
 
 /// Builds the request.
@@ -58,10 +59,10 @@ fn check_has_changes(request: &v1::UpdateFamilyRequest) -> Result<(), Violation>
     Ok(())
 }
 
-/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+/// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
     done: Done,
-    _: Option<&Mac>,
+    _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::UpdateFamilyResponse, Failure> {
     let Done::FamilyUpdated { version } = done else { return Err(reply_mismatch()) };
     Ok(v1::UpdateFamilyResponse { version, ..Default::default() })

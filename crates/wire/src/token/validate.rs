@@ -1,4 +1,5 @@
-//! Encodes and decodes the messages of `Validate`.
+//! Converts the messages of `Validate`, which checks that a refresh token is the newest token of an
+//! active login, without spending it.
 
 use jeton_types::command::Binding;
 use jeton_types::ids::{ClientId, TenantId};
@@ -38,6 +39,7 @@ pub fn encode_request(
 /// Validates and decodes the request on the server.
 pub(crate) fn decode_request(request: v1::ValidateRequest) -> Result<Query, Violation> {
     let (token, mac) = presented(request.token)?;
+    // The thumbprints of the DPoP key and client certificate that came with the token.
     let binding: Binding = decode_field("binding", request.binding)?;
     binding.check()?;
     Ok(Query::Validate { token, mac, client: decode_field("client", request.client)?, binding })

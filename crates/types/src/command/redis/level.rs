@@ -1,7 +1,8 @@
-//! Defines the lowest cluster level that each Redis command needs.
+//! Defines the lowest feature level that each Redis command needs.
 //!
 //! A [`Level`] is a cluster-wide feature version, which rises only when every member supports it.
-//! A constant `OF_X` is the level that introduced the feature X.
+//! A constant `OF_X` is the level that introduced the feature X. `OF_KEYS` introduced the basic
+//! Redis commands.
 //!
 //! The `match` expressions here have no wildcard arm, so a new command doesn't compile until it is
 //! assigned a level.
@@ -15,7 +16,7 @@ use super::{
 use crate::command::level::Level;
 
 impl RedisCommand {
-    /// Returns the lowest level that supports this command.
+    /// Returns the lowest feature level that supports this command.
     #[must_use]
     pub fn level(&self) -> Level {
         match self {

@@ -7,6 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{Args, Parsed, RedisCommandSpec, RedisError, commands};
 
+// Values for the `front` parameter.
+const FRONT: bool = true;
+const BACK: bool = false;
+
+// Values for the `only_existing` parameter.
+const ONLY_IF_EXISTS: bool = true;
+const CREATE_IF_MISSING: bool = false;
+
 /// Commands on lists. `front` selects the head of the list instead of the tail.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum ListCommand {
@@ -17,7 +25,7 @@ pub enum ListCommand {
     /// `LRANGE`.
     Range { name: Bytes, from: i64, to: i64 },
     /// `LPOS`: returns the indexes of matching elements. A negative `rank` searches from the tail.
-    /// `looks_max` is the `MAXLEN` option.
+    /// `looks_max` is `MAXLEN`, the maximum number of elements to compare, or 0 for no limit.
     Find { name: Bytes, value: Bytes, rank: i64, count: Option<u64>, looks_max: u64 },
     /// `LPUSH`, `RPUSH`, `LPUSHX`, `RPUSHX`.
     Push { name: Bytes, values: Vec<Bytes>, front: bool, only_existing: bool },
@@ -37,7 +45,6 @@ pub enum ListCommand {
 
 // Columns: name, arity, reads or writes, [first key, last key, key step], parser.
 // As in Redis' `COMMAND INFO`, the arity includes the name, and `-n` means at least `n`.
-// The flags of `parse_push` are `front` and `only_existing` (don't create a missing list).
 commands! {
     "llen" 2 reads [1 1 1] |args| Ok(ListCommand::Count { name: args.text()? }.into());
     "lindex" 3 reads [1 1 1] |args| {
@@ -46,13 +53,13 @@ commands! {
     "lrange" 4 reads [1 1 1] |args| {
         Ok(ListCommand::Range { name: args.text()?, from: args.int()?, to: args.int()? }.into())
     };
-    "lpos" -3 reads [1 1 1] parse_find;
-    "lpush" -3 writes [1 1 1] |args| parse_push(args, true, false);
-    "rpush" -3 writes [1 1 1] |args| parse_push(args, false, false);
-    "lpushx" -3 writes [1 1 1] |args| parse_push(args, true, true);
-    "rpushx" -3 writes [1 1 1] |args| parse_push(args, false, true);
-    "lpop" -2 writes [1 1 1] |args| parse_pop(args, true);
-    "rpop" -2 writes [1 1 1] |args| parse_pop(args, false);
+    "lpos" -3 reads [1 1 1] parse_lpos;
+    "lpush" -3 writes [1 1 1] |args| parse_push(args, FRONT, CREATE_IF_MISSING);
+    "rpush" -3 writes [1 1 1] |args| parse_push(args, BACK, CREATE_IF_MISSING);
+    "lpushx" -3 writes [1 1 1] |args| parse_push(args, FRONT, ONLY_IF_EXISTS);
+    "rpushx" -3 writes [1 1 1] |args| parse_push(args, BACK, ONLY_IF_EXISTS);
+    "lpop" -2 writes [1 1 1] |args| parse_pop(args, FRONT);
+    "rpop" -2 writes [1 1 1] |args| parse_pop(args, BACK);
     "lmove" 5 writes [1 2 1] |args| {
         let from = args.text()?;
         let to = args.text()?;
@@ -104,6 +111,7 @@ fn parse_pop(args: &mut Args<'_>, front: bool) -> Parsed {
     Ok(ListCommand::Pop { name, count, front }.into())
 }
 
+/// Parses `LEFT` (the front of the list) or `RIGHT`.
 fn parse_is_left(args: &mut Args<'_>) -> Result<bool, RedisError> {
     if args.skip_keyword("LEFT") {
         Ok(true)
@@ -114,22 +122,23 @@ fn parse_is_left(args: &mut Args<'_>) -> Result<bool, RedisError> {
     }
 }
 
-fn parse_find(args: &mut Args<'_>) -> Parsed {
+fn parse_lpos(args: &mut Args<'_>) -> Parsed {
     let name = args.text()?;
     let value = args.text()?;
 
     let mut rank = 1;
     let mut count = None;
-    let mut looks_max = 0;
+    let mut comparisons_max = 0;
     while let Some(option) = args.next_option() {
         match &*option {
             "RANK" => rank = args.int()?,
             "COUNT" => count = Some(args.parse_non_negative("COUNT")?),
-            "MAXLEN" => looks_max = args.parse_non_negative("MAXLEN")?,
+            "MAXLEN" => comparisons_max = args.parse_non_negative("MAXLEN")?,
             _ => return Err(RedisError::Syntax),
         }
     }
 
+    // `i64::MIN` is rejected too: its absolute value doesn't fit into an `i64`.
     if rank == 0 || rank == i64::MIN {
         return Err(RedisError::new(
             "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or \
@@ -137,5 +146,5 @@ fn parse_find(args: &mut Args<'_>) -> Parsed {
         ));
     }
 
-    Ok(ListCommand::Find { name, value, rank, count, looks_max }.into())
+    Ok(ListCommand::Find { name, value, rank, count, looks_max: comparisons_max }.into())
 }

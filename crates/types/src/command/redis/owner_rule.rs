@@ -1,4 +1,6 @@
 //! Rules that locate the user id in the value of a Redis key: the entries of `redis_subjects`.
+//! For example, `prefix=sess: passport.user` means that keys starting with `sess:` hold web
+//! sessions, whose user id is in the nested field `passport.user`.
 //!
 //! The setting is local to a node. Each command therefore carries the rules of its tenant, so that
 //! all replicas apply the same rules.
@@ -71,7 +73,7 @@ impl OwnerRule {
     /// The field path which means that a Redis key's whole value is the user id.
     pub const WHOLE_VALUE: &str = ".";
 
-    /// Parses `[tenant=NAME] [prefix=TEXT] [names=unique|reused] PLACE`. Without a tenant, the
+    /// Parses `[tenant=NAME] [prefix=TEXT] [names=unique|reused] FIELD_PATH`. Without a tenant, the
     /// rule is for all tenants.
     ///
     /// # Errors
@@ -95,7 +97,10 @@ impl OwnerRule {
                 Some(("names", value @ ("unique" | "reused"))) if names_option.is_none() => {
                     names_option = Some(value);
                 }
+                // A known option is repeated, or has an invalid value.
                 Some(("tenant" | "prefix" | "names", _)) => return Err(invalid_option()),
+                // An unknown option. Only the last word may contain `=` and still be the field
+                // path.
                 Some(_) if !rest.is_empty() => return Err(invalid_option()),
                 _ => break,
             }

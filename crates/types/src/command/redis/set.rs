@@ -7,6 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Args, MemberScan, Parsed, RedisCommandSpec, RedisError, commands};
 
+// Values for the `has_destination` parameter.
+const STORE_RESULT: bool = true;
+const RETURN_RESULT: bool = false;
+
 /// Commands on sets.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum SetCommand {
@@ -22,6 +26,7 @@ pub enum SetCommand {
     /// `Level::OF_PAGED_COLLECTIONS` support.
     Scan { name: Bytes, pattern: Option<Bytes> },
     /// `SRANDMEMBER`. Returns one member if there is no count. A negative count allows duplicates.
+    /// `seed` is part of the command so that all replicas pick the same members.
     Random { name: Bytes, count: Option<i64>, seed: u64 },
     /// `SINTER`, `SUNION`, `SDIFF`. `into` is the destination of their `STORE` variants.
     Combine { names: Vec<Bytes>, how: Combination, into: Option<Bytes> },
@@ -51,6 +56,7 @@ pub enum Combination {
 
 // Columns: name, arity, reads or writes, [first key, last key, key step], parser.
 // As in Redis' `COMMAND INFO`, the arity includes the name, and `-n` means at least `n`.
+// A last key of -1 is the last argument. `[0 0 0]` means that `numkeys` determines the keys.
 commands! {
     "smembers" 2 reads [1 1 1] |args| Ok(SetCommand::Members { name: args.text()? }.into());
     "sismember" 3 reads [1 1 1] |args| {
@@ -70,13 +76,19 @@ commands! {
         let name = args.text()?;
         Ok(SetCommand::Random { name, count: args.parse_random_count()?, seed: args.seed }.into())
     };
-    "sinter" -2 reads [1 -1 1] |args| parse_combine(args, Combination::Intersection, false);
-    "sunion" -2 reads [1 -1 1] |args| parse_combine(args, Combination::Union, false);
-    "sdiff" -2 reads [1 -1 1] |args| parse_combine(args, Combination::Difference, false);
-    "sinterstore" -3 writes [1 -1 1] |args| parse_combine(args, Combination::Intersection, true);
-    "sunionstore" -3 writes [1 -1 1] |args| parse_combine(args, Combination::Union, true);
-    "sdiffstore" -3 writes [1 -1 1] |args| parse_combine(args, Combination::Difference, true);
-    "sintercard" -3 reads [0 0 0] parse_count_common;
+    "sinter" -2 reads [1 -1 1] |args| parse_combine(args, Combination::Intersection, RETURN_RESULT);
+    "sunion" -2 reads [1 -1 1] |args| parse_combine(args, Combination::Union, RETURN_RESULT);
+    "sdiff" -2 reads [1 -1 1] |args| parse_combine(args, Combination::Difference, RETURN_RESULT);
+    "sinterstore" -3 writes [1 -1 1] |args| {
+        parse_combine(args, Combination::Intersection, STORE_RESULT)
+    };
+    "sunionstore" -3 writes [1 -1 1] |args| {
+        parse_combine(args, Combination::Union, STORE_RESULT)
+    };
+    "sdiffstore" -3 writes [1 -1 1] |args| {
+        parse_combine(args, Combination::Difference, STORE_RESULT)
+    };
+    "sintercard" -3 reads [0 0 0] parse_sintercard;
     "sadd" -3 writes [1 1 1] |args| {
         Ok(SetCommand::Add { name: args.text()?, members: args.take_remaining() }.into())
     };
@@ -97,7 +109,8 @@ fn parse_combine(args: &mut Args<'_>, how: Combination, has_destination: bool) -
     Ok(SetCommand::Combine { names: args.take_remaining(), how, into }.into())
 }
 
-fn parse_count_common(args: &mut Args<'_>) -> Parsed {
+/// Parses `numkeys key [key ...] [LIMIT limit]`.
+fn parse_sintercard(args: &mut Args<'_>) -> Parsed {
     let count = args.int().ok().and_then(|count| usize::try_from(count).ok());
     let count = count.filter(|count| *count > 0);
     let count = count.ok_or_else(|| RedisError::new("ERR numkeys should be greater than 0"))?;

@@ -10,6 +10,21 @@ use serde::{Deserialize, Serialize};
 use super::args::float;
 use super::{Args, Combination, MemberScan, Parsed, RedisCommandSpec, RedisError, commands};
 
+// Values for the `reverse` and `reversed` parameters.
+const DESCENDING: bool = true;
+const ASCENDING: bool = false;
+
+// Values for the `has_destination` parameter.
+const STORE_RESULT: bool = true;
+const RETURN_RESULT: bool = false;
+
+// Values for the `max` parameter of `parse_pop`.
+const HIGHEST_SCORES: bool = true;
+const LOWEST_SCORES: bool = false;
+
+/// The random seed for parsing `ZRANGE`, which chooses nothing at random.
+const UNUSED_SEED: u64 = 0;
+
 /// Commands on sorted sets.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum SortedCommand {
@@ -36,7 +51,7 @@ pub enum SortedCommand {
     Remove { name: Bytes, members: Vec<Bytes> },
     /// `ZREMRANGEBYRANK`, `ZREMRANGEBYSCORE`, `ZREMRANGEBYLEX`.
     RemoveRange { name: Bytes, span: SortedSpan },
-    /// `ZPOPMIN`, `ZPOPMAX`.
+    /// `ZPOPMIN`, or `ZPOPMAX` if `max` is set.
     Pop { name: Bytes, count: Option<u64>, max: bool },
     /// The general form of `ZSCAN`, which can continue from a non-zero cursor. The simple form is
     /// [`Self::Scan`].
@@ -74,6 +89,7 @@ pub struct SortedRange {
     pub span: SortedSpan,
     /// Whether members are returned from the highest score to the lowest.
     pub reverse: bool,
+    /// The number of members to skip: the offset of `LIMIT`.
     pub skip: u64,
     /// The maximum number of members to return; `None` for no limit.
     pub max: Option<u64>,
@@ -95,15 +111,18 @@ pub enum SortedSpan {
 /// The conditions for setting a score: `NX`, `XX`, `GT`, `LT`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScoreWhen {
+    /// `NX`: only add new members.
     pub absent: bool,
+    /// `XX`: only update existing members.
     pub present: bool,
+    /// `GT`: update a member only if its score would increase.
     pub greater: bool,
+    /// `LT`: update a member only if its score would decrease.
     pub less: bool,
 }
 
 // Columns: name, arity, reads or writes, [first key, last key, key step], parser.
 // As in Redis' `COMMAND INFO`, the arity includes the name, and `-n` means at least `n`.
-// A `true` argument selects the `REV`, `STORE` or `MAX` variant of a command.
 commands! {
     "zcard" 2 reads [1 1 1] |args| Ok(SortedCommand::Count { name: args.text()? }.into());
     "zscore" 3 reads [1 1 1] |args| {
@@ -112,30 +131,31 @@ commands! {
     "zmscore" -3 reads [1 1 1] |args| {
         Ok(SortedCommand::Scores { name: args.text()?, members: args.take_remaining() }.into())
     };
-    "zrank" -3 reads [1 1 1] |args| parse_rank(args, false);
-    "zrevrank" -3 reads [1 1 1] |args| parse_rank(args, true);
+    "zrank" -3 reads [1 1 1] |args| parse_rank(args, ASCENDING);
+    "zrevrank" -3 reads [1 1 1] |args| parse_rank(args, DESCENDING);
     "zcount" 4 reads [1 1 1] |args| {
         let name = args.text()?;
-        Ok(SortedCommand::CountRange { name, span: score_span(args, false)? }.into())
+        Ok(SortedCommand::CountRange { name, span: score_span(args, ASCENDING)? }.into())
     };
     "zlexcount" 4 reads [1 1 1] |args| {
-        Ok(SortedCommand::CountRange { name: args.text()?, span: lex_span(args, false)? }.into())
+        let name = args.text()?;
+        Ok(SortedCommand::CountRange { name, span: lex_span(args, ASCENDING)? }.into())
     };
     "zrange" -4 reads [1 1 1] parse_range;
     "zrevrange" -4 reads [1 1 1] |args| {
-        parse_range_options(args.text()?, rank_span(args)?, true, args)
+        parse_range_options(args.text()?, rank_span(args)?, DESCENDING, args)
     };
     "zrangebyscore" -4 reads [1 1 1] |args| {
-        parse_range_options(args.text()?, score_span(args, false)?, false, args)
+        parse_range_options(args.text()?, score_span(args, ASCENDING)?, ASCENDING, args)
     };
     "zrevrangebyscore" -4 reads [1 1 1] |args| {
-        parse_range_options(args.text()?, score_span(args, true)?, true, args)
+        parse_range_options(args.text()?, score_span(args, DESCENDING)?, DESCENDING, args)
     };
     "zrangebylex" -4 reads [1 1 1] |args| {
-        parse_range_options(args.text()?, lex_span(args, false)?, false, args)
+        parse_range_options(args.text()?, lex_span(args, ASCENDING)?, ASCENDING, args)
     };
     "zrevrangebylex" -4 reads [1 1 1] |args| {
-        parse_range_options(args.text()?, lex_span(args, true)?, true, args)
+        parse_range_options(args.text()?, lex_span(args, DESCENDING)?, DESCENDING, args)
     };
     "zscan" -3 reads [1 1 1] |args| match args.scan()? {
         MemberScan { name, pattern, cursor: 0, with_values: true } => {
@@ -143,12 +163,18 @@ commands! {
         }
         other => Ok(SortedCommand::ScanFrom(other).into()),
     };
-    "zinter" -3 reads [0 0 0] |args| parse_combine(args, Combination::Intersection, false);
-    "zinterstore" -4 writes [1 1 1] |args| parse_combine(args, Combination::Intersection, true);
-    "zunion" -3 reads [0 0 0] |args| parse_combine(args, Combination::Union, false);
-    "zunionstore" -4 writes [1 1 1] |args| parse_combine(args, Combination::Union, true);
-    "zdiff" -3 reads [0 0 0] |args| parse_combine(args, Combination::Difference, false);
-    "zdiffstore" -4 writes [1 1 1] |args| parse_combine(args, Combination::Difference, true);
+    "zinter" -3 reads [0 0 0] |args| parse_combine(args, Combination::Intersection, RETURN_RESULT);
+    "zinterstore" -4 writes [1 1 1] |args| {
+        parse_combine(args, Combination::Intersection, STORE_RESULT)
+    };
+    "zunion" -3 reads [0 0 0] |args| parse_combine(args, Combination::Union, RETURN_RESULT);
+    "zunionstore" -4 writes [1 1 1] |args| {
+        parse_combine(args, Combination::Union, STORE_RESULT)
+    };
+    "zdiff" -3 reads [0 0 0] |args| parse_combine(args, Combination::Difference, RETURN_RESULT);
+    "zdiffstore" -4 writes [1 1 1] |args| {
+        parse_combine(args, Combination::Difference, STORE_RESULT)
+    };
     "zadd" -4 writes [1 1 1] parse_add;
     "zincrby" 4 writes [1 1 1] |args| {
         let name = args.text()?;
@@ -163,13 +189,15 @@ commands! {
         Ok(SortedCommand::RemoveRange { name: args.text()?, span: rank_span(args)? }.into())
     };
     "zremrangebyscore" 4 writes [1 1 1] |args| {
-        Ok(SortedCommand::RemoveRange { name: args.text()?, span: score_span(args, false)? }.into())
+        let name = args.text()?;
+        Ok(SortedCommand::RemoveRange { name, span: score_span(args, ASCENDING)? }.into())
     };
     "zremrangebylex" 4 writes [1 1 1] |args| {
-        Ok(SortedCommand::RemoveRange { name: args.text()?, span: lex_span(args, false)? }.into())
+        let name = args.text()?;
+        Ok(SortedCommand::RemoveRange { name, span: lex_span(args, ASCENDING)? }.into())
     };
-    "zpopmin" -2 writes [1 1 1] |args| parse_pop(args, false);
-    "zpopmax" -2 writes [1 1 1] |args| parse_pop(args, true);
+    "zpopmin" -2 writes [1 1 1] |args| parse_pop(args, LOWEST_SCORES);
+    "zpopmax" -2 writes [1 1 1] |args| parse_pop(args, HIGHEST_SCORES);
 }
 
 fn parse_rank(args: &mut Args<'_>, reverse: bool) -> Parsed {
@@ -269,28 +297,28 @@ fn parse_range(args: &mut Args<'_>) -> Parsed {
     // the bounds. So search for these options first.
     let has_option = |word: &str| rest.iter().any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
     let by_score = has_option("BYSCORE");
-    let by_name = has_option("BYLEX");
+    let by_lex = has_option("BYLEX");
     let reverse = has_option("REV");
 
-    if has_option("LIMIT") && !by_score && !by_name {
+    if has_option("LIMIT") && !by_score && !by_lex {
         return Err(RedisError::new(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
         ));
     }
-    if has_option("WITHSCORES") && by_name {
+    if has_option("WITHSCORES") && by_lex {
         return Err(RedisError::new(
             "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
         ));
     }
 
-    if by_score && by_name {
+    if by_score && by_lex {
         return Err(RedisError::Syntax);
     }
 
-    let mut bound_args = Args::new("zrange", &bounds, 0);
+    let mut bound_args = Args::new("zrange", &bounds, UNUSED_SEED);
     let span = if by_score {
         score_span(&mut bound_args, reverse)?
-    } else if by_name {
+    } else if by_lex {
         lex_span(&mut bound_args, reverse)?
     } else {
         rank_span(&mut bound_args)?
@@ -303,7 +331,7 @@ fn parse_range(args: &mut Args<'_>) -> Parsed {
     };
     let remaining_options: Vec<Bytes> =
         rest.iter().filter(|arg| !is_range_mode(arg)).cloned().collect();
-    let mut option_args = Args::new("zrange", &remaining_options, 0);
+    let mut option_args = Args::new("zrange", &remaining_options, UNUSED_SEED);
     parse_range_options(name, span, reverse, &mut option_args)
 }
 

@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Args, NewEnd, Parsed, RedisCommandSpec, RedisError, commands};
 
+/// The smallest expiry that these commands accept. As in Redis, 0 is an error.
+const EXPIRY_MS_MIN: i64 = 1;
+
 /// Commands on strings.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum TextCommand {
@@ -20,15 +23,15 @@ pub enum TextCommand {
     Range { name: Bytes, from: i64, to: i64 },
     /// `SET`, `SETNX`, `SETEX`, `PSETEX`, `GETSET`.
     Set(SetText),
-    /// `MSET`, `MSETNX`.
+    /// `MSET`, or `MSETNX` if `only_new` is set.
     SetMany { pairs: Vec<(Bytes, Bytes)>, only_new: bool },
     /// `GETDEL`.
     GetDelete { name: Bytes },
-    /// `GETEX`.
+    /// `GETEX`: returns the value, and changes the key's expiry.
     GetSetEnd { name: Bytes, end: EndChange },
     /// `APPEND`.
     Append { name: Bytes, value: Bytes },
-    /// `SETRANGE`.
+    /// `SETRANGE`. `at` is a byte offset.
     Overwrite { name: Bytes, at: u64, value: Bytes },
     /// `INCR`, `DECR`, `INCRBY`, `DECRBY`.
     Add { name: Bytes, by: i64 },
@@ -86,12 +89,12 @@ commands! {
     "substr" 4 reads [1 1 1] parse_range;
     "set" -3 writes [1 1 1] parse_set;
     "setnx" 3 writes [1 1 1] |args| {
-        new_set(args.text()?, args.text()?, EndChange::Remove, SetWhen::Absent, SetAnswer::Number)
+        build_set(args.text()?, args.text()?, EndChange::Remove, SetWhen::Absent, SetAnswer::Number)
     };
     "setex" 4 writes [1 1 1] |args| parse_setex(args, "EX");
     "psetex" 4 writes [1 1 1] |args| parse_setex(args, "PX");
     "getset" 3 writes [1 1 1] |args| {
-        new_set(args.text()?, args.text()?, EndChange::Remove, SetWhen::Always, SetAnswer::Old)
+        build_set(args.text()?, args.text()?, EndChange::Remove, SetWhen::Always, SetAnswer::Old)
     };
     "mset" -3 writes [1 -1 2] |args| {
         Ok(TextCommand::SetMany { pairs: args.pairs()?, only_new: false }.into())
@@ -125,7 +128,7 @@ fn parse_range(args: &mut Args<'_>) -> Parsed {
     Ok(TextCommand::Range { name: args.text()?, from: args.int()?, to: args.int()? }.into())
 }
 
-fn new_set(name: Bytes, value: Bytes, end: EndChange, when: SetWhen, answer: SetAnswer) -> Parsed {
+fn build_set(name: Bytes, value: Bytes, end: EndChange, when: SetWhen, answer: SetAnswer) -> Parsed {
     Ok(TextCommand::Set(SetText { name, value, end, when, answer }).into())
 }
 
@@ -138,24 +141,25 @@ fn parse_set(args: &mut Args<'_>) -> Parsed {
     let mut answer = SetAnswer::Done;
     while let Some(option) = args.next_option() {
         match &*option {
+            // `NX` and `XX` are mutually exclusive, and only one expiry option is allowed.
             "NX" if when != SetWhen::Present => when = SetWhen::Absent,
             "XX" if when != SetWhen::Absent => when = SetWhen::Present,
             "GET" => answer = SetAnswer::Old,
             "KEEPTTL" if end.is_none() => end = Some(EndChange::Keep),
-            // Any other option must be an expiry unit, such as `EX`. The minimum expiry is 1 ms.
-            unit if end.is_none() => end = Some(EndChange::Set(args.expiry(unit, 1)?)),
+            // Any other option must be an expiry unit, such as `EX`.
+            unit if end.is_none() => end = Some(EndChange::Set(args.expiry(unit, EXPIRY_MS_MIN)?)),
             _ => return Err(RedisError::Syntax),
         }
     }
 
     // As in Redis, a `SET` without an expiry option removes the key's expiry time.
-    new_set(name, value, end.unwrap_or(EndChange::Remove), when, answer)
+    build_set(name, value, end.unwrap_or(EndChange::Remove), when, answer)
 }
 
 fn parse_setex(args: &mut Args<'_>, unit: &str) -> Parsed {
     let name = args.text()?;
-    let end = args.expiry(unit, 1)?;
-    new_set(name, args.text()?, EndChange::Set(end), SetWhen::Always, SetAnswer::Done)
+    let end = args.expiry(unit, EXPIRY_MS_MIN)?;
+    build_set(name, args.text()?, EndChange::Set(end), SetWhen::Always, SetAnswer::Done)
 }
 
 fn parse_getex(args: &mut Args<'_>) -> Parsed {
@@ -163,7 +167,7 @@ fn parse_getex(args: &mut Args<'_>) -> Parsed {
     let end = match args.next_option().as_deref() {
         None => EndChange::Keep,
         Some("PERSIST") => EndChange::Remove,
-        Some(unit) => EndChange::Set(args.expiry(unit, 1)?),
+        Some(unit) => EndChange::Set(args.expiry(unit, EXPIRY_MS_MIN)?),
     };
     Ok(TextCommand::GetSetEnd { name, end }.into())
 }

@@ -1,4 +1,4 @@
-//! The issuer that signs for a tenant, and its keys.
+//! A tenant's issuer: the URL and keys with which it signs security events and token status lists.
 
 use std::sync::Arc;
 
@@ -99,10 +99,10 @@ impl SetIssuer {
 
 /// Checks that `url` is a usable HTTP or HTTPS URL.
 pub(crate) fn check_url(field: &str, url: &str) -> Result<(), Violation> {
-    let Some(rest) = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://")) else {
+    let Some(after_scheme) = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://")) else {
         return Err(Violation::new(field, "must begin with https://"));
     };
-    let authority = rest.split(['/', '?']).next().unwrap_or_default();
+    let authority = after_scheme.split(['/', '?']).next().unwrap_or_default();
 
     let problem = if authority.is_empty() {
         "names no host"
@@ -110,7 +110,7 @@ pub(crate) fn check_url(field: &str, url: &str) -> Result<(), Violation> {
         "is longer than 1024 bytes"
     } else if !url.bytes().all(|byte| byte.is_ascii_graphic()) {
         "contains a space, or a character that must be escaped"
-    } else if rest.contains('#') {
+    } else if after_scheme.contains('#') {
         "has a fragment: leave it out"
     } else if authority.contains('@') {
         "contains a user name: leave it out"

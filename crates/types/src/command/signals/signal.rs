@@ -77,13 +77,14 @@ impl Signal {
             return Err(Violation::new("details", "must be a JSON object, {\"…\":…}"));
         };
 
-        // Each CAEP event type requires certain fields in its details.
+        // Each CAEP event type requires certain fields in its details. Other types are accepted,
+        // because nodes also send events about a stream itself, which are not in `EVENTS`.
         let event_name = short_name(&self.event);
         let Some((_, required)) = EVENTS.iter().find(|(event, _)| *event == event_name) else {
             return Ok(());
         };
-        if let Some(name) = required.iter().find(|field| !details.contains_key(**field)) {
-            let problem = format!("must contain {name}: see {event_name} in OpenID CAEP");
+        if let Some(missing_field) = required.iter().find(|field| !details.contains_key(**field)) {
+            let problem = format!("must contain {missing_field}: see {event_name} in OpenID CAEP");
             return Err(Violation::new("details", problem));
         }
 

@@ -120,7 +120,8 @@ impl Stream {
     }
 }
 
-/// The set of events that a stream's receiver has acknowledged.
+/// The set of events that a stream's receiver has acknowledged. For example, after it has
+/// acknowledged events 1, 2 and 5, `through` is event 2, and `ahead` contains event 5.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acknowledged {
     /// All events up to and including this position are acknowledged.
@@ -145,9 +146,10 @@ impl Acknowledged {
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct EventPosition {
-    /// The command that caused the event.
+    /// The log position of the command that caused the event.
     pub position: Position,
-    /// The index of this event among all events that the same command caused.
+    /// The index of this event among all events that the same command caused. `u64::MAX` is a
+    /// sentinel that sorts after all of them.
     pub part: u64,
 }
 

@@ -1,8 +1,9 @@
 //! The operations that can be part of a transaction.
 //!
-//! `table!` generates one match arm for each row in the `parts` section of [`crate::operations!`].
-//! For the row `Rotate token::rotate rotate_response`, `$name` is `Rotate`, `$service::$module` is
-//! the module with its conversions, and `$location` selects where its response stores a refusal.
+//! `define_parts!` generates one match arm for each row in the `parts` section of
+//! [`crate::operations!`]. For the row `Rotate token::rotate rotate_response`, `$name` is `Rotate`,
+//! `$service::$module` is the module with its conversions, and `$location` selects where its
+//! response stores a refusal.
 
 use jeton_types::command::Part;
 use jeton_types::ids::Mac;
@@ -15,11 +16,11 @@ use crate::failure::Failure;
 use crate::operation::{self, Kind, refusal_in};
 use crate::pb::v1;
 use crate::pb::v1::operation_result::Response;
-use crate::pb::v1::transact_answer::Answer as Pb;
+use crate::pb::v1::transact_answer::Answer as PartResponse;
 use crate::pb::v1::transact_operation::Operation;
 use crate::reply::reply_mismatch;
 
-macro_rules! table {
+macro_rules! define_parts {
     (
         parts { $($name:ident $service:ident::$module:ident $location:ident;)* }
         $($others:tt)*
@@ -73,31 +74,32 @@ macro_rules! table {
             mac: Option<&Mac>,
         ) -> Result<v1::TransactAnswer, Failure> {
             let answer = match operation::reply(kind, reply, mac)? {
-                $(Response::$name(r) => Pb::$name(r),)*
+                $(Response::$name(r) => PartResponse::$name(r),)*
                 _ => return Err(reply_mismatch()),
             };
             Ok(v1::TransactAnswer { answer: Some(answer) })
         }
 
         /// Decodes the response to one operation.
-        pub(super) fn decode_response(answer: Pb) -> Result<PartAnswer, Violation> {
+        pub(super) fn decode_response(answer: PartResponse) -> Result<PartAnswer, Violation> {
             match answer {
-                $(Pb::$name(r) => {
+                $(PartResponse::$name(r) => {
                     crate::$service::$module::decode_response(r).map(PartAnswer::$name)
                 })*
             }
         }
 
         /// Returns the refusal with which the operation aborted its transaction, if any.
-        pub(super) fn refusal(answer: &Pb) -> Option<&v1::Refusal> {
+        pub(super) fn refusal(answer: &PartResponse) -> Option<&v1::Refusal> {
             match answer {
-                $(Pb::$name(r) => refusal_in!($location r),)*
+                $(PartResponse::$name(r) => refusal_in!($location r),)*
             }
         }
     };
 }
-crate::operations!(table);
+crate::operations!(define_parts);
 
+/// Checks that an operation sets neither tenant nor request id. It inherits the transaction's.
 fn check_no_header(tenant: &str, request: Option<&v1::RequestName>) -> Result<(), Violation> {
     let field = match (tenant, request) {
         ("", None) => return Ok(()),
