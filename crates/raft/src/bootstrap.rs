@@ -387,6 +387,7 @@ impl Bootstrap {
 
         // Fail if an existing cluster lists this node, which means that its disk was lost.
         for response in responses.iter().filter_map(|(_, response)| response.as_ref()) {
+            // Called only for its error, which reports that this node has lost its disk.
             self.existing_cluster(response)?;
         }
 
@@ -621,7 +622,7 @@ impl Bootstrap {
                     Ok(None) => {}
                     // If another node refuses membership during `cluster init`, this node keeps
                     // running instead of exiting, so that the operator can read the reason.
-                    Err(error @ BootstrapError::Refused { .. }) if self.is_initializing() => {
+                    Err(error @ BootstrapError::Refused { .. }) if self.is_running_cluster_init() => {
                         self.progress.refuse(error.to_string());
                     }
                     Err(error) => return Err(error),
@@ -636,7 +637,7 @@ impl Bootstrap {
     }
 
     /// Returns whether this node is executing an init request.
-    fn is_initializing(&self) -> bool {
+    fn is_running_cluster_init(&self) -> bool {
         self.progress.state().forming.is_some()
     }
 
@@ -766,9 +767,12 @@ fn ineligibility_reason(address: &str, response: &ProbeResponse) -> Option<Strin
 /// changed.
 fn with_members_digest(cluster: ClusterId, first_members: &[String]) -> ClusterId {
     // 32-bit FNV-1a is enough to detect changed flags. It need not be cryptographic.
-    let mut hash = 0x811c_9dc5_u32;
-    for byte in first_members.iter().flat_map(|a| a.bytes().chain(std::iter::once(0))) {
-        hash = (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+    const FNV_OFFSET_BASIS: u32 = 0x811c_9dc5;
+    const FNV_PRIME: u32 = 0x0100_0193;
+
+    let mut hash = FNV_OFFSET_BASIS;
+    for byte in first_members.iter().flat_map(|address| address.bytes().chain(std::iter::once(0))) {
+        hash = (hash ^ u32::from(byte)).wrapping_mul(FNV_PRIME);
     }
 
     let mut bytes = cluster.0;

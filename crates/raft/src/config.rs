@@ -57,15 +57,16 @@ pub struct NodeConfig {
     /// When the changes held in memory reach this size, the node stops applying entries until a
     /// checkpoint has been written. Default 256 MiB.
     pub overlay_bytes_max: usize,
-    /// The minimum growth of the log, in bytes since the last base file, that triggers a new base
-    /// file. Default 256 MiB.
+    /// The minimum growth of the log, in bytes, that triggers a new snapshot (base) file. Default
+    /// 256 MiB.
     pub base_bytes_min: u64,
     /// Length of one log segment. Default 64 MiB.
     pub segment_bytes: u64,
     /// How often the leader makes all members compute a digest of their state, to detect
     /// divergence. Default 1 s; zero disables it.
     pub digest_interval: Duration,
-    /// How often the leader proposes a sweep. Default 1 s; zero turns it off.
+    /// How often the leader proposes a sweep, which removes expired rows. Default 1 s; zero turns
+    /// it off.
     pub sweep_interval: Duration,
     /// The number of rows that one step examines when it sweeps a revocation by predicate. From 1
     /// to 1,000; default 250.
@@ -201,6 +202,7 @@ impl NodeConfig {
     ///   heartbeats. Otherwise the few nodes that still receive them would never vote for another
     ///   candidate.
     pub(crate) fn to_openraft_config(&self, cluster: String) -> openraft::Config {
+        // Fault injection for tests. In normal operation, `slowdown` is 1.
         let slowdown = if Fault::LateElection.is_planted() { 20 } else { 1 };
         openraft::Config {
             cluster_name: cluster,

@@ -1,4 +1,7 @@
 //! Health monitoring of this node and its cluster: member reports, problems and status.
+//!
+//! A `Trouble` is a problem that a node detects in itself and reports to the other members. The
+//! status lists each one as a `Problem`, next to the problems that are derived from other data.
 
 pub(crate) mod backlog;
 mod handshakes;
@@ -47,9 +50,11 @@ pub(crate) struct HealthMonitor {
     /// The share of time in which the host didn't schedule this node.
     stall_percentage: StallPercentage,
     backlog: BacklogMonitor,
+    /// How long each member has been lagging, unready or unable to reach other voters.
     symptoms: Mutex<SymptomTracker>,
     /// The problems to report because other clusters were detected at the addresses in `--join`.
     other_clusters: Mutex<Vec<Trouble>>,
+    /// Which clusters this node has found at which addresses.
     sightings: Mutex<Sightings>,
     refused_handshakes: Mutex<Vec<Trouble>>,
     pub(crate) file_checks: FileChecks,

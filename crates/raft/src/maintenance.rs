@@ -1,5 +1,6 @@
-//! Background work: sweeps, lock expiry, level upgrades, clock corrections and log compaction.
-//! Backups and repairs are here too, since they are made from base files.
+//! Background work: sweeps of expired and revoked rows, lock expiry, feature level upgrades, clock
+//! corrections and log compaction. Backups and repairs are here too, since they are made from
+//! snapshot (base) files.
 
 pub(crate) mod backup;
 pub(crate) mod base_permit;

@@ -23,7 +23,7 @@ pub(crate) struct Membership {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
     connector: Arc<dyn Connector>,
-    /// Serialises membership changes and level upgrades.
+    /// Serialises membership changes and feature level upgrades.
     change_lock: Mutex<()>,
     /// Whether this node is a learner that is to be promoted once it has caught up. The flag is
     /// stored in the data directory, and set by the leader's invitation to join.

@@ -183,7 +183,7 @@ impl StartingNode {
         Box::pin(async move {
             let task_result = (&mut self.task.0).await;
             let (components, resources) =
-                task_result.map_err(|join| StartError::Consensus(join.to_string()))??;
+                task_result.map_err(|error| StartError::Consensus(error.to_string()))??;
             let resources = Mutex::new(Some(resources));
             let runtime = self.runtime;
             Ok(Node { inner: Arc::new(Inner { components, resources, runtime }) })
@@ -215,7 +215,7 @@ impl Node {
             let runtime = Runtime::new(config.runtime_threads).map_err(StartError::Thread)?;
             let open_result = runtime.handle.spawn(start::open_node(config, seams)).await;
             let opened_node =
-                open_result.map_err(|join| StartError::Consensus(join.to_string()))??;
+                open_result.map_err(|error| StartError::Consensus(error.to_string()))??;
 
             let progress = Arc::clone(&opened_node.progress);
             let disk = Arc::clone(&opened_node.seams.disk);
@@ -377,8 +377,8 @@ impl Node {
     pub fn times(&self, position: Position) -> Option<EntryTimes> {
         let progress = self.inner.components.replica.progress();
         let position_base = progress.position_base.load(Ordering::Acquire);
-        // The high bits of a position are the entry's log index plus `position_base`, a fixed
-        // offset of this cluster. Subtract the offset to get the log index.
+        // The low `PLACE_BITS` bits of a position number the commands within one log entry. The
+        // high bits are the entry's log index plus `position_base`, a fixed offset of this cluster.
         let index = (position.0 >> Position::PLACE_BITS).checked_sub(position_base)?;
         progress.timeline.as_ref()?.get(index)
     }
@@ -411,8 +411,9 @@ impl Node {
         self.inner.components.replica.yield_state().trouble().map(|trouble| trouble.description)
     }
 
-    /// Returns a function that gives the error for callers that wait for a lock, while this cluster
-    /// yields to an older one. The function doesn't keep the node alive.
+    /// Returns a callback that yields an error while this node must not grant locks, because an
+    /// older cluster was detected at the `--join` addresses. The callback doesn't keep the node
+    /// alive.
     #[must_use]
     pub fn lock_refusal(&self) -> Box<dyn Fn() -> Option<ProposeError> + Send + Sync> {
         self.inner.components.writes.lock_refusal()

@@ -281,6 +281,7 @@ fn read_and_verify(source: &BackupInput) -> Result<VerifiedBackup, OfflineError>
         }
     }
 
+    // The marker's `rows` is the digest of the rows, whereas the header's `rows` is their number.
     if summary.digest != reader.marker().rows || summary.rows != header.rows {
         return Err(OfflineError::Digest);
     }
@@ -347,7 +348,7 @@ pub struct RestoreOptions {
     pub peer_addr: String,
     /// The address at which clients will reach the node, `host:port`.
     pub client_addr: String,
-    /// Tenants whose logins stay valid. The restore applies a cutoff to all other tenants.
+    /// Tenants whose logins stay valid. The restore revokes the logins of all other tenants.
     pub keep: BTreeSet<TenantId>,
     /// Whether to revoke all credentials in the backup.
     pub ends_credentials: bool,
@@ -366,7 +367,7 @@ pub struct RestoreReport {
     pub node: u64,
     /// The time of the restore.
     pub restored_at: UnixMs,
-    /// The position of the restore. Everything in the backup has a lower position.
+    /// The log position of the restore. Everything in the backup has a lower position.
     pub position: Position,
     /// The backup that was restored.
     pub backup: VerifiedBackup,

@@ -56,13 +56,15 @@ pub(crate) struct LimitRefusal {
 /// Counts an operation as in flight for its caller and its tenant, until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct InFlightGuard {
+    /// The guards for a revocation's excess connection, for the identity, and for the tenant.
     _guards: [Option<UsageGuard>; 3],
 }
 
 /// The limits and current usage of either all identities or all tenants, by name.
-struct UsageLimiterTable {
+struct ShareTable {
     /// "identity" or "tenant".
     scope: &'static str,
+    /// The limits of the names that have their own entry. All others get `default_limit`.
     overrides: HashMap<String, Limit>,
     default_limit: Option<Limit>,
     by_name: Mutex<HashMap<String, Arc<Share>>>,
@@ -71,8 +73,8 @@ struct UsageLimiterTable {
 /// The currently configured limits, with the usage that is counted against them.
 struct ActiveLimits {
     entries: Vec<Limit>,
-    identities: UsageLimiterTable,
-    tenants: UsageLimiterTable,
+    identities: ShareTable,
+    tenants: ShareTable,
 }
 
 /// Enforces the limits of identities and tenants on this node.
@@ -85,7 +87,7 @@ pub struct Limits {
     near_limit: Arc<Tally>,
 }
 
-impl UsageLimiterTable {
+impl ShareTable {
     fn new(scope: &'static str) -> Self {
         Self { scope, overrides: HashMap::new(), default_limit: None, by_name: Mutex::default() }
     }
@@ -110,8 +112,8 @@ impl UsageLimiterTable {
 
 impl ActiveLimits {
     fn new(entries: &[Limit]) -> Self {
-        let mut identities = UsageLimiterTable::new("identity");
-        let mut tenants = UsageLimiterTable::new("tenant");
+        let mut identities = ShareTable::new("identity");
+        let mut tenants = ShareTable::new("tenant");
         for limit in entries {
             let (shares, name) = match &limit.target {
                 LimitTarget::Identity(name) => (&mut identities, name),
@@ -155,10 +157,12 @@ impl Limits {
 
     /// Counts an operation against its caller's and tenant's limits, or refuses it. Returns `None`
     /// if no limit applies.
+    /// `connection_guards` belongs to the caller's connection, and holds one guard for each
+    /// identity that the connection already counts against.
     pub(crate) fn try_acquire(
         &self,
         caller_share: &CallerShare,
-        connection: &Mutex<Vec<UsageGuard>>,
+        connection_guards: &Mutex<Vec<UsageGuard>>,
         tenant: &str,
         is_revocation: bool,
     ) -> Result<Option<Arc<InFlightGuard>>, Box<LimitRefusal>> {
@@ -174,7 +178,7 @@ impl Limits {
 
         let now = Instant::now();
         let connection_guard = match &caller_share.share {
-            Some(share) => self.count_connection(share, connection, is_revocation, now)?,
+            Some(share) => self.count_connection(share, connection_guards, is_revocation, now)?,
             None => None,
         };
 
@@ -194,11 +198,11 @@ impl Limits {
     fn count_connection(
         &self,
         share: &Share,
-        connection: &Mutex<Vec<UsageGuard>>,
+        connection_guards: &Mutex<Vec<UsageGuard>>,
         is_revocation: bool,
         now: Instant,
     ) -> Result<Option<UsageGuard>, Box<LimitRefusal>> {
-        if try_use_connection(share, connection) {
+        if try_use_connection(share, connection_guards) {
             return Ok(None);
         }
 
@@ -243,9 +247,9 @@ impl Limits {
 
 /// Counts a connection towards the identity's connection limit, unless it is already counted.
 /// Returns `false` if the connection would exceed the limit.
-fn try_use_connection(share: &Share, connection: &Mutex<Vec<UsageGuard>>) -> bool {
+fn try_use_connection(share: &Share, connection_guards: &Mutex<Vec<UsageGuard>>) -> bool {
     let Some(max) = share.limit.connections else { return true };
-    let mut guards = connection.lock();
+    let mut guards = connection_guards.lock();
     if guards.iter().any(|guard| guard.belongs_to(&share.account)) {
         return true;
     }
@@ -282,10 +286,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn rate_limit_refuses_excess_and_refills_over_time() {
         let limits = limits(&[limit(EVERY_IDENTITY, 10, 0, 0)]);
-        let connection = Mutex::default();
+        let connection_guards = Mutex::default();
         let web = limits.caller_share("web");
         let other = limits.caller_share("other");
-        let acquire = |caller_share| limits.try_acquire(caller_share, &connection, "acme", false);
+        let acquire = |caller_share| limits.try_acquire(caller_share, &connection_guards, "acme", false);
 
         let admitted_count = (0..20).take_while(|_| acquire(&web).is_ok()).count();
         assert_eq!(admitted_count, 10, "a burst may use one second's allowance");
@@ -311,11 +315,11 @@ mod tests {
         let web_identity = LimitTarget::Identity(Some("web".into()));
         let tenant_a = LimitTarget::Tenant(Some("a".into()));
         let limits = limits(&[limit(web_identity, 0, 2, 0), limit(tenant_a, 0, 3, 0)]);
-        let connection = Mutex::default();
+        let connection_guards = Mutex::default();
         let web = limits.caller_share("web");
         let other = limits.caller_share("other");
         let acquire =
-            |caller_share, tenant| limits.try_acquire(caller_share, &connection, tenant, false);
+            |caller_share, tenant| limits.try_acquire(caller_share, &connection_guards, tenant, false);
 
         let first_guard = acquire(&web, "a").expect("within the limits");
         let _second = acquire(&web, "a").expect("within the limits");
@@ -340,17 +344,17 @@ mod tests {
     async fn revocations_are_accepted_after_the_caller_has_reached_its_limit() {
         for (per_second, in_flight) in [(10, 0), (0, 10)] {
             let limits = limits(&[limit(EVERY_IDENTITY, per_second, in_flight, 0)]);
-            let connection = Mutex::default();
+            let connection_guards = Mutex::default();
             let web = limits.caller_share("web");
 
             let mut guards = Vec::new();
-            while let Ok(guard) = limits.try_acquire(&web, &connection, "a", false) {
+            while let Ok(guard) = limits.try_acquire(&web, &connection_guards, "a", false) {
                 guards.push(guard);
             }
             assert_eq!(guards.len(), 10);
 
             let mut revocation_guards = Vec::new();
-            while let Ok(guard) = limits.try_acquire(&web, &connection, "a", true) {
+            while let Ok(guard) = limits.try_acquire(&web, &connection_guards, "a", true) {
                 revocation_guards.push(guard);
             }
             assert!(
@@ -366,18 +370,18 @@ mod tests {
         for (per_second, in_flight) in [(10, 0), (0, 10)] {
             let tenant = LimitTarget::Tenant(Some("a".into()));
             let limits = limits(&[limit(tenant, per_second, in_flight, 0)]);
-            let connection = Mutex::default();
+            let connection_guards = Mutex::default();
             let web = limits.caller_share("web");
 
             let guards: Vec<_> =
-                (0..8).map(|_| limits.try_acquire(&web, &connection, "a", false)).collect();
+                (0..8).map(|_| limits.try_acquire(&web, &connection_guards, "a", false)).collect();
             assert_eq!((limits.near_limit.total(), limits.refusal_counts.total()), (0, 0));
 
             let more: Vec<_> =
-                (0..2).map(|_| limits.try_acquire(&web, &connection, "a", false)).collect();
+                (0..2).map(|_| limits.try_acquire(&web, &connection_guards, "a", false)).collect();
             assert_eq!((limits.near_limit.total(), limits.refusal_counts.total()), (2, 0));
 
-            assert!(limits.try_acquire(&web, &connection, "a", false).is_err());
+            assert!(limits.try_acquire(&web, &connection_guards, "a", false).is_err());
             assert_eq!(limits.refusal_counts.total(), 1);
             drop((guards, more));
         }
@@ -387,10 +391,10 @@ mod tests {
     async fn arbitrary_tenant_names_use_bounded_memory() {
         let limits = limits(&[limit(LimitTarget::Tenant(None), 5, 0, 0)]);
         let web = limits.caller_share("web");
-        let connection = Mutex::default();
+        let connection_guards = Mutex::default();
         for number in 0..3 * TRACKED_CALLERS_MAX {
             limits
-                .try_acquire(&web, &connection, &number.to_string(), false)
+                .try_acquire(&web, &connection_guards, &number.to_string(), false)
                 .expect("a tenant's first operation is accepted");
             assert!(
                 limits.active_limits.load().tenants.by_name.lock().len() <= TRACKED_CALLERS_MAX
@@ -401,13 +405,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn responses_to_rate_limited_calls_are_spread_over_time() {
         let limits = limits(&[limit(EVERY_IDENTITY, 1, 0, 0)]);
-        let connection = Mutex::default();
+        let connection_guards = Mutex::default();
         let web = limits.caller_share("web");
         let now = Instant::now();
-        limits.try_acquire(&web, &connection, "a", false).expect("the first operation is accepted");
+        limits.try_acquire(&web, &connection_guards, "a", false).expect("the first operation is accepted");
 
         let refusal_time =
-            |_| limits.try_acquire(&web, &connection, "a", false).expect_err("too many").respond_at;
+            |_| limits.try_acquire(&web, &connection_guards, "a", false).expect_err("too many").respond_at;
         let delays: Vec<_> = (0..9_000).map(refusal_time).map(|time| time - now).collect();
         assert_eq!(delays[0], REFUSAL_DELAY);
         assert_eq!(delays[500], REFUSAL_DELAY + Duration::from_millis(500));
@@ -419,8 +423,8 @@ mod tests {
         let limits = limits(&[limit(EVERY_IDENTITY, 0, 0, 1)]);
         let first_connection = Mutex::default();
         let second_connection = Mutex::default();
-        let acquire = |name: &str, connection: &Mutex<_>| {
-            limits.try_acquire(&limits.caller_share(name), connection, "a", false)
+        let acquire = |name: &str, connection_guards: &Mutex<_>| {
+            limits.try_acquire(&limits.caller_share(name), connection_guards, "a", false)
         };
 
         for _ in 0..3 {

@@ -44,6 +44,7 @@ use shared_settings::SharedSettings;
 pub(crate) use tally::Tally;
 pub(crate) use watching::WatchMetrics;
 
+/// The metric label and description of a missing protection that is only detected at run time.
 const UNKNOWN_REDIS_USER: (&str, &str) = (
     "redis_user",
     "a Redis client's user name is not a tenant, so its sessions are in the tenant \"default\", \
@@ -65,6 +66,7 @@ impl HttpResponses {
 
     /// Counts a response with this status.
     pub fn count(&self, status: u16) {
+        // The index into `CLASSES`. A 1xx status counts as 2xx.
         let class = usize::from(status / 100).clamp(2, 5) - 2;
         self.0[class].fetch_add(1, Ordering::Relaxed);
     }
@@ -224,6 +226,7 @@ impl Metrics {
             client_certificate_ends_at_unix_ms: certificate_end_ms("client_tls"),
             peer_certificate_ends_at_unix_ms: certificate_end_ms("peer_tls"),
         };
+        // Concatenated protobuf messages decode as one message with the fields of both.
         [security.encode_to_vec(), protection.shared_settings.encode_to_vec()].concat()
     }
 

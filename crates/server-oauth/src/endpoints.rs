@@ -218,6 +218,7 @@ async fn admit_request(
     admission.admit_after_catch_up(&caller, Some(&tenant), action, deadline).await?;
 
     let node = &endpoints.dispatcher.services().node;
+    // Shorten a write's deadline by the time that it may have waited while this node was stalled.
     let deadline = if is_revocation { for_write(node, received_at, deadline)? } else { deadline };
 
     let mut accept_headers =
@@ -333,6 +334,7 @@ async fn audit_and_throttle_failure(incoming: UnauthenticatedRequest<'_>) {
 /// Returns the request's caller with the rights of the authenticated client.
 fn client_caller(client: &GatewayClient, request: &Parts, is_revocation: bool) -> Arc<Caller> {
     let mut rights = Vec::new();
+    // A `Reach` defines whose tokens the client may revoke or introspect.
     if client.revoke != Reach::None {
         rights.push(ClientRight::Revoke);
     }

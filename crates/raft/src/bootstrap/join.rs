@@ -21,7 +21,7 @@ pub struct Invitation {
     pub leader_address: String,
     /// All current members.
     pub members: Vec<(NodeId, Member)>,
-    /// The cluster's active level.
+    /// The cluster's active feature level, which the new node's release must support.
     pub level: Level,
     /// Whether the node is to vote once it has caught up.
     pub voter: bool,
@@ -135,6 +135,7 @@ fn check_target(
     if listed_id == Some(node) {
         return Err(JoinError::AlreadyMember { address, node });
     }
+    // The node has been part of this cluster, but is not listed, so it was removed.
     if response.formed {
         return Err(JoinError::WasMember { address, node });
     }

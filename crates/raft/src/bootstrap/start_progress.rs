@@ -332,7 +332,7 @@ impl StartProgress {
             ));
         }
         if let Some(Identity { cluster, node }) = identity {
-            return Err(already_stamped_message(cluster, node));
+            return Err(already_has_identity_message(cluster, node));
         }
         Ok(())
     }
@@ -378,7 +378,7 @@ impl StartProgress {
     /// membership in a cluster that another node is forming.
     pub(super) fn refuse_as_superseded(&self, identity: Identity) {
         if self.request.lock().members.is_some() {
-            self.refuse(already_stamped_message(identity.cluster, identity.node));
+            self.refuse(already_has_identity_message(identity.cluster, identity.node));
         }
     }
 
@@ -406,7 +406,7 @@ impl StartProgress {
     }
 }
 
-fn already_stamped_message(cluster: ClusterId, node: u64) -> String {
+fn already_has_identity_message(cluster: ClusterId, node: u64) -> String {
     format!(
         "another node has made this one node {node} of the new cluster {cluster}: continue at that \
          node. If that cluster was never formed, empty this node's data directory and start it \

@@ -73,6 +73,7 @@ impl BacklogMonitor {
         self.0.lock().latest
     }
 
+    /// Stores a measurement. `None` means that none could be taken, for example on a follower.
     fn record(&self, backlog: Option<Backlog>) {
         let exceeds_limit = backlog
             .is_some_and(|backlog| backlog.expiry.max(backlog.revocations) > BACKLOG_AGE_MAX);

@@ -34,6 +34,7 @@ impl HealthMonitor {
     }
 }
 
+/// Returns a problem if either side refuses the TLS handshake. A timeout is not reported.
 async fn try_handshake(port: &Port, node: NodeId, address: String) -> Option<Trouble> {
     let refusal = timeout(HANDSHAKE_TIMEOUT, HandshakeRefusal::probe(port, &address)).await.ok()?;
     let (kind, reason) = match refusal? {

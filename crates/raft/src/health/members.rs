@@ -41,7 +41,8 @@ impl HealthMonitor {
         let symptoms = self.symptoms.lock().symptoms(node);
         if node == self.replica.id() {
             let is_ready = true;
-            // A leader's own sync is often in flight, which counts as lag only if it lasts.
+            // The leader often has an fsync of its own log in flight. Report that as lag only if
+            // the same entry was already unsynced at the previous observation.
             let is_lagging = symptoms.as_ref().is_some_and(|symptoms| symptoms.lag_ms > 0);
             let lag_entries = if is_lagging { self.replica.lag(node) } else { Some(0) };
             return MemberHealth {
@@ -211,21 +212,21 @@ impl HealthMonitor {
         let other_members =
             leadership.members.iter().filter(|(node, _)| *node != self.replica.id());
         let leader_hints =
-            join_all(other_members.map(|(node, member)| self.query_leader(*node, member))).await;
+            join_all(other_members.map(|(node, member)| self.poll_member(*node, member))).await;
 
         // The members may have named a leader that this node doesn't know, because that leader was
-        // added while this node had no contact. Query that leader, too.
+        // added while this node had no contact. Poll that leader, too.
         let mut leader_hints = leader_hints.into_iter().flatten();
         let unlisted_leader = leader_hints
             .find(|(node, _)| *node != self.replica.id() && !leadership.has_member(*node));
         if let Some((leader, member)) = unlisted_leader {
-            self.query_leader(leader, &member).await;
+            self.poll_member(leader, &member).await;
         }
     }
 
     /// Sends a health report to `node`, and records whether it responded. If `node` is not the
     /// leader, returns the leader to which it redirects.
-    async fn query_leader(&self, node: NodeId, member: &Member) -> Option<(NodeId, Member)> {
+    async fn poll_member(&self, node: NodeId, member: &Member) -> Option<(NodeId, Member)> {
         let response = self.replica.peers().send_report(node, member, self.own_report()).await;
         let now = Instant::now();
         match response {
@@ -242,7 +243,7 @@ impl HealthMonitor {
     }
 }
 
-/// Whether the leader reaches `member`, or hears from another member that does.
+/// Returns whether the leader can reach `member`, or a reachable member reports that it can.
 fn is_running(member: &MemberStatus, members: &[MemberStatus]) -> bool {
     let mut reported_trips = members
         .iter()
@@ -252,8 +253,8 @@ fn is_running(member: &MemberStatus, members: &[MemberStatus]) -> bool {
     member.reachable == Some(true) || reported_trips.any(|trip| trip.node_id == member.id)
 }
 
-/// Returns the running voters to which `node` has no recent round trip. A cut link of the leader
-/// counts, too, so that it stays a problem when the leadership moves away from it.
+/// Returns the running voters to which `node` has no recent round trip. Broken links of the leader
+/// count, too, so that they are still reported after another node becomes the leader.
 fn unreached_voters(node: NodeId, candidacy: &Candidacy, members: &[MemberStatus]) -> Vec<NodeId> {
     members
         .iter()

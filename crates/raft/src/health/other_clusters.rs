@@ -17,7 +17,7 @@
 //! reach each other can't detect the conflict.
 //!
 //! Addresses are reused, so a cluster yields only if the [`Evidence`] shows that both clusters
-//! belong to one deployment. Any other cluster is only reported.
+//! belong to one deployment (`Relation::Double`). Any other cluster is only reported.
 
 mod evidence;
 pub(super) mod sightings;
@@ -206,11 +206,11 @@ impl HealthMonitor {
 
     /// Returns a problem for each address in `--join` at which another cluster responds.
     async fn probe_join_addresses(&self, client: &JoinClient) -> Vec<Trouble> {
-        let (listed, members) =
+        let (join_list, members) =
             join(self.introductions.join_addresses(), self.introductions.member_addresses()).await;
-        // Probe the members, too: a cluster that was recovered on a member's host must learn that
-        // this cluster leads to it.
-        let addresses: Vec<&String> = listed.union(&members).collect();
+        // Probe the members, too. If another cluster was recovered on a member's host, it must
+        // appear in `clusters_seen`, from which it learns that this cluster points to it.
+        let addresses: Vec<&String> = join_list.union(&members).collect();
         let responses =
             join_all(addresses.iter().map(|address| client.probe(address, PROBE_TIMEOUT))).await;
 
@@ -223,7 +223,7 @@ impl HealthMonitor {
             found_clusters.insert(address.clone(), cluster);
             let is_expected = cluster == self.replica.cluster()
                 || self.replica.config().other_clusters.contains(&cluster);
-            if is_expected || !response.formed || !listed.contains(address) {
+            if is_expected || !response.formed || !join_list.contains(address) {
                 continue;
             }
 
@@ -251,7 +251,8 @@ impl HealthMonitor {
         self.was_restored() && own_times.iter().any(|time| other.tenants_created_at.contains(time))
     }
 
-    /// Returns whether this cluster was restored or recovered. Both raise the offset of positions.
+    /// Returns whether this cluster was restored or recovered. Either sets `position_base`, the
+    /// offset of all log positions, above 0.
     fn was_restored(&self) -> bool {
         self.replica.progress().position_base.load(Ordering::Acquire) > 0
     }
@@ -286,7 +287,7 @@ impl HealthMonitor {
     ///
     /// - The other cluster is serving tenants.
     /// - The other cluster has a leader, and this node's cluster has no tenants.
-    fn must_defer_to(&self, cluster: ClusterId, other: &ClusterView) -> bool {
+    fn must_yield_to(&self, cluster: ClusterId, other: &ClusterView) -> bool {
         // A node of an older release doesn't report `begins_at`, so the ages of the two clusters
         // can't be compared.
         let Some(begins_at) = other.begins_at else { return false };
@@ -304,9 +305,9 @@ impl HealthMonitor {
         relation: Relation,
         other: &ClusterView,
     ) -> Trouble {
-        let must_defer = relation != Relation::Unrelated && self.must_defer_to(cluster, other);
+        let must_yield = relation != Relation::Unrelated && self.must_yield_to(cluster, other);
         // Only a cluster that was neither restored nor recovered can be an accidental duplicate.
-        let is_duplicate = must_defer
+        let is_duplicate = must_yield
             && relation == Relation::Double
             && !self.was_restored()
             && (other.has_logins || self.has_no_logins());
@@ -314,7 +315,7 @@ impl HealthMonitor {
             self.replica.yield_state().yield_to(cluster);
         }
 
-        if is_duplicate || !must_defer {
+        if is_duplicate || !must_yield {
             let message =
                 format!("{address}, listed in join, belongs to another cluster, {cluster}");
             let advice = "stop the unwanted cluster, or correct join";

@@ -130,7 +130,7 @@ pub enum Problem {
     ClockJumped(DurationMs),
 }
 
-/// In the table of problems, means that a node with the problem stays ready and should still
+/// In `name_and_readiness`, means that a node with the problem stays ready and should still
 /// receive traffic.
 const READY: bool = true;
 const UNREADY: bool = false;
@@ -359,14 +359,14 @@ fn member_problems(status: &Status, config: &NodeConfig) -> Vec<Problem> {
 fn add_partial_failures(problems: &mut Vec<Problem>, status: &Status, config: &NodeConfig) {
     let readiness_timeout = config.timers.readiness_timeout();
     let symptom_timeout = readiness_timeout * SYMPTOM_READINESS_TIMEOUTS;
-    let is_named = |problems: &[Problem], node: NodeId| {
+    let has_problem = |problems: &[Problem], node: NodeId| {
         problems.iter().any(|problem| problem.node() == Some(node))
     };
 
     for member in &status.members {
         let node = member.id;
         let Some(symptoms) = &member.health.symptoms else { continue };
-        if is_named(problems, node) {
+        if has_problem(problems, node) {
             continue;
         }
 
@@ -388,13 +388,14 @@ fn add_partial_failures(problems: &mut Vec<Problem>, status: &Status, config: &N
     for voter in suspects {
         let Some(symptoms) = &voter.health.symptoms else { continue };
         for link in &symptoms.broken_links {
-            let is_explained = is_named(problems, voter.id) || is_named(problems, link.node_id);
+            let is_explained = has_problem(problems, voter.id) || has_problem(problems, link.node_id);
             if link.broken_ms >= millis(symptom_timeout) && !is_explained {
                 problems.push(Problem::MemberCutOff { node: voter.id, peer: link.node_id });
             }
         }
     }
 
+    // If half of the voters or more are behind, the rest can't form a majority to commit.
     let is_behind = |voter: &MemberStatus| voter.lag().is_some_and(|lag| lag >= symptom_timeout);
     let behind_count = voters().filter(|voter| is_behind(voter)).count();
     if behind_count > 0 && behind_count * 2 >= voters().count() {

@@ -163,7 +163,8 @@ impl HealthMonitor {
         }
     }
 
-    /// Logs a warning when a member falls behind. `logged` holds the members that already were.
+    /// Logs a warning when a member falls behind. `logged` holds the lagging members that have
+    /// already been logged.
     fn log_lagging_members(&self, logged: &mut BTreeSet<NodeId>) {
         let mut lagging = BTreeSet::new();
         for problem in self.status().problems {

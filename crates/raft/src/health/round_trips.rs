@@ -23,9 +23,9 @@ pub(crate) struct RoundTrips {
 }
 
 impl RoundTrips {
-    /// Records a round trip that began at `sent`. Logs which timers to set if they are too short.
-    pub(crate) fn record(&mut self, sent: Instant, timers: &Timers) {
-        if let Some(advice) = self.suggest_longer_timers(sent.elapsed(), timers) {
+    /// Records a round trip that began at `sent_at`. Logs advice if the timers are too short.
+    pub(crate) fn record(&mut self, sent_at: Instant, timers: &Timers) {
+        if let Some(advice) = self.suggest_longer_timers(sent_at.elapsed(), timers) {
             tracing::warn!("{advice}");
         }
     }

@@ -40,14 +40,14 @@ pub struct Status {
     pub committed: u64,
     /// Index of the last applied entry.
     pub applied: u64,
-    /// Position of the last applied command.
+    /// Log position of the last applied command.
     pub position: Position,
     /// All members, ordered by id.
     pub members: Vec<MemberStatus>,
     /// Whether the cluster is in joint consensus, which needs majorities of both the old and the
     /// new voters.
     pub changing: bool,
-    /// The active level, according to this node's applied state.
+    /// The active feature level, according to this node's applied state.
     pub level: Level,
     /// The most recent digests of the whole state, in ascending order of position.
     pub digests: Vec<(Position, StateDigest)>,
@@ -104,7 +104,8 @@ pub struct Status {
     pub overlay_bytes: usize,
     /// Index of the last checkpoint; 0 before the first one.
     pub checkpoint: u64,
-    /// The log index that the base file covers and its size in bytes, if there is a base file.
+    /// The last log index in the snapshot (base) file and the file's size in bytes, if there is
+    /// one.
     pub base: Option<(u64, u64)>,
     /// The lag of the background sweeps. It is `None` unless this node is the leader.
     pub backlog: Option<Backlog>,

@@ -112,7 +112,8 @@ impl MemberHistory {
         }
         self.unsynced.push_back(EntrySample { index: last_index, seen_at: now });
 
-        // Entries after `last_index` were discarded by a new leader.
+        // Drop the samples that the member has synced by now, and those after `last_index`, whose
+        // entries a new leader has discarded.
         let durable_index = lag_entries.map_or(0, |lag| last_index.saturating_sub(lag));
         self.unsynced.retain(|entry| durable_index < entry.index && entry.index <= last_index);
     }

@@ -12,6 +12,7 @@ pub(super) fn assess(status: &mut Status, voter_sets: &[BTreeSet<NodeId>]) {
     let mut unhealthy = BTreeSet::new();
     for problem in &status.problems {
         if makes_member_unhealthy(problem) {
+            // A problem that names no member concerns this node.
             unhealthy.insert(problem.node().unwrap_or(status.node));
         }
     }
@@ -40,8 +41,8 @@ fn makes_member_unhealthy(problem: &Problem) -> bool {
     }
 }
 
-/// Returns the number of healthy voters beyond a majority. During a change of members, the weaker
-/// of the two voter sets decides.
+/// Returns the number of healthy voters beyond a majority. Joint consensus has two voter sets, and
+/// the lower number applies.
 fn failure_tolerance(voter_sets: &[BTreeSet<NodeId>], unhealthy: &BTreeSet<NodeId>) -> Option<u32> {
     let spare_voters = |voters: &BTreeSet<NodeId>| {
         let majority = voters.len() / 2 + 1;

@@ -1,5 +1,5 @@
-//! Creates and streams a backup of this node's state: a base file at one position, without the data
-//! that must not be exported. Entries continue to be applied while the base file is built.
+//! Creates and streams a backup of this node's state: a snapshot (base) file at one log position,
+//! without the data that must not be exported. Entries continue to be applied while it is built.
 //!
 //! If the caller requests encryption and the node's files are encrypted, the backup is encrypted
 //! into a second, unlinked file. The operator's key serves as its passphrase.
@@ -33,7 +33,7 @@ static NEXT_BACKUP_ID: AtomicU64 = AtomicU64::new(0);
 
 /// A backup that is ready to be sent.
 pub struct Backup {
-    /// The backup's header.
+    /// The backup's header, but with a row count of 0. Only the header in the file has the count.
     pub header: Header,
     /// The size of the backup in bytes.
     pub bytes: u64,
@@ -119,14 +119,14 @@ pub(crate) async fn create(replica: &Replica, encrypt: bool) -> io::Result<Backu
     let log_reserve = replica.state().reserved_disk_bytes().load(Ordering::Relaxed)
         + replica.config().segment_bytes;
 
-    let write_backup = move || {
+    let create_file = move || {
         // A backup's header is built from the base file's metadata (its marker) and the number of
         // rows.
-        let build_header = |marker: &Marker, rows| {
+        let header_for = |marker: &Marker, rows| {
             build_header(marker, Path::new("base"), identity, created_at, rows)
         };
         let encode_header =
-            |marker: &Marker, rows: u64| build_header(marker, rows).map(|header| header.encode());
+            |marker: &Marker, rows: u64| header_for(marker, rows).map(|header| header.encode());
 
         let disk = disk.as_ref();
         let encryption_change = disk.encryption().and_then(|encrypted| encrypted.change());
@@ -143,12 +143,12 @@ pub(crate) async fn create(replica: &Replica, encrypt: bool) -> io::Result<Backu
 
         let (file, bytes) = write_backup(disk, &base.path, &path, &backup::strip, &encode_header)
             .map_err(io::Error::other)?;
-        let header = build_header(&base.marker, 0).map_err(io::Error::other)?;
+        let header = header_for(&base.marker, 0).map_err(io::Error::other)?;
         let backup = Backup { header, bytes, file };
         match key {
             Some(key) => backup.encrypt(disk, path, key),
             None => Ok(backup),
         }
     };
-    worker::run("jeton-backup", write_backup).await?
+    worker::run("jeton-backup", create_file).await?
 }

@@ -1,4 +1,4 @@
-//! Lets the members write large base files one after the other.
+//! Lets the members write large snapshot (base) files one at a time.
 //!
 //! All members apply the same writes, so their base files are due at the same moment, and writing
 //! one slows a member down. A write needs only a majority, so one slow follower adds no latency,
@@ -27,7 +27,7 @@ pub(crate) struct BasePermit {
     /// The time from which this member may write its large base file, or `None` if it has not
     /// requested the permit to do so. The time is postponed whenever the leader responds that
     /// another member holds the permit.
-    waits_until: Mutex<Option<Instant>>,
+    may_write_at: Mutex<Option<Instant>>,
     holder: Mutex<Option<PermitHolder>>,
 }
 
@@ -44,21 +44,21 @@ impl BasePermit {
     /// called.
     pub(super) fn try_acquire(&self) -> bool {
         let now = Instant::now();
-        *self.waits_until.lock().get_or_insert(now + PERMIT_TTL) <= now
+        *self.may_write_at.lock().get_or_insert(now + PERMIT_TTL) <= now
     }
 
     pub(super) fn release(&self) {
-        *self.waits_until.lock() = None;
+        *self.may_write_at.lock() = None;
     }
 
     pub(crate) fn is_wanted(&self) -> bool {
-        self.waits_until.lock().is_some()
+        self.may_write_at.lock().is_some()
     }
 
     /// Handles the leader's response to a health report. `is_taken` means that another member holds
     /// the permit to write a large base file. This member then postpones its own base file.
     pub(crate) fn record_response(&self, is_taken: bool) {
-        if is_taken && let Some(deadline) = self.waits_until.lock().as_mut() {
+        if is_taken && let Some(deadline) = self.may_write_at.lock().as_mut() {
             *deadline = Instant::now() + PERMIT_TTL;
         }
     }

@@ -61,10 +61,10 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
             continue;
         };
 
-        let since = *corrected_since.get_or_insert_with(Instant::now);
+        let first_corrected_at = *corrected_since.get_or_insert_with(Instant::now);
         // The state records the first setting of a new cluster's clock as a jump of zero length. In
         // that case, wait for the hosts' clocks to settle before setting the cluster's clock back.
-        if jump.span() == DurationMs(0) && since.elapsed() < NEW_CLUSTER_REVERT_DELAY {
+        if jump.span() == DurationMs(0) && first_corrected_at.elapsed() < NEW_CLUSTER_REVERT_DELAY {
             continue;
         }
 
@@ -158,6 +158,7 @@ pub(crate) async fn set_clock_back(
     }
 }
 
+/// Sets the cluster's clock back to the time `to`, and returns how far it went back.
 async fn revert_jump(replica: &Replica, writes: &Writes, to: UnixMs) -> MembersResult<DurationMs> {
     if !replica.timestamp_source().set_back(to) {
         return Err(MembersError::InProgress);

@@ -4,7 +4,7 @@
 //! Space is reclaimed up to a log index `i` in four steps, each durable before the next begins:
 //!
 //! 1. Write a checkpoint of the state at `i`.
-//! 2. Build a base file at `i`.
+//! 2. Build a base file, a full snapshot of the state, at `i`.
 //! 3. Register the base file with openraft as a snapshot.
 //! 4. Purge the log up to `i`.
 //!
@@ -159,7 +159,7 @@ impl Compaction {
     /// Returns whether any log entry that the base file doesn't cover was written without the
     /// current encryption key. Such an entry can be purged only after a new base file has been
     /// built.
-    fn log_is_outdated(&self) -> bool {
+    fn log_uses_old_key(&self) -> bool {
         let Some(last_outdated) = self.replica.log().outdated_upto() else { return false };
         self.replica.state().base().is_none_or(|base| base.marker.index < last_outdated)
     }
@@ -170,14 +170,16 @@ impl Compaction {
         state_repair::verify_and_repair(&self.replica).await
     }
 
-    /// Compacts if that is due, and repairs a damaged file that this or other work has run into.
-    /// Fails if the damage remains, because the log and the changes in memory would grow forever.
+    /// Runs a compaction if one is due, and repairs any damaged file that the compaction or another
+    /// task has detected. Fails if the damage remains, because the log and the changes in memory
+    /// would grow forever.
     async fn compact_or_repair(&self, is_lagging: bool) -> io::Result<()> {
         let result = self.compact_if_due(is_lagging).await;
-        // Check for the cause, too: another task may have finished the repair meanwhile.
-        let has_met_damage = result.as_ref().is_err_and(is_damage);
+        // `needs_repair` alone is not enough: another task may have repaired the file since the
+        // compaction failed, and that failure must not be fatal.
+        let failed_on_damage = result.as_ref().is_err_and(is_damage);
         let state = self.replica.state();
-        if state.check().is_err() || !(has_met_damage || state.needs_repair()) {
+        if state.check().is_err() || !(failed_on_damage || state.needs_repair()) {
             return result;
         }
 
@@ -230,8 +232,8 @@ impl Compaction {
             config.base_bytes_min.max(log_bytes_max)
         };
 
-        let log_percent = log.bytes_since(base_index) * 100 / threshold.max(1);
-        if log_percent < 100 && !state.wants_base() && !self.log_is_outdated() {
+        let log_due_percent = log.bytes_since(base_index) * 100 / threshold.max(1);
+        if log_due_percent < 100 && !state.wants_base() && !self.log_uses_old_key() {
             self.permit.release();
             return false;
         }
@@ -252,7 +254,7 @@ impl Compaction {
         // Don't wait for the permit if the disk is full, or if the base file is overdue.
         log.is_disk_full()
             || state.disk_full()
-            || state.base_due_percent().max(log_percent as usize) >= OVERDUE_PERCENT
+            || state.base_due_percent().max(log_due_percent as usize) >= OVERDUE_PERCENT
     }
 
     /// Does pending background work on a large base file: writes its index file, or verifies a part
@@ -392,7 +394,8 @@ impl Compaction {
         for (node, acknowledged) in replication {
             let match_index = acknowledged.map_or(0, |id| id.index());
             let acknowledgements = self.replica.peers().acknowledgements();
-            let retained_bytes = if acknowledgements.sample_progress(node, match_index) {
+            let is_catching_up = acknowledgements.sample_progress(node, match_index);
+            let retained_bytes = if is_catching_up {
                 affordable_bytes
             } else {
                 affordable_bytes.min(RETAINED_LOG_BYTES_MAX)
@@ -403,7 +406,8 @@ impl Compaction {
         purge_index
     }
 
-    /// Returns the most log that may be retained for lagging members: half of the available space.
+    /// Returns how many bytes of log may be retained for lagging members: half of the available
+    /// space.
     fn affordable_log_bytes(&self) -> u64 {
         let free =
             self.replica.disk().free_bytes(&self.replica.config().data_dir).unwrap_or(u64::MAX);

@@ -26,7 +26,8 @@ const VERIFICATION_PAUSE_FACTOR: u32 = 20;
 const VERIFICATION_PAUSE_MAX: Duration = Duration::from_secs(300);
 /// The minimum time between attempts to purge a damaged log, each of which begins a new segment.
 const LOG_REPAIR_INTERVAL: Duration = Duration::from_secs(3600);
-/// How long further refusals of a base file that was found intact cause no verification.
+/// When a member refuses this node's snapshot (base) file, the file is verified. If it is intact,
+/// further refusals of the same file trigger no verification for this long.
 const INTACT_BASE_TRUST_DURATION: Duration = Duration::from_secs(3600);
 
 const BASE_ADVICE: &str = "don't restart the node. It repairs the file once its disk has space \
@@ -38,8 +39,8 @@ const LOG_ADVICE: &str =
 const REPLACEMENT_ADVICE: &str = "don't restart the node. Free space if its disk is full; \
                                   otherwise check the disk, and replace the node";
 
-/// Fails the node once the log segment that it writes was deleted or moved, because a restart would
-/// lose every write that it acknowledges from then on.
+/// Stops the node if the log segment that it is writing is deleted or moved, because a restart
+/// would lose every write that it acknowledges from then on.
 pub(crate) async fn watch_live_segment(replica: &Replica) {
     let path = loop {
         sleep(PRESENCE_CHECK_INTERVAL).await;
@@ -64,6 +65,7 @@ struct IntactBase {
 }
 
 impl IntactBase {
+    /// Returns whether the verification still holds for the base file at the log index `index`.
     fn covers(self, index: Option<u64>, now: Instant) -> bool {
         self.index == index && now < self.verified_at + INTACT_BASE_TRUST_DURATION
     }
@@ -81,12 +83,12 @@ impl FileChecks {
     }
 
     /// Verifies the files once a day, when one is missing, and when a member has refused the base
-    /// file. Calls `hand_over` if that member needs a leader with an intact base file.
+    /// file. Calls `transfer_leadership` if that member needs a leader with an intact base file.
     pub(crate) async fn run<F: Future<Output = ()>>(
         &self,
         replica: &Replica,
         compaction: &Compaction,
-        hand_over: impl Fn() -> F,
+        transfer_leadership: impl Fn() -> F,
     ) {
         let mut schedule = VerificationSchedule::new();
         let mut log_repair_at = Instant::now();
@@ -110,7 +112,7 @@ impl FileChecks {
             let is_beyond_repair =
                 damage.as_ref().is_some_and(|damage| damage.kind == TroubleKind::RestartFails);
             if was_refused && is_beyond_repair && replica.leads() {
-                hand_over().await;
+                transfer_leadership().await;
             }
 
             *self.troubles.lock() = damage.into_iter().chain(refusal).collect();
@@ -196,9 +198,9 @@ async fn verify_and_repair(
 
     let trouble = match (state_damage, log_damage) {
         (None, None) => return Ok(None),
-        (None, Some(error)) => restart_fails(&error, LOG_ADVICE),
-        (Some(UnrepairedDamage::Base(error)), _) => restart_fails(&error, BASE_ADVICE),
-        (Some(UnrepairedDamage::Redo(_)), Some(error)) => restart_fails(&error, REPLACEMENT_ADVICE),
+        (None, Some(error)) => restart_would_fail(&error, LOG_ADVICE),
+        (Some(UnrepairedDamage::Base(error)), _) => restart_would_fail(&error, BASE_ADVICE),
+        (Some(UnrepairedDamage::Redo(_)), Some(error)) => restart_would_fail(&error, REPLACEMENT_ADVICE),
         (Some(UnrepairedDamage::Redo(error)), None) => {
             Trouble::new(TroubleKind::FileDamaged, error_chain(&error), REDO_ADVICE)
         }
@@ -206,7 +208,7 @@ async fn verify_and_repair(
     Ok(Some(trouble))
 }
 
-fn restart_fails(error: &dyn std::error::Error, advice: &'static str) -> Trouble {
+fn restart_would_fail(error: &dyn std::error::Error, advice: &'static str) -> Trouble {
     let description = format!("its next start would fail: {}", error_chain(error));
     Trouble::new(TroubleKind::RestartFails, description, advice)
 }

@@ -1,4 +1,5 @@
-//! Raises the active [`Level`] when all members can read and apply a higher level.
+//! Raises the cluster's feature [`Level`], the version of its stored data and commands, once all
+//! members support a higher one.
 //!
 //! Every member reports the highest level that it supports to the leader. A member that reports no
 //! level runs a release from before levels existed. The leader proposes the highest level that all

@@ -101,10 +101,10 @@ fn time_to_next_expiry(replica: &Replica) -> Option<Duration> {
     // elapsed since that entry. Read the two in this order: if an entry is applied in between, the
     // sum is too small rather than too large, so no expiry is proposed early.
     let applied_clock_ms = replica.progress().lease_clock.load(Ordering::Acquire);
-    let uncounted_lease_time = replica.timestamp_source().uncounted_lease_time(Instant::now());
+    let since_last_entry = replica.timestamp_source().uncounted_lease_time(Instant::now());
     // The clock that times lock leases doesn't run until this leader has proposed its first entry.
     // Return zero, so that the caller proposes an entry now.
-    let Some(uncounted_lease_time) = uncounted_lease_time else { return Some(Duration::ZERO) };
-    let now_ms = applied_clock_ms.saturating_add(millis(uncounted_lease_time));
+    let Some(since_last_entry) = since_last_entry else { return Some(Duration::ZERO) };
+    let now_ms = applied_clock_ms.saturating_add(millis(since_last_entry));
     Some(Duration::from_millis(next_lease_expiry.saturating_sub(now_ms)))
 }

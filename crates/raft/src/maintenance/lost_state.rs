@@ -1,4 +1,5 @@
-//! Replaces a state that doesn't open by another member's base file, before consensus starts.
+//! Repairs a node whose state files are missing or corrupt at startup: downloads another member's
+//! snapshot (base) file before consensus starts.
 //!
 //! The node's votes and acknowledged entries are in its log, which must be intact. A base file
 //! holds only committed entries, so any member's file will do if it covers the purged part of the
@@ -53,6 +54,8 @@ pub(crate) async fn open_or_repair(
         Err(error) if is_state_lost(&error) => error,
         result => return result,
     };
+    // Only a member can be repaired. The `STAMP` file holds the node's identity, and an incarnation
+    // once the node has taken part in consensus.
     let Some(stamp) = dir.current_stamp() else { return Err(damage) };
     let Some(incarnation) = stamp.incarnation else { return Err(damage) };
 
@@ -105,8 +108,8 @@ impl StartupRepair<'_> {
         ))
     }
 
-    /// Returns the peer addresses of the other members. Asks the nodes that `--join` or the
-    /// remaining files name.
+    /// Returns the peer addresses of the other members. Gets them from the nodes that are listed in
+    /// `--join` or in the state's remaining files.
     async fn find_members(&self) -> io::Result<BTreeMap<NodeId, String>> {
         let mut addresses =
             resolver::resolve_all(&*self.seams.resolver, &self.config.join).await.addresses;

@@ -88,7 +88,7 @@ async fn sweep_step(
     writes: &Writes,
     due_sweep: Result<DueSweep, PauseReason>,
 ) -> StepOutcome<PauseReason> {
-    let DueSweep { tenant, revocation, crowded } = match due_sweep {
+    let DueSweep { tenant, revocation, crowded: has_many_pending } = match due_sweep {
         Ok(due) => due,
         Err(reason) => return StepOutcome::Done(reason),
     };
@@ -103,8 +103,8 @@ async fn sweep_step(
         }
     };
 
-    // `crowded` means that many predicates are pending, so the sweep doesn't slow down for clients.
-    let should_slow_down = has_spent_budget(&reply, rows_max) || (writes.is_busy() && !crowded);
+    // While many predicates are pending, the sweep doesn't slow down for clients.
+    let should_slow_down = has_spent_budget(&reply, rows_max) || (writes.is_busy() && !has_many_pending);
     let delay_factor = if should_slow_down { BUSY_DELAY_FACTOR } else { 1 };
     StepOutcome::Continue { delay_factor }
 }

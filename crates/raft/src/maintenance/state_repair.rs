@@ -1,5 +1,5 @@
-//! Repairs the state's files while the node runs, and provides base files for the repairs of other
-//! members. [`super::lost_state`] handles a state that doesn't open.
+//! Repairs the state's files while the node runs, and provides snapshot (base) files for the
+//! repairs of other members. [`super::lost_state`] handles a state that can't be opened at startup.
 //!
 //! A repair uses the node's other files if it can, then its memory, and last another member's base
 //! file. It changes no row, no log entry and no vote, so a leader can do it, too. A crash during a
@@ -34,6 +34,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 /// may run at a time. Fails if no thread can be started.
 pub(super) async fn verify_and_repair(replica: &Replica) -> io::Result<Option<UnrepairedDamage>> {
     let Some(damage) = repair_from_files(replica).await? else { return Ok(None) };
+    // A redo file holds changes since the base file. Memory has them too, so a new base file can be
+    // built locally. A damaged base file needs another member's copy.
     let (cause, result) = match &damage {
         UnrepairedDamage::Redo(cause) => (cause, replica.machine().rebuild_base(None).await),
         UnrepairedDamage::Base(cause) => (cause, repair_from_any_member(replica).await),
@@ -79,7 +81,8 @@ async fn repair_from_member(
     address: &str,
     path: &Path,
 ) -> io::Result<()> {
-    // Memory has only the rows that changed since this node's own base file.
+    // The downloaded file must be at least as new as this node's own base file, because memory
+    // holds only the rows that have changed since then.
     let index_min = replica.state().base().map_or(0, |base| base.marker.index);
     let next_base_bytes = replica.state().base().map_or(0, |base| base.bytes);
     let reserved_bytes = next_base_bytes + replica.config().segment_bytes;
@@ -155,7 +158,7 @@ fn check_may_send(replica: &Replica, to: NodeId) -> io::Result<()> {
     if let Some(reason) = replica.not_serving_reason() {
         return Err(io::Error::other(reason.to_string()));
     }
-    // A shutdown overwrites the health, so a stopping node may have been fenced.
+    // `Stopping` replaces the previous health value, so it may hide that the node was fenced.
     if matches!(replica.health(), Health::Stopping) {
         return Err(io::Error::other("it is shutting down"));
     }

@@ -91,7 +91,7 @@ async fn sweep_expired_rows(replica: &Replica, writes: &Writes) -> Duration {
     let next_step = || {
         let is_quorum_near = replica.round_trip_times().call_latency() < REMOTE_ROUND_TRIP_MIN;
         let plan = if is_quorum_near {
-            size.next_row_limit(proposed_commands(writes), read_expiry_growth)
+            size.plan_next_step(proposed_commands(writes), read_expiry_growth)
         } else {
             // Even the largest step takes little time compared with a round trip to another region.
             StepPlan { rows_max: limits::SWEEP_ROWS_MAX, are_clients_writing: false }
@@ -133,6 +133,7 @@ struct SweepStepSize {
     last_step: Instant,
     /// Time of the last client write, if it was recent.
     last_client_write: Option<Instant>,
+    /// The row limit of the last step.
     rows: u32,
     /// Number of commands proposed up to and including the last step.
     proposed_command_count: u64,
@@ -163,7 +164,7 @@ impl SweepStepSize {
     }
 
     /// Returns the row limit for the next step, and whether clients are writing.
-    fn next_row_limit(&mut self, commands: u64, growth: impl FnOnce() -> i64) -> StepPlan {
+    fn plan_next_step(&mut self, commands: u64, growth: impl FnOnce() -> i64) -> StepPlan {
         if self.reviewed_at.elapsed() >= STEP_REVIEW_INTERVAL {
             self.adjust_rows_min(growth());
         }
@@ -229,7 +230,7 @@ mod tests {
     async fn sweep_batch_size_adapts_to_client_load() {
         let mut size = SweepStepSize::new(0, 0);
         let mut next_row_limit = |client_commands| {
-            size.next_row_limit(size.proposed_command_count + client_commands, || 0).rows_max
+            size.plan_next_step(size.proposed_command_count + client_commands, || 0).rows_max
         };
         // The inputs are the numbers of client commands since the previous step, and the outputs
         // are the step sizes in rows. The size doubles while the cluster is idle. Under load, it is
@@ -250,7 +251,7 @@ mod tests {
         let mut rows = Vec::new();
         for growth in [-1, -2, 5, 5, 6, 7, 8, 9, 10, 4, 3] {
             sleep(STEP_REVIEW_INTERVAL).await;
-            rows.push(size.next_row_limit(size.proposed_command_count + 1, || growth).rows_max);
+            rows.push(size.plan_next_step(size.proposed_command_count + 1, || growth).rows_max);
         }
         assert_eq!(rows, [17, 17, 33, 65, 129, 257, 513, 1_000, 1_000, 501, 251]);
     }

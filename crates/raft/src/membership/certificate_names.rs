@@ -39,14 +39,14 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes, names: &MemberNames)
 /// stored name.
 async fn store_missing_names(replica: &Replica, writes: &Writes, names: &MemberNames) {
     let leadership = replica.leadership();
-    let level_supports_names = replica.progress().levels.in_force() >= Level::OF_IDENTITIES;
+    let cluster_supports_names = replica.progress().levels.in_force() >= Level::OF_IDENTITIES;
     if !leadership.is_leader() {
         // Forget the certificates that members have presented. Only the leader needs them, and each
         // new leader collects them again from the members' health reports.
         names.forget_presented();
         return;
     }
-    if !level_supports_names || replica.not_serving_reason().is_some() {
+    if !cluster_supports_names || replica.not_serving_reason().is_some() {
         return;
     }
 

@@ -121,8 +121,8 @@ impl Membership {
         let levels = &self.replica.progress().levels;
         let (_guard, leadership) = self.lock_changes(deadline).await?;
 
-        // Catch up before reading the level: an earlier leader may have raised it in an entry that
-        // this node has not applied yet.
+        // Catch up before reading the feature level: an earlier leader may have raised it in an
+        // entry that this node has not applied yet.
         self.reads.linearizable_point(deadline).await.map_err(MembersError::refused)?;
         let invitation = Invitation {
             cluster: self.replica.cluster(),

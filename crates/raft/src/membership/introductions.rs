@@ -417,6 +417,7 @@ impl Introductions {
     /// Stops this node for good, because it has lost entries that it had acknowledged. Its vote
     /// could elect a leader that lacks those entries, which would undo acknowledged writes.
     pub(crate) async fn stop_as_outdated(&self) {
+        // Only tests inject this fault. `record_outdated` returns `false` on repeated calls.
         if Fault::UnfencedRollback.is_planted() || !self.replica.record_outdated() {
             return;
         }

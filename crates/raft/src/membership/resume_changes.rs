@@ -35,7 +35,7 @@ impl Membership {
             sleep(RESUME_CHECK_INTERVAL).await;
             let leadership = self.replica.leadership();
             if self.wants_vote() && self.is_committed_voter() {
-                self.withdraw_vote_request().await;
+                self.withdraw_promotion_request().await;
             }
 
             if leadership.is_leader() && self.replica.not_serving_reason().is_none() {
@@ -90,7 +90,7 @@ impl Membership {
     }
 
     /// Removes the promotion request from the data directory, once this node is a voter.
-    async fn withdraw_vote_request(&self) {
+    async fn withdraw_promotion_request(&self) {
         self.wants_vote.store(false, Ordering::Release);
         let Some(dir) = self.dir.upgrade() else { return };
         let result = worker::run("jeton-vote", move || dir.set_wants_vote(false)).await;

@@ -58,6 +58,8 @@ impl PeerHandler for NodeComponents {
         }
     }
 
+    /// Returns the leader's vote if this node had considered that leader down, and it is reachable
+    /// again. This node must then reject pre-votes itself, because openraft no longer does.
     fn protected_vote(&self) -> Option<Vote> {
         let vote = self.replica.persisted_vote()?;
         if self.replica.liveness().leader_is_back() { Some(vote) } else { None }
@@ -84,7 +86,7 @@ impl PeerHandler for NodeComponents {
 
     async fn read_index(
         &self,
-        counted: Option<LeadershipId>,
+        confirmed_by_follower: Option<LeadershipId>,
         deadline: Instant,
     ) -> Result<ConfirmedIndex, ReadIndexError> {
         let leadership = self.replica.leadership();
@@ -92,7 +94,7 @@ impl PeerHandler for NodeComponents {
             return Err(leadership.role.not_leader().into());
         }
 
-        match self.reads.index_for_follower(counted, deadline).await {
+        match self.reads.index_for_follower(confirmed_by_follower, deadline).await {
             Ok(index) => {
                 self.replica.progress().follower_waiters.record_waiter();
                 Ok(index)
@@ -168,7 +170,7 @@ impl PeerHandler for NodeComponents {
             .map_err(|error| error.to_string())?
             .map_err(|error: StateError| error.to_string())?;
 
-        // The snapshot must use a supported level, and match the metadata that the leader sent.
+        // The snapshot must use a supported feature level, and match the leader's metadata.
         let decoded_marker =
             MarkerForm::decode(&marker.opaque).map_err(|error| error.to_string())?;
         let membership = decoded_marker.membership().map_err(|error| error.to_string())?;

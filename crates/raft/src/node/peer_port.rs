@@ -23,6 +23,10 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// Maximum number of open connections whose callers have not yet identified themselves as nodes. Up
 /// to the same number of further connections may be in the process of closing.
 const UNIDENTIFIED_CONNECTIONS_MAX: u64 = 32;
+/// The number of such connections that is allowed however low the file descriptor limit is.
+const UNIDENTIFIED_CONNECTIONS_MIN: u64 = 4;
+/// Within those bounds, one such connection is allowed per this many file descriptors.
+const FILE_LIMIT_DIVISOR: u64 = 32;
 /// The maximum total number of bytes accepted from all connections whose callers have not yet
 /// identified themselves as nodes.
 const UNIDENTIFIED_BYTES_MAX: usize = 32 << 20;
@@ -50,7 +54,7 @@ pub(super) fn accept(listener: TcpListener, names: Arc<MemberNames>) -> Connecti
     // Limit the connections whose callers have not yet identified themselves as nodes to a small
     // share of the process's file descriptors.
     let file_limit = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
-    let capacity = (file_limit / 32).clamp(4, UNIDENTIFIED_CONNECTIONS_MAX) as usize;
+    let capacity = (file_limit / FILE_LIMIT_DIVISOR).clamp(UNIDENTIFIED_CONNECTIONS_MIN, UNIDENTIFIED_CONNECTIONS_MAX) as usize;
     let connections = OpenConnections::new(capacity, capacity, UNIDENTIFIED_BYTES_MAX);
 
     let incoming = futures::stream::unfold((listener, names, connections), |state| async move {

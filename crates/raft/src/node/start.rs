@@ -48,6 +48,7 @@ enum ConnectionSource {
 /// yet.
 pub(super) struct OpenedNode {
     config: NodeConfig,
+    /// The dependencies that tests can replace, such as the disk, the network and the clock.
     pub(super) seams: Seams,
     dir: Arc<DataDir>,
     connection_source: ConnectionSource,
@@ -153,7 +154,7 @@ impl OpenedNode {
         let (replica, checkpointer) =
             Replica::start(config, &seams, identity, stores, &names).await?;
         let components =
-            assemble_parts(replica, log_full, &seams, &join_handler, boot_history, names);
+            assemble_components(replica, log_full, &seams, &join_handler, boot_history, names);
         certificate_names::check_required_tls(&components.replica, &components.member_names, &dir)
             .await?;
 
@@ -244,7 +245,7 @@ async fn record_boot(dir: &Arc<DataDir>, boot_id: u64) -> Result<BootHistory, St
 }
 
 /// Builds the components of the node that depend on the replica, such as reads and writes.
-fn assemble_parts(
+fn assemble_components(
     replica: Arc<Replica>,
     log_full: watch::Sender<bool>,
     seams: &Seams,

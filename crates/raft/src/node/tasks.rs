@@ -1,4 +1,4 @@
-//! The background tasks of a node, and the parts that each of them needs.
+//! The background tasks of a node, and the components that each of them needs.
 
 use std::sync::Arc;
 

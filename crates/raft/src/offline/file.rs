@@ -119,7 +119,7 @@ impl BackupWriter {
         Ok(())
     }
 
-    /// Writes the buffered data. Does not fsync.
+    /// Writes the buffered data, and returns the file's path. Does not fsync.
     pub(crate) fn finish(self) -> Result<PathBuf, OfflineError> {
         if let Some(writer) = self.encryptor {
             writer.finish().map_err(io_error("write", &self.path))?;

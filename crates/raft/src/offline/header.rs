@@ -1,4 +1,4 @@
-//! Builds the header of a backup from the metadata (the marker) of a base file.
+//! Builds the header of a backup from the metadata (the marker) of a snapshot (base) file.
 
 use std::path::Path;
 

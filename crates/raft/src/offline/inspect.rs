@@ -220,6 +220,7 @@ impl RowCount {
 
 /// A stopped node's log and state, copied into a scratch directory and opened there for inspection.
 pub struct Inspection {
+    /// The node's identity, from the `STAMP` file.
     stamp: Option<Stamp>,
     format: u32,
     /// A warning that a file may be forged, because it is unencrypted although a key is configured.
@@ -574,7 +575,7 @@ impl Inspection {
         }
 
         // Applied changes collect in a bounded in-memory overlay, which only checkpoints empty.
-        let _checkpoints =
+        let _checkpointer =
             Checkpointer::start(state, Arc::new(|_| Ok(()))).map_err(InspectError::Replay)?;
 
         let mut next_index = from;

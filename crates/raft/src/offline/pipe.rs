@@ -36,7 +36,7 @@ pub struct BackupPipe {
 }
 
 impl BackupPipe {
-    /// Starts writing a backup of `total` bytes to `out`. Error messages refer to `out` as `name`.
+    /// Starts writing a backup of `total_bytes` to `out`. Error messages refer to `out` as `name`.
     ///
     /// # Errors
     /// [`OfflineError::Io`].
@@ -132,6 +132,7 @@ impl fmt::Debug for PipeOutput {
 }
 
 impl PipeOutput {
+    /// Flushes the pipe, and returns the total number of bytes written.
     fn flush(&self) -> io::Result<u64> {
         let OutputState { out, written } = &mut *self.0.lock();
         out.flush()?;

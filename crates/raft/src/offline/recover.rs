@@ -53,7 +53,7 @@ pub struct RecoveryReport {
     pub node: NodeId,
     /// The index of the surviving node's last entry.
     pub last_index: u64,
-    /// The surviving node's last position.
+    /// The surviving node's last log position.
     pub position: Position,
     /// The cluster time of the last entry. Writes acknowledged later may be missing.
     pub clock: UnixMs,
@@ -68,7 +68,7 @@ pub struct RecoveryReport {
 
 /// Creates the data directory of a new cluster's first node from a stopped node's directory.
 /// `scratch` must be empty, with space for three times the node's rows. All logins stay active
-/// unless `revoke_all` is set, which applies a restore's cutoff to all tenants. `restore.keep` is
+/// unless `revoke_all` is set, which revokes the logins of all tenants. `restore.keep` is
 /// ignored.
 ///
 /// # Errors
@@ -140,9 +140,9 @@ pub fn recover(
     })
 }
 
-/// Removes the data from a row that a backup would omit, except that a family keeps its sealed
-/// successor token. A client that did not receive its new token before the cluster was lost may
-/// still retry the refresh. Keeping the successor is safe, because only that client can decrypt it.
+/// Strips a row as a backup does, except that a token family keeps its encrypted successor token. A
+/// client that did not receive its new token before the cluster was lost may still retry the
+/// refresh. Keeping the successor is safe, because only that client can decrypt it.
 fn strip_for_recovery(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
     match inspect::kind_name(key) {
         "family" => Ok(Some(value.clone())),

@@ -63,7 +63,7 @@ use vote_stream::{PersistedVote, VoteStreams};
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for subscribing to the leader's early commit notifications: see [`Peers::promises`].
 const PROMISE_SUBSCRIPTION_TIMEOUT: Duration = Duration::from_secs(2);
-/// Fills a request beyond the size of an Ethernet packet.
+/// Padding that makes a request larger than one Ethernet packet.
 static PACKET_TEST_PADDING: [u8; 4_096] = [0; 4_096];
 
 /// The result of an RPC to a known member. On failure, the error contains that member's node id.
@@ -84,7 +84,7 @@ pub struct Peers {
     /// Tracks whether any request is waiting for followers to apply entries.
     waiters: Arc<FollowerWaiters>,
     throttled_index: throttle::ThrottledIndex,
-    /// Why the base file was last refused or unreadable, until the files are verified.
+    /// Why a peer last refused this node's snapshot (base) file, or why the file was unreadable.
     snapshot_refusal: Arc<Mutex<Option<String>>>,
     /// The error of the last vote request to each peer, if it failed.
     vote_errors: Arc<Mutex<BTreeMap<NodeId, String>>>,
@@ -118,7 +118,8 @@ impl Peers {
         Self { waiters, timers, ..self }
     }
 
-    /// Returns why a transfer has failed since the last call, if the base file may be the cause.
+    /// Returns and clears the error of the last snapshot transfer that may have failed because this
+    /// node's base file is damaged.
     pub(crate) fn take_snapshot_refusal(&self) -> Option<String> {
         self.snapshot_refusal.lock().take()
     }
@@ -330,6 +331,7 @@ impl Peers {
     ) -> bool {
         let address = &self.address(to, &member.peer_addr);
         let Ok(mut client) = self.raft_client(to, address, Lane::PacketTest) else { return false };
+        // The query for a member's persisted vote only carries the padding. Its result is ignored.
         let message = pb::HeldVoteRequest { padding: Bytes::from_static(&PACKET_TEST_PADDING) };
         let request = self.request_to(futures::stream::iter([message]), to);
         let call = async {

@@ -77,7 +77,7 @@ pub(crate) fn log_id_from_pb(id: pb::LogId) -> LogId {
     log_id(id.term, id.node_id, id.index)
 }
 
-/// Decodes a log id from whose index other indexes are computed.
+/// Decodes a log id, and rejects an index so high that arithmetic on it could overflow.
 fn checked_log_id_from_pb(id: pb::LogId) -> DecodeResult<LogId> {
     if id.index > LOG_INDEX_MAX {
         return Err(MalformedMessage::new(format!("log index {} is too high", id.index)));
@@ -283,6 +283,7 @@ pub(crate) fn snapshot_begin_to_pb(
     }
 }
 
+/// Returns the leader's vote, the snapshot's metadata, the file's id and its size in bytes.
 pub(crate) fn snapshot_begin_from_pb(
     begin: pb::SnapshotBegin,
 ) -> DecodeResult<(Vote, SnapshotMeta, String, u64)> {

@@ -18,6 +18,8 @@ const SECRET_PART_BYTES: usize = 6;
 /// If an error text and a secret share a substring of this length, the whole error text is
 /// withheld. Both are passed through [`normalize`] before the comparison.
 const NORMALIZED_MATCH_BYTES: usize = 12;
+/// The longest HTML escape that [`normalize`] recognizes, including its `&` and `;`.
+const HTML_ESCAPE_BYTES_MAX: usize = 8;
 
 /// Returns the scheme, host and port of a URI.
 pub fn origin(uri: &Uri) -> String {
@@ -143,6 +145,7 @@ pub fn redact_text(text: &str, secrets: &[String]) -> String {
 /// Returns whether a normalized text contains a recognizable part of `secret`.
 fn contains_part_of(normalized_text: &str, secret: &str) -> bool {
     let secret = normalize(secret);
+    // A secret shorter than `SECRET_PART_BYTES` yields no windows, and so never matches.
     let part_len = secret.len().clamp(SECRET_PART_BYTES, NORMALIZED_MATCH_BYTES);
     let text = normalized_text.as_bytes();
     secret
@@ -164,7 +167,7 @@ fn normalize(text: &str) -> String {
         let consumed_bytes = match first {
             '%' if is_hex(1..3) => 3,
             '\\' if rest[1..].starts_with('u') && is_hex(2..6) => 6,
-            '&' => rest.bytes().take(8).position(|byte| byte == b';').unwrap_or(1),
+            '&' => rest.bytes().take(HTML_ESCAPE_BYTES_MAX).position(|byte| byte == b';').unwrap_or(1),
             _ => first.len_utf8(),
         };
 

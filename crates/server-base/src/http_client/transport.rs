@@ -34,12 +34,12 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Trusts the CAs in the file `authorities`, or the system's CAs if the path is empty.
-    pub fn new(authorities: &Path) -> Self {
+    /// Trusts the CAs in the file `ca_file`, or the system's CAs if the path is empty.
+    pub fn new(ca_file: &Path) -> Self {
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(POOL_IDLE_TIMEOUT)
-            .build(HttpConnector::new(authorities));
+            .build(HttpConnector::new(ca_file));
         Self { client }
     }
 

@@ -57,6 +57,9 @@ pub(super) struct Share {
 
 /// A rate limiter with two leaky buckets. The hard bucket enforces the limit, and the soft bucket
 /// triggers a warning at 80 % of the limit.
+/// A bucket is stored as the time at which it will be empty. At 100 operations per second, each
+/// operation moves that time 10 ms ahead. The bucket is full when the time is [`BURST_WINDOW`]
+/// away.
 struct RateLimiter {
     /// When the leaky bucket that enforces the limit will be empty, if no more operations arrive.
     hard_empty_at: Instant,

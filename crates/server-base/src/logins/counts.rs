@@ -83,7 +83,7 @@ impl LoginCounts {
             sleep(interval).await;
 
             // Get a read point, only to learn the current time. Every node has already reached
-            // position 0, so this contacts no other node.
+            // log position 0, so this contacts no other node.
             let deadline = Instant::now() + COUNT_INTERVAL_MIN;
             let read_point = node.read_point(Consistency::AtLeast(Position(0)), deadline).await;
             let Ok(read_point) = read_point else { continue };
@@ -166,9 +166,9 @@ fn count_step(
     let budget = Budget::new(Work::STEP);
     while !budget.is_spent() {
         budget.spend(Work::ORDINARY);
-        // `exact_position` is the state's position if the counter has caught up with it.
-        // `deferred_keys` is a list of written keys that is too large to process under the lock.
-        let (exact_position, deferred_keys) = node.view(|rows, meta| {
+        // `caught_up_position` is the state's log position if the counter has evaluated every
+        // write. `deferred_keys` lists written keys that are too many to process under the lock.
+        let (caught_up_position, deferred_keys) = node.view(|rows, meta| {
             let keys = rows.touched(LoginCounter::write_hint);
             // If the list of changed rows is incomplete, discard the counter, and count all rows
             // again.
@@ -189,13 +189,13 @@ fn count_step(
                 return Ok((None, Some(keys)));
             }
             keys.iter().for_each(|(key, hint)| current_counter.record_write(key, hint));
-            let is_exact =
+            let has_caught_up =
                 current_counter.catch_up(&Metered::new(rows, &budget), now, PAGE_ROWS)?;
-            Ok((is_exact.then_some(meta.position), None))
+            Ok((has_caught_up.then_some(meta.position), None))
         })?;
 
         let Some(current_counter) = counter else { continue };
-        if let Some(position) = exact_position {
+        if let Some(position) = caught_up_position {
             let active = Arc::new(current_counter.count(now, position));
             let ownerless = current_counter.count_ownerless(now);
             return Ok(Some(CountResult { active, ownerless }));

@@ -70,6 +70,7 @@ pub struct History {
     unstarted_thread: Mutex<Option<(HistoryThread, Receiver<Job>)>>,
 }
 
+/// The state that [`History`] shares with the history thread.
 #[derive(Default)]
 struct WriterQueue {
     pending: Mutex<PendingChanges>,
@@ -83,7 +84,7 @@ struct PendingChanges {
     /// Whether the stored history must be removed before the other changes are applied.
     is_invalidated: bool,
     events: Vec<(TenantId, SubjectId, LoginEvent)>,
-    /// The subjects to erase, each with the position up to which its events are removed.
+    /// The subjects to erase, each with the log position up to which its events are removed.
     erasures: Vec<Erasure>,
 }
 
@@ -169,6 +170,7 @@ impl History {
         }
     }
 
+    /// Queues an event for the history thread, or counts it as lost if the queue is full.
     pub(crate) fn record(&self, tenant: &TenantId, subject: &SubjectId, event: LoginEvent) {
         let mut pending = self.shared.pending.lock();
         if pending.events.len() < PENDING_EVENTS_MAX {
@@ -178,7 +180,7 @@ impl History {
         }
     }
 
-    /// Removes the events of a subject up to this position.
+    /// Removes the events of a subject up to the log position `up_to`.
     pub(crate) fn erase(&self, tenant: &TenantId, subject: &SubjectId, up_to: Position) {
         let mut pending = self.shared.pending.lock();
         if pending.erasures.len() < PENDING_ERASURES_MAX {

@@ -38,6 +38,7 @@ pub(super) fn render(page: &mut Page, counts: Option<&ActiveLoginsByTenant>, inc
         page.write_sample(&list::ACTIVE_SESSIONS, &[""], total);
     }
 
+    // All tenants are counted at the same time, so any tenant's timestamp will do.
     page.write_optional(
         &list::LOGINS_TIME,
         tenants().next().map(|(_, logins)| logins.at.0 / 1_000),

@@ -20,7 +20,7 @@ use super::tally::Tally;
 
 /// The number of counters for each kind of operation. Counter 0 counts successes, and counter n
 /// counts refusals with the code n. Higher codes share the last counter.
-const OUTCOME_CELLS: usize = 96;
+const COUNTERS_PER_KIND: usize = 96;
 const SUCCESS_OUTCOME: usize = 0;
 /// The metric labels for the outcomes of a `Rotate` operation that was not refused.
 const ROTATION_OUTCOMES: [&str; 4] = ["rotated", "replayed", "adopted", "superseded"];
@@ -36,7 +36,7 @@ pub struct OperationCounters {
 impl Default for OperationCounters {
     fn default() -> Self {
         let outcome_counters =
-            (0..Kind::ALL.len() * OUTCOME_CELLS).map(|_| AtomicU64::default()).collect();
+            (0..Kind::ALL.len() * COUNTERS_PER_KIND).map(|_| AtomicU64::default()).collect();
         Self { outcome_counters, rotations: Default::default(), failures: Tally::default() }
     }
 }
@@ -60,7 +60,7 @@ impl OperationCounters {
 
     /// Returns the counter for `outcome`, which is [`SUCCESS_OUTCOME`] or a refusal's code.
     fn counter(&self, kind: Kind, outcome: usize) -> &AtomicU64 {
-        &self.outcome_counters[kind as usize * OUTCOME_CELLS + outcome.min(OUTCOME_CELLS - 1)]
+        &self.outcome_counters[kind as usize * COUNTERS_PER_KIND + outcome.min(COUNTERS_PER_KIND - 1)]
     }
 
     fn count_one(&self, response: &Response) {
@@ -73,7 +73,7 @@ impl OperationCounters {
 
         let outcome = match refusal {
             None => SUCCESS_OUTCOME,
-            Some(refusal) => usize::try_from(refusal.code).unwrap_or(OUTCOME_CELLS),
+            Some(refusal) => usize::try_from(refusal.code).unwrap_or(COUNTERS_PER_KIND),
         };
         self.counter(kind, outcome).fetch_add(1, Ordering::Relaxed);
 
@@ -119,7 +119,7 @@ impl OperationCounters {
     pub(super) fn render(&self, page: &mut Page) {
         page.write_header(&list::OPERATIONS);
         for kind in Kind::ALL {
-            for outcome in 0..OUTCOME_CELLS {
+            for outcome in 0..COUNTERS_PER_KIND {
                 let count = self.counter(*kind, outcome).load(Ordering::Relaxed);
                 if count > 0 || outcome == SUCCESS_OUTCOME {
                     page.write_sample(
@@ -205,7 +205,7 @@ mod tests {
     fn every_refusal_code_has_a_counter() {
         let highest_code = (0..).take_while(|code| Code::try_from(*code).is_ok()).last();
         assert!(
-            highest_code.is_some_and(|code| (code as usize) < OUTCOME_CELLS - 1),
+            highest_code.is_some_and(|code| (code as usize) < COUNTERS_PER_KIND - 1),
             "{highest_code:?}"
         );
     }

@@ -40,22 +40,22 @@ impl OverLimitCounters {
     /// it contains no values from the request.
     pub fn count(&self, tenant: &str, limit: &str, error: &dyn Display) {
         let tenant = if TenantId::new(tenant).is_ok() { tenant } else { "" };
-        let mut by_key = self.0.lock();
+        let mut counters = self.0.lock();
         let now = Instant::now();
 
         let mut key = (tenant.to_owned(), limit.to_owned());
-        if by_key.len() >= SERIES_MAX && !by_key.contains_key(&key) {
+        if counters.len() >= SERIES_MAX && !counters.contains_key(&key) {
             let (tenant_label, _) = &mut key;
             tenant_label.clear();
         }
 
-        let series = by_key.entry(key).or_default();
+        let series = counters.entry(key).or_default();
         series.count += 1;
 
         if series.logged_at.is_none_or(|at| at + LOG_INTERVAL <= now) {
             series.logged_at = Some(now);
             let refused = series.count;
-            drop(by_key);
+            drop(counters);
             tracing::warn!(
                 tenant, limit, refused, %error, "a request was refused for its size or cost"
             );
@@ -110,9 +110,9 @@ impl OverLimitCounters {
 
     /// Writes the counts by tenant and limit, or only by limit without `include_names`.
     pub(super) fn render(&self, page: &mut Page, include_names: bool) {
-        let by_key = self.0.lock();
+        let counters = self.0.lock();
         let mut totals: BTreeMap<[&str; 2], u64> = BTreeMap::new();
-        for ((tenant, limit), series) in &*by_key {
+        for ((tenant, limit), series) in &*counters {
             let tenant = if include_names { tenant.as_str() } else { "" };
             *totals.entry([tenant, limit.as_str()]).or_default() += series.count;
         }

@@ -51,8 +51,8 @@ impl RedisCommands {
     /// user was found, and writes that were dropped because the session had already been revoked.
     pub fn count_sessions(&self, tenant: &TenantId, result: &KeysRan) {
         if result.unreadable > 0 || result.late > 0 {
-            let mut sessions = self.session_counts.lock();
-            let counts = sessions.entry(tenant.clone()).or_default();
+            let mut counts_by_tenant = self.session_counts.lock();
+            let counts = counts_by_tenant.entry(tenant.clone()).or_default();
             counts.unreadable += u64::from(result.unreadable);
             counts.late += u64::from(result.late);
         }
@@ -68,14 +68,14 @@ impl RedisCommands {
             page.write_sample(&list::REDIS_REFUSED, &[command, library], count);
         }
 
-        let sessions = self.session_counts.lock();
+        let counts_by_tenant = self.session_counts.lock();
         page.write_labeled(
             &list::REDIS_UNREADABLE,
-            sessions.iter().map(|(id, counts)| (id.as_str(), counts.unreadable)),
+            counts_by_tenant.iter().map(|(id, counts)| (id.as_str(), counts.unreadable)),
         );
         page.write_labeled(
             &list::REDIS_LATE,
-            sessions.iter().map(|(id, counts)| (id.as_str(), counts.late)),
+            counts_by_tenant.iter().map(|(id, counts)| (id.as_str(), counts.late)),
         );
     }
 }

@@ -62,12 +62,12 @@ fn render_members(page: &mut Page, status: &Status) {
     let reachable = members().filter_map(|(id, member)| Some((id, u8::from(member.reachable?))));
     page.write_labeled(&list::REACHABLE, reachable);
 
-    let level = members().filter_map(|(id, member)| Some((id, member.health.level?)));
-    page.write_labeled(&list::MEMBER_LEVEL, level);
+    let feature_levels = members().filter_map(|(id, member)| Some((id, member.health.level?)));
+    page.write_labeled(&list::MEMBER_LEVEL, feature_levels);
 }
 
-/// Writes how many token checks needed no round trip to the leader, and how often and how long
-/// revocations waited for each member in return.
+/// Writes the benefit and the cost of local checks: how many token checks needed no round trip to
+/// the leader, and how often and how long revocations had to wait for each member.
 fn render_local_checks(page: &mut Page, status: &Status) {
     let checks = &status.local_checks;
     page.write_labeled(

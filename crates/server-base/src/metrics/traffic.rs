@@ -74,6 +74,7 @@ pub fn sum(samples: Vec<TrafficSample>, now: UnixMs) -> Vec<TrafficSample> {
     for sample in samples.iter().filter(|sample| window.contains(&sample.at_unix_ms)) {
         let sum = sums.entry(sample.at_unix_ms).or_default();
         combine(sum, sample, u64::saturating_add);
+        // Every node counts all logins of the cluster, so these must not be added up.
         sum.active_logins = sum.active_logins.max(sample.active_logins);
     }
 
@@ -106,6 +107,7 @@ fn totals(metrics: &Metrics) -> TrafficSample {
     for durations in histograms.chain([&metrics.redis.latencies]) {
         let calls = durations.count();
         let buckets = durations.cumulative_counts().map(|(_, calls)| calls);
+        // The total becomes the last bucket, like `+Inf` in Prometheus.
         let calls_by_duration = buckets.chain([calls]).collect();
         let histogram_sample = TrafficSample { calls_by_duration, ..TrafficSample::default() };
         combine(&mut total, &histogram_sample, u64::saturating_add);

@@ -57,7 +57,7 @@ use crate::traces::otlp::SpanExporter;
 pub struct Dispatcher {
     services: Arc<Services>,
     /// The trace exporter, if tracing is enabled.
-    spans: Option<Arc<SpanExporter>>,
+    span_exporter: Option<Arc<SpanExporter>>,
     mac_keys: Arc<MacKeys>,
     lock_waiters: Arc<LockWaiters>,
     reader: Arc<ReadExecutor>,
@@ -68,7 +68,7 @@ impl Dispatcher {
     pub fn new(
         services: Arc<Services>,
         lock_waiters: Arc<LockWaiters>,
-        spans: Option<Arc<SpanExporter>>,
+        span_exporter: Option<Arc<SpanExporter>>,
     ) -> Arc<Self> {
         let mac_keys = Arc::new(MacKeys::new(services.node.clone()));
         let reader = Arc::new(ReadExecutor {
@@ -78,7 +78,7 @@ impl Dispatcher {
             over_limit: Arc::clone(&services.metrics.over_limit),
         });
         let responses = ResponseBuilder { mac_keys: Arc::clone(&mac_keys) };
-        Arc::new(Self { services, spans, mac_keys, lock_waiters, reader, responses })
+        Arc::new(Self { services, span_exporter, mac_keys, lock_waiters, reader, responses })
     }
 
     pub fn services(&self) -> &Arc<Services> {
@@ -169,7 +169,7 @@ impl Dispatcher {
         });
     }
 
-    /// Writes the refusal of a caller to the audit log.
+    /// Writes a denied operation to the audit log, and returns the failure to send to the caller.
     fn log_refusal(
         &self,
         operation: &v1::Operation,
@@ -292,8 +292,9 @@ impl Dispatcher {
                 });
             }
             CheckedRequest::Write(mut write) => {
-                // Client libraries always send hints. Remove them while the cluster's level doesn't
-                // support them, so that these requests keep working during an upgrade.
+                // Hints are optional fields that release 0.3.0 ignores. Client libraries always
+                // send them, so strip them until the cluster's feature level supports them. These
+                // requests then keep working during an upgrade.
                 if write.command.operation.has_hints() && !self.cluster_supports_hints()? {
                     write.command.operation = write.command.operation.without_hints();
                 }
@@ -310,8 +311,8 @@ impl Dispatcher {
     /// Returns whether commands may contain hints. That depends on the cluster's [`Level`]: the
     /// version of stored data and commands that all members support.
     fn cluster_supports_hints(&self) -> Result<bool, Failure> {
-        let level_in_force = read_state(&self.services.node, |rows, _| level::in_force(rows))?;
-        Ok(level_in_force >= Level::OF_HINTS)
+        let feature_level = read_state(&self.services.node, |rows, _| level::in_force(rows))?;
+        Ok(feature_level >= Level::OF_HINTS)
     }
 
     /// Verifies the tokens, if there are any, and submits the command to the node.
@@ -492,8 +493,8 @@ impl Dispatcher {
         for call in queue.traced.finish_calls(results) {
             let latency = call.ended_at.duration_since(call.received_at);
             context::log_if_slow_or_failed(call.trace, call.kind, latency, call.failure.as_ref());
-            if let Some(spans) = &self.spans {
-                spans.add(call);
+            if let Some(span_exporter) = &self.span_exporter {
+                span_exporter.add(call);
             }
         }
     }

@@ -29,6 +29,7 @@ impl EventSink for EventFanout {
         self.feeds.mark_tenant_changed(&event);
         self.log.write(&event);
 
+        // The erasure of a subject's personal data arrives as a cutoff event with `erases` set.
         if event.erases
             && let Some(history) = &self.history
             && let EventKind::Cutoff { subject: Some(subject), .. } = &event.kind
@@ -66,6 +67,7 @@ impl EventSink for EventFanout {
         self.feeds.wake_all();
         self.lock_waiters.recheck_all();
         if let Some(history) = &self.history {
+            // The commands that the snapshot replaces may have included erasures.
             history.invalidate();
         }
     }

@@ -51,7 +51,7 @@ const UNREADY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the command that withdraws a queue entry.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// See [`Node::lock_refusal`].
+/// Returns an error while this node must not hand out locks. See [`Node::lock_refusal`].
 type LockRefusal = Box<dyn Fn() -> Option<ProposeError> + Send + Sync>;
 
 /// Identifies an `Acquire` operation across its retries.
@@ -129,7 +129,7 @@ impl WaitingCaller {
 /// A caller that waits for a lock.
 struct LockWaiter {
     key: AcquireKey,
-    /// The position of the `Acquire` command that the caller sent through this node.
+    /// The log position of the `Acquire` command that the caller sent through this node.
     requested_at: Position,
     caller: WaitingCaller,
 }
@@ -171,7 +171,7 @@ struct PendingWithdrawal {
 
 /// The waiters that the background task must look up in the state.
 struct DueChecks {
-    /// The queue positions of callers that wait for a lock.
+    /// The log positions at which the `Acquire` requests were queued.
     acquire_positions: Vec<Position>,
     /// The locks for whose published result callers wait.
     locks: HashSet<(TenantId, LockName)>,
@@ -179,11 +179,11 @@ struct DueChecks {
 
 #[derive(Default)]
 struct WaiterTables {
-    /// The callers that wait for a lock, by the position at which their request was queued.
+    /// The callers that wait for a lock, by the log position at which their request was queued.
     acquire_waiters: HashMap<Position, Vec<LockWaiter>>,
     single_flight_waiters: HashMap<(TenantId, LockName), Vec<FlightWaiter>>,
-    /// The lock-queue positions of newly registered waiters. Each must be looked up in the state
-    /// once, because the lock may have been granted or refused before the waiter was registered.
+    /// The newly registered keys of `acquire_waiters`. Each request must be looked up in the state
+    /// once, because the lock may have been granted or refused before its waiter was registered.
     unchecked_acquire_positions: Vec<Position>,
     /// The locks for which the published result (single flight) must be looked up again, because
     /// callers wait for it and the lock may have changed.
@@ -276,7 +276,7 @@ impl LockWaiters {
     /// Handles a notice from the state machine about a lock.
     pub(crate) fn handle_notice(&self, notice: LeaseNotice) {
         match notice {
-            LeaseNotice::Settled { place, reply } => self.reply_to_waiters(place, &reply),
+            LeaseNotice::Settled { place: queued_at, reply } => self.reply_to_waiters(queued_at, &reply),
             LeaseNotice::Changed { tenant, lock } => {
                 let mut tables = self.tables.lock();
                 let key = (tenant, lock);
@@ -301,7 +301,8 @@ impl LockWaiters {
     fn reply_to_waiters(&self, queued_at: Position, reply: &Reply) {
         let mut tables = self.tables.lock();
         for waiter in tables.acquire_waiters.remove(&queued_at).unwrap_or_default() {
-            // An older cluster may grant the same lock, so refuse the caller and release the lock.
+            // If a second, older cluster was detected at the `--join` addresses, it may grant the
+            // same lock. In that case, refuse the caller and release the lock.
             if reply.outcome.is_ok()
                 && let Some(error) = self.lock_refusal.get().and_then(|refusal| refusal())
             {
@@ -340,7 +341,7 @@ impl LockWaiters {
 
     /// Fails all callers that wait for a lock, so that they retry at another node. This node has
     /// lost contact with the cluster, and would not learn when a lock is granted.
-    fn redirect_waiters(&self) {
+    fn fail_acquire_waiters(&self) {
         let mut tables = self.tables.lock();
         let drained_waiters: Vec<LockWaiter> =
             tables.acquire_waiters.drain().flat_map(|(_, waiters)| waiters).collect();
@@ -388,8 +389,9 @@ impl LockWaiters {
     }
 
     /// Responds to newly registered waiters whose lock has already been granted or refused.
-    fn check_acquires(&self, node: &Node, queue_positions: Vec<Position>) {
-        for queued_at in queue_positions {
+    fn check_acquires(&self, node: &Node, log_positions: Vec<Position>) {
+        for queued_at in log_positions {
+            // No list in `acquire_waiters` is empty, and all waiters in a list share one request.
             let key = self
                 .tables
                 .lock()
@@ -487,7 +489,7 @@ impl LockWaiters {
             if node.status().ready() || wakeup_at.is_none() {
                 last_ready_at = now;
             } else if now.saturating_duration_since(last_ready_at) >= UNREADY_TIMEOUT {
-                self.redirect_waiters();
+                self.fail_acquire_waiters();
             }
         }
     }

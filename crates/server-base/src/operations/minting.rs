@@ -34,6 +34,9 @@ use zeroize::Zeroizing;
 use crate::operations::mac_keys::MacKeys;
 use crate::resources::random::random;
 
+/// Stands in for the digest of a text that `opaque_digest` rejects.
+const MALFORMED_TOKEN_DIGEST: SecretDigest = SecretDigest([0; 16]);
+
 /// The token that this node has minted for an operation.
 pub(crate) struct MintedToken {
     tenant: TenantId,
@@ -90,11 +93,11 @@ fn mint_first_token(
         Some(pepper) => pepper,
         None => random()?,
     };
-    let seal::DerivedFamily { request, family, secret } =
+    let seal::DerivedFamily { request: derived_request_id, family, secret } =
         seal::derive_family(&pepper, &tenant, request_id);
 
     // Rewrite the request as if the caller had minted the token itself.
-    request_name.id = Bytes::copy_from_slice(&request.0);
+    request_name.id = Bytes::copy_from_slice(&derived_request_id.0);
     if create.family_id.is_empty() {
         create.family_id = Bytes::copy_from_slice(&family.0);
     }
@@ -136,7 +139,7 @@ fn mint_successor(rotate: &mut v1::RotateRequest) -> Result<Option<MintedToken>,
             (TokenSecret::Native { secret: presented, family, generation }, token, digest, sealed)
         }
         Err(_) => {
-            let presented_digest = opaque_digest(text).unwrap_or(SecretDigest([0; 16]));
+            let presented_digest = opaque_digest(text).unwrap_or(MALFORMED_TOKEN_DIGEST);
             let (token, digest) = opaque_token(&secret);
             let TokenSecret::Opaque(minted) = &token else { unreachable!("the token is opaque") };
             let presented = text.as_bytes();
@@ -205,7 +208,7 @@ impl MintedToken {
                 secret.map(|secret| TokenSecret::Native { secret, family, generation })
             }
             TokenSecret::Opaque(text) => {
-                let digest = opaque_digest(text).unwrap_or(SecretDigest([0; 16]));
+                let digest = opaque_digest(text).unwrap_or(MALFORMED_TOKEN_DIGEST);
                 let presented = text.as_bytes();
                 let context = TextSealContext { tenant, presented, digest, client };
                 seal::open_text(context, sealed).map(TokenSecret::Opaque)

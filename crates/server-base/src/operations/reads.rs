@@ -3,7 +3,7 @@
 //!
 //! The dispatcher has already admitted each read, and has registered it in a *slot* of the caller's
 //! `ResponseQueue`. This module completes that slot, or hands it to `LockWaiters`. A `ReadPoint` is
-//! the position and time that a read barrier returns.
+//! the log position and time that a read barrier returns.
 
 pub(crate) mod local;
 pub(crate) mod queries;
@@ -117,8 +117,8 @@ impl ReadExecutor {
 
             // Start the reads in order. Stop early if the connection has buffered too many
             // responses that its caller hasn't received.
-            let mut multi_step_reads = Vec::new();
-            let mut pages = Vec::new();
+            let mut stepwise_reads = Vec::new();
+            let mut page_reads = Vec::new();
             let mut started_count = 0;
             for pending in group {
                 if queue.unread.is_full() {
@@ -136,13 +136,13 @@ impl ReadExecutor {
                     ReadPlan::Ready(result) => {
                         queue.complete(pending.slot, self.to_response(pending, read_point, result))
                     }
-                    ReadPlan::Stepwise(read_future) => multi_step_reads.push(async move {
+                    ReadPlan::Stepwise(read_future) => stepwise_reads.push(async move {
                         queue.complete(
                             pending.slot,
                             self.to_response(pending, read_point, read_future.await),
                         );
                     }),
-                    ReadPlan::Page(read_future) => pages.push(async move {
+                    ReadPlan::Page(read_future) => page_reads.push(async move {
                         let permit = queue.acquire_page(pending.deadline).await;
                         let page = match permit {
                             Some(_) => self.to_response(pending, read_point, read_future.await),
@@ -157,7 +157,7 @@ impl ReadExecutor {
             let postponed_reads = &group[started_count..];
             let serve_postponed =
                 self.serve_postponed(consistency, postponed_reads, deadline, queue);
-            join3(join_all(multi_step_reads), join_all(pages), serve_postponed).await;
+            join3(join_all(stepwise_reads), join_all(page_reads), serve_postponed).await;
         })
     }
 
@@ -285,8 +285,8 @@ impl ReadExecutor {
 /// Groups reads by their consistency, so that each group needs only one read barrier.
 fn group_by_consistency(mut reads: Vec<PendingRead>) -> Vec<(Consistency, Vec<PendingRead>)> {
     let mut groups = Vec::new();
-    while let Some(first) = reads.last() {
-        let consistency = first.read.consistency;
+    while let Some(last) = reads.last() {
+        let consistency = last.read.consistency;
         let (group, rest): (Vec<_>, Vec<_>) =
             reads.into_iter().partition(|pending| pending.read.consistency == consistency);
         reads = rest;

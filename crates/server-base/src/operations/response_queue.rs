@@ -186,15 +186,15 @@ impl QueueState {
     }
 
     /// Frees a slot, and returns its operation. Returns `None` if it has already completed.
-    fn close_slot(&mut self, slot: Slot) -> Option<PendingOperation> {
+    fn free_slot(&mut self, slot: Slot) -> Option<PendingOperation> {
         let entry = self.entries.get(slot.index())?;
         if entry.generation != slot.generation() {
             return None;
         }
-        self.close_at(slot.index())
+        self.free_slot_at(slot.index())
     }
 
-    fn close_at(&mut self, index: usize) -> Option<PendingOperation> {
+    fn free_slot_at(&mut self, index: usize) -> Option<PendingOperation> {
         let pending = self.entries[index].pending.take()?;
         self.free_indexes.push(index as u32);
         if let Some(outstanding) = &mut self.pending_count_guard {
@@ -217,7 +217,7 @@ impl QueueState {
         for index in 0..self.entries.len() {
             let Some(pending) = &self.entries[index].pending else { continue };
             if pending.deadline + DEADLINE_GRACE < now {
-                overdue.extend(self.close_at(index));
+                overdue.extend(self.free_slot_at(index));
             }
         }
         overdue
@@ -338,16 +338,16 @@ impl ResponseQueue {
         self.complete_page(slot, result, None);
     }
 
-    /// Completes the pending operation in `slot`, and queues its response. `page` is the permit for
+    /// Completes the pending operation in `slot`, and queues its response. `page_permit` allows
     /// buffering a page of list results, and is held until the response is sent.
     pub(crate) fn complete_page(
         &self,
         slot: Slot,
         result: Result<Response, Failure>,
-        page: Option<OwnedSemaphorePermit>,
+        page_permit: Option<OwnedSemaphorePermit>,
     ) {
         let mut inner = self.inner.lock();
-        let Some(pending) = inner.close_slot(slot) else { return };
+        let Some(pending) = inner.free_slot(slot) else { return };
         self.latencies.add(pending.kind, pending.received_at);
         if inner.abandoned {
             return;
@@ -355,7 +355,7 @@ impl ResponseQueue {
 
         let result = operation_result(pending.tag, result);
         inner.memory.bytes(&self.unread).add(pipeline::result_len(&result));
-        inner.memory.page_permits.extend(page);
+        inner.memory.page_permits.extend(page_permit);
         inner.finished_results.push(result);
         drop(inner);
         self.response_ready.notify_one();
@@ -379,7 +379,7 @@ impl ResponseQueue {
 
     /// Removes the pending operation in `slot` without sending a response.
     pub(crate) fn withdraw(&self, slot: Slot) {
-        self.inner.lock().close_slot(slot);
+        self.inner.lock().free_slot(slot);
         self.response_ready.notify_one();
     }
 
@@ -509,7 +509,7 @@ impl ReplySink for ResponseQueue {
     /// caller chose.
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>) {
         let mut inner = self.inner.lock();
-        let Some(pending) = inner.close_slot(Slot(tag)) else { return };
+        let Some(pending) = inner.free_slot(Slot(tag)) else { return };
         self.latencies.add(pending.kind, pending.received_at);
         pending.permit.record_reply(&result);
         if inner.abandoned {

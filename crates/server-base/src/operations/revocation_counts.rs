@@ -106,6 +106,8 @@ fn schedule_retry(
     true
 }
 
+/// Counts what the revocation at the log position `position` has revoked. Returns `None` if
+/// counting fails or runs out of time.
 async fn count_revoked(
     reads: PacedReads<'_>,
     revocation: &PendingRevokeWhere,

@@ -29,7 +29,8 @@ pub async fn call(
     let deadline = deadline::from_metadata(request.metadata(), received_at)?;
     let remaining_ms = millis(deadline.saturating_duration_since(received_at)).max(1);
 
-    let queue = dispatcher.queue(1, request.extensions());
+    let capacity = 1;
+    let queue = dispatcher.queue(capacity, request.extensions());
     let request =
         operation::request_from_bytes(kind, request.into_inner()).inspect_err(|failure| {
             dispatcher.services().metrics.over_limit.count_failure("", failure)

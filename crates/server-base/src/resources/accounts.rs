@@ -37,6 +37,7 @@ pub(crate) enum Resource {
 /// The current resource usage of a caller, or of the whole node.
 #[derive(Debug, Default)]
 pub struct Account {
+    /// One counter for each variant of `Resource`.
     usage: [AtomicUsize; 4],
     /// The node's account, to which this account's usage is added. `None` if there is no parent
     /// account.

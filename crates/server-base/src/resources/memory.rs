@@ -9,7 +9,7 @@ const FALLBACK_MEMORY_BYTES: u64 = 2 << 30;
 
 /// The threshold for low memory, 1.5 GiB. If the process may use less than this, the state gets
 /// only a third of the memory, so that enough remains for requests and responses.
-const LOW_MEMORY_BYTES: u64 = 3 << 29;
+const LOW_MEMORY_BYTES: u64 = 1_536 << 20;
 
 /// Returns the state's memory budget: half of what this process may use, or a third if memory is
 /// low. The rest is for the log's cache, requests and responses, and the page cache.

@@ -70,6 +70,8 @@ struct ThrottledTenant {
 impl ThrottledTenant {
     /// Returns whether the tenant is still in debt, or has a throttled read that waits or runs.
     fn is_busy(&self, now: Instant) -> bool {
+        // `paid_at` is the future time at which the debt will have drained, or `None` without debt.
+        // Each read that waits or runs holds a reference to `queue`.
         self.debt.paid_at(now).is_some() || Arc::strong_count(&self.queue) > 1
     }
 }
@@ -163,13 +165,13 @@ impl PacedReads<'_> {
         permit.ok_or_else(failures::reads_too_costly)
     }
 
-    /// Runs `query` on the rows as one step of a read, with `max` as its work budget.
+    /// Runs `query` on the rows as one step of a read, with `work_max` as its work budget.
     pub fn read_rows<T>(
         &self,
-        max: Work,
+        work_max: Work,
         query: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
     ) -> Result<Result<T, Refusal>, TablesError> {
-        let budget = Budget::new(max);
+        let budget = Budget::new(work_max);
         let start = Instant::now();
         let result = self.node.query(|rows, meta| query(&Metered::new(rows, &budget), meta));
 

@@ -10,20 +10,20 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// Limits each owner, such as a tenant or caller, to the same number of permits, with one semaphore
 /// per active owner.
 pub struct PerOwnerSemaphores<Owner> {
-    share_size: u32,
+    permits_per_owner: u32,
     by_owner: Mutex<BTreeMap<Owner, Weak<Semaphore>>>,
 }
 
 impl<Owner: Ord + Clone> PerOwnerSemaphores<Owner> {
-    /// Allows each owner `share_size` permits. An owner's semaphore is created on first use.
-    pub fn new(share_size: u32) -> Self {
-        Self { share_size, by_owner: Mutex::default() }
+    /// Allows each owner `permits_per_owner` permits. An owner's semaphore is created on first use.
+    pub fn new(permits_per_owner: u32) -> Self {
+        Self { permits_per_owner, by_owner: Mutex::default() }
     }
 
     /// Acquires `units` permits from the owner's semaphore. If `units` exceeds the semaphore's
     /// size, acquires all of its permits.
     pub async fn acquire(&self, owner: &Owner, units: u32) -> OwnedSemaphorePermit {
-        let permit = self.semaphore(owner).acquire_many_owned(units.min(self.share_size)).await;
+        let permit = self.semaphore(owner).acquire_many_owned(units.min(self.permits_per_owner)).await;
         permit.expect("the semaphore is never closed")
     }
 
@@ -35,7 +35,7 @@ impl<Owner: Ord + Clone> PerOwnerSemaphores<Owner> {
 
         // Forget the owners that neither hold nor wait for a permit.
         by_owner.retain(|_, share| share.strong_count() > 0);
-        let share = Arc::new(Semaphore::new(self.share_size as usize));
+        let share = Arc::new(Semaphore::new(self.permits_per_owner as usize));
         by_owner.insert(owner.clone(), Arc::downgrade(&share));
         share
     }

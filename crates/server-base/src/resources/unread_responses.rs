@@ -69,7 +69,7 @@ const STREAMING_SERVICES: [&str; 5] = [
 pub struct UnreadResponses {
     account: Arc<Account>,
     /// The limit for the responses on all connections together, in bytes.
-    bytes_max: usize,
+    node_bytes_max: usize,
     /// Limits how many pages of list results the connection may buffer for unary calls.
     unary_pages: Arc<Semaphore>,
     /// Limits the buffered pages of pipelines. It is a separate semaphore, because a pipeline may
@@ -127,11 +127,11 @@ pub fn is_page(path: &str) -> bool {
 }
 
 impl UnreadResponses {
-    pub(crate) fn new(account: Arc<Account>, bytes_max: usize) -> Arc<Self> {
+    pub(crate) fn new(account: Arc<Account>, node_bytes_max: usize) -> Arc<Self> {
         let responses = Mutex::new(BufferedResponses { count: 0, last_read_at: Instant::now() });
         Arc::new(Self {
             account,
-            bytes_max,
+            node_bytes_max,
             unary_pages: Arc::new(Semaphore::new(PAGES_MAX)),
             pipeline_pages: Arc::new(Semaphore::new(PAGES_MAX)),
             responses,
@@ -188,7 +188,7 @@ impl UnreadResponses {
 
     /// Whether the responses on all connections take too much memory together.
     fn is_under_pressure(&self) -> bool {
-        self.account.node_usage(ResponseBytes) >= self.bytes_max
+        self.account.node_usage(ResponseBytes) >= self.node_bytes_max
     }
 
     /// Returns whether the connection has reached its limit of unread bytes, so that reads must
@@ -243,7 +243,7 @@ impl UnreadResponses {
             remaining_bytes: Bytes::new(),
             unread,
             guard,
-            _page: page,
+            _page_permit: page,
         })
     }
 
@@ -285,7 +285,7 @@ struct CountedBody {
     /// Counts the current body frame as not yet received by the caller. `None` while the body's
     /// next frame isn't ready.
     guard: Option<ResponseGuard>,
-    _page: Option<OwnedSemaphorePermit>,
+    _page_permit: Option<OwnedSemaphorePermit>,
 }
 
 impl CountedBody {

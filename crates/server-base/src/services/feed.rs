@@ -5,10 +5,10 @@
 //! those entries, it wakes the tenants' watchers. The first watcher that runs reads the entries
 //! into a cache, where the other watchers find them.
 //!
-//! This cache of a feed's newest entries is called the *tail*. A watcher that needs older entries
-//! reads them directly from the state.
+//! The cache holds only a feed's newest entries. A watcher that needs older entries reads them
+//! directly from the state.
 //!
-//! A *feed* is a tenant's replicated list of revocations, ordered by the position of their
+//! A *feed* is a tenant's replicated list of revocations, ordered by the log position of their
 //! commands. A watcher must keep its `Arc<Feed>` while it waits, because `Feeds` holds only weak
 //! references.
 
@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use crate::metrics::WatchMetrics;
 
 /// The maximum number of entries in a feed's shared cache. Older entries are read from the state.
-const TAIL_ENTRIES_MAX: usize = 4_096;
+const CACHE_ENTRIES_MAX: usize = 4_096;
 /// The maximum number of feed entries that one read of the state returns. The node can't apply
 /// commands during such a read.
 const ROWS_PER_STEP: usize = 64;
@@ -217,7 +217,7 @@ impl Feed {
         }
 
         drop(recent_entries);
-        self.read_behind_tail(node, after, cursor_time)
+        self.read_uncached(node, after, cursor_time)
     }
 
     /// Reads the next entries after the position `after` from the state. Also returns this node's
@@ -232,7 +232,7 @@ impl Feed {
 
     /// Reads feed entries directly from the state, for a watcher that needs older entries than the
     /// shared cache holds.
-    fn read_behind_tail(
+    fn read_uncached(
         &self,
         node: &Node,
         after: Position,
@@ -252,31 +252,31 @@ impl Feed {
         Ok(FeedReadOutcome::Entries(entries.into_iter().map(Arc::new).collect()))
     }
 
-    /// Appends all new entries to the cache, and evicts the oldest ones beyond `TAIL_ENTRIES_MAX`.
-    fn refresh(&self, node: &Node, tail: &mut RecentEntriesCache) -> Result<(), TablesError> {
+    /// Appends all new entries to the cache, and evicts the oldest ones beyond `CACHE_ENTRIES_MAX`.
+    fn refresh(&self, node: &Node, cache: &mut RecentEntriesCache) -> Result<(), TablesError> {
         loop {
-            let last_read_position = tail.read_to;
+            let last_read_position = cache.read_to;
             let count_before_read = self.snapshot_count.load(Ordering::SeqCst);
             let read = self.read_rows(node, last_read_position)?;
-            if tail.restart_after_snapshot(self.snapshot_count.load(Ordering::SeqCst), &read) {
+            if cache.restart_after_snapshot(self.snapshot_count.load(Ordering::SeqCst), &read) {
                 // A snapshot that arrived during the read must restart the cache once more.
-                tail.snapshot_count = count_before_read;
+                cache.snapshot_count = count_before_read;
                 return Ok(());
             }
 
             let FeedRead { entries, position, clock } = read;
             let has_more = entries.len() == ROWS_PER_STEP;
 
-            tail.read_to = match entries.last() {
+            cache.read_to = match entries.last() {
                 Some(last) if has_more => last.position,
                 _ => position.max(last_read_position),
             };
-            tail.clock = clock;
-            tail.entries.extend(entries.into_iter().map(Arc::new));
+            cache.clock = clock;
+            cache.entries.extend(entries.into_iter().map(Arc::new));
 
-            while tail.entries.len() > TAIL_ENTRIES_MAX {
-                if let Some(oldest) = tail.entries.pop_front() {
-                    tail.from = oldest.position;
+            while cache.entries.len() > CACHE_ENTRIES_MAX {
+                if let Some(oldest) = cache.entries.pop_front() {
+                    cache.from = oldest.position;
                 }
             }
 
@@ -299,7 +299,7 @@ mod tests {
             FeedClock::load(&tables, &meta).expect("readable tables")
         };
         let cursor = Position(1);
-        let mut tail = RecentEntriesCache {
+        let mut cache = RecentEntriesCache {
             entries: VecDeque::new(),
             from: cursor,
             read_to: cursor,
@@ -310,11 +310,11 @@ mod tests {
         let clock = clock_at(UnixMs(48 * 3_600_000));
         let read = FeedRead { entries: Vec::new(), position: Position(9), clock };
 
-        assert!(!tail.restart_after_snapshot(0, &read));
-        assert_eq!(tail.from, cursor);
+        assert!(!cache.restart_after_snapshot(0, &read));
+        assert_eq!(cache.from, cursor);
 
-        assert!(tail.restart_after_snapshot(1, &read));
-        assert_eq!(tail.from, read.position);
-        assert!(!tail.clock.reaches_back_to(cursor, UnixMs(0)));
+        assert!(cache.restart_after_snapshot(1, &read));
+        assert_eq!(cache.from, read.position);
+        assert!(!cache.clock.reaches_back_to(cursor, UnixMs(0)));
     }
 }

@@ -39,10 +39,10 @@ pub struct Collector {
 
 /// Returns an error message if the collector's URL is invalid.
 pub fn url_error(url: &str) -> Option<String> {
-    (!url.is_empty() && parse(url).is_none()).then(|| INVALID_URL_MESSAGE.to_owned())
+    (!url.is_empty() && parse_http_url(url).is_none()).then(|| INVALID_URL_MESSAGE.to_owned())
 }
 
-fn parse(url: &str) -> Option<Uri> {
+fn parse_http_url(url: &str) -> Option<Uri> {
     url.parse().ok().filter(|uri: &Uri| matches!(uri.scheme_str(), Some("http" | "https")))
 }
 
@@ -67,14 +67,14 @@ impl Collector {
                 .or_else(|| read_variable(&format!("OTEL_EXPORTER_OTLP_{name}")))
         };
 
-        let disables_tracing = |(name, off)| {
-            read_variable(name).is_some_and(|(_, value)| value.eq_ignore_ascii_case(off))
+        let disables_tracing = |(name, disabling_value)| {
+            read_variable(name).is_some_and(|(_, value)| value.eq_ignore_ascii_case(disabling_value))
         };
         if DISABLING_VARIABLES.into_iter().any(disables_tracing) {
             return Ok(None);
         }
 
-        let uri = match (parse(url), otlp_option("ENDPOINT")) {
+        let uri = match (parse_http_url(url), otlp_option("ENDPOINT")) {
             (Some(uri), _) => uri,
             (None, Some(endpoint)) => parse_endpoint(endpoint, otlp_option("PROTOCOL"))?,
             (None, None) => return Ok(None),
@@ -121,7 +121,7 @@ fn parse_endpoint((name, url): Variable, protocol: Option<Variable>) -> Result<U
     } else {
         format!("{}/v1/traces{query}", base.trim_end_matches('/'))
     };
-    parse(&full_url).ok_or_else(|| format!("{name} must begin with http:// or https:// and a host"))
+    parse_http_url(&full_url).ok_or_else(|| format!("{name} must begin with http:// or https:// and a host"))
 }
 
 /// Reads `name=value,name=value`, whose values are percent-encoded.

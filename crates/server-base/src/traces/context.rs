@@ -18,6 +18,8 @@ const SLOW_CALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// Rate limit for logging slow and failed calls. Without it, a cluster that has no leader would
 /// flood the log with thousands of failures.
 const LOG_LINES_PER_SECOND_MAX: u32 = 10;
+/// The `sampled` bit in the flags of `traceparent`.
+const SAMPLED_FLAG: u8 = 0x01;
 
 /// The trace context of a call. It displays as the trace id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -63,7 +65,7 @@ impl Trace {
         // The standard forbids a trace id or parent id of all zeros.
         let id = hex::decode_array(id).filter(|id| *id != [0; 16])?;
         let parent = hex::decode_array(parent).filter(|parent: &[u8; 8]| *parent != [0; 8])?;
-        let is_sampled = hex::decode_array(flags).is_some_and(|[flags]: [u8; 1]| flags & 1 == 1);
+        let is_sampled = hex::decode_array(flags).is_some_and(|[flags]: [u8; 1]| flags & SAMPLED_FLAG == SAMPLED_FLAG);
         Some(Self { id, parent, is_sampled })
     }
 }

@@ -46,7 +46,7 @@ pub(crate) struct TracedCall {
     pub(crate) kind: Kind,
     pub(crate) received_at: Instant,
     pub(crate) ended_at: Instant,
-    /// The position of the call's command, if it has one.
+    /// The log position of the call's command, if it has one.
     pub(crate) position: Option<Position>,
     pub(crate) failure: Option<Failure>,
 }

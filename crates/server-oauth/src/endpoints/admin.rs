@@ -62,7 +62,7 @@ async fn remove_oauth_client(
     // opposite order, a crash between the two writes would leave streams that a removed client
     // owns. Nothing could detect that later, because a stream's owner need not be a registered
     // client.
-    let streams = if stored_client.is_some_and(|stored| stored.version == version) {
+    let released_streams = if stored_client.is_some_and(|stored| stored.version == version) {
         release_client_streams(&call, &tenant, &id).await?
     } else {
         Vec::new()
@@ -70,7 +70,7 @@ async fn remove_oauth_client(
 
     let removal = SetOauthClient { tenant, id, client: None, version };
     call.change(Operation::SetOauthClient(Box::new(removal))).await?;
-    Ok(pb::RemoveOauthClientResponse { streams })
+    Ok(pb::RemoveOauthClientResponse { streams: released_streams })
 }
 
 async fn list_oauth_clients(

@@ -66,15 +66,15 @@ pub(super) async fn verify(
     // Several tenants may have a client with this id. Find the client whose key has signed.
     let verified = endpoints.clients.with_keys(tenant, claimed_client_id).find_map(|client| {
         match endpoints.clients.keys.verify(&client.keys_name(), assertion) {
-            Verification::Signed { kind, claims } => {
-                Some((Arc::clone(client), kind, Claims(claims)))
+            Verification::Signed { kind: typ, claims } => {
+                Some((Arc::clone(client), typ, Claims(claims)))
             }
             _ => None,
         }
     });
-    let Some((client, kind, claims)) = verified else { return Err(OAuthError::invalid_client()) };
+    let Some((client, typ, claims)) = verified else { return Err(OAuthError::invalid_client()) };
 
-    if !is_assertion_type(kind.as_deref(), source) {
+    if !is_assertion_type(typ.as_deref(), source) {
         return Err(OAuthError::invalid_assertion(
             "has the typ of another kind of token: send JWT",
         ));
@@ -110,10 +110,10 @@ fn decode_unverified_claims(jwt: &str) -> Option<Map<String, Value>> {
     serde_json::from_slice(&payload).ok()
 }
 
-/// Returns whether `kind`, the JWT header's `typ`, is allowed for an assertion. This keeps other
+/// Returns whether the JWT header's `typ` is allowed for an assertion. This keeps other
 /// tokens that are signed with the same key from passing as assertions (RFC 8725 §3.11).
-fn is_assertion_type(kind: Option<&str>, source: AssertionSource) -> bool {
-    match kind.unwrap_or_default().to_ascii_lowercase().trim_start_matches("application/") {
+fn is_assertion_type(typ: Option<&str>, source: AssertionSource) -> bool {
+    match typ.unwrap_or_default().to_ascii_lowercase().trim_start_matches("application/") {
         "" | "jwt" | "client-authentication+jwt" => true,
         "global-token-revocation+jwt" => source == AssertionSource::AsBearer,
         _ => false,

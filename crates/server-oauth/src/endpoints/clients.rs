@@ -52,16 +52,17 @@ impl ClientCredentials {
         Self { id: Zeroizing::new(id.to_owned()), secret }
     }
 
-    /// Returns whether the credentials match `client`. `names` come from the caller's certificate.
-    fn matches_configured(&self, client: &GatewayClient, names: Option<&Names>) -> bool {
+    /// Returns whether the credentials match `client`.
+    fn matches_configured(&self, client: &GatewayClient, certificate_names: Option<&Names>) -> bool {
         // A presented secret must match. Without one, the caller needs the configured certificate,
         // unless the client is public.
         let is_valid = match (&self.secret, &client.secret_sha256, &client.certificate) {
             (Some(presented), Some(expected), _) => presented == expected,
-            (None, _, Some(name)) => names.is_some_and(|names| names.has(name)),
+            (None, _, Some(name)) => certificate_names.is_some_and(|names| names.has(name)),
             (None, None, None) => client.kind == OauthKind::Public,
             _ => false,
         };
+        // `&` instead of `&&` avoids a branch on whether the id exists.
         (client.id == *self.id) & is_valid
     }
 
@@ -124,14 +125,14 @@ impl Clients {
         self.configured_clients.iter().filter(|client| client.keys.is_some()).filter(is_match)
     }
 
-    /// Authenticates the client of a request. `tenant` comes from the path, and `names` from the
-    /// caller's certificate. `find_stored` looks up clients in the cluster's state by id.
+    /// Authenticates the client of a request. `tenant` comes from the path. `find_stored` looks up
+    /// clients in the cluster's state by id.
     pub(super) fn authenticate(
         &self,
         tenant: Option<&str>,
         headers: &HeaderMap,
         form: &Form,
-        names: Option<&Names>,
+        certificate_names: Option<&Names>,
         find_stored: impl Fn(&ClientId) -> Result<Vec<Client>, OAuthError>,
     ) -> Result<Arc<GatewayClient>, OAuthError> {
         let candidates = parse_credentials(headers, form)?;
@@ -141,7 +142,7 @@ impl Clients {
         for client in &self.configured_clients {
             let mut is_valid = false;
             for credentials in &candidates {
-                is_valid |= credentials.matches_configured(client, names);
+                is_valid |= credentials.matches_configured(client, certificate_names);
             }
             let is_in_tenant = tenant.is_none_or(|tenant| client.tenant == tenant);
             if is_valid & is_in_tenant {

@@ -11,7 +11,7 @@ use tonic::Code;
 use tracing::error;
 
 /// The default `Retry-After`, in seconds.
-const RETRY_AFTER_S: u64 = 1;
+const DEFAULT_RETRY_AFTER_S: u64 = 1;
 
 /// An OAuth error response: the HTTP status, the `error` code and the `error_description`.
 #[derive(Debug)]
@@ -129,6 +129,7 @@ impl OAuthError {
         )
     }
 
+    /// An internal error of this node.
     pub(super) fn server() -> Self {
         Self::new(
             StatusCode::INTERNAL_SERVER_ERROR,
@@ -197,7 +198,7 @@ impl From<Failure> for OAuthError {
             }
         };
 
-        let delay = failure.retry_after.map_or(RETRY_AFTER_S, |delay| delay.as_secs() + 1);
+        let delay = failure.retry_after.map_or(DEFAULT_RETRY_AFTER_S, |delay| delay.as_secs() + 1);
         let error = Self::new(status, "temporarily_unavailable", message);
         Self { retry_after_s: Some(delay), ..error }
     }

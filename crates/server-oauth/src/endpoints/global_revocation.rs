@@ -88,7 +88,7 @@ pub(super) async fn handle_request(
         is_revocation: true,
         deadline,
     };
-    let (caller, provider) = authenticate_caller(incoming, &tenant).await?;
+    let (caller, revocation_caller) = authenticate_caller(incoming, &tenant).await?;
 
     // This only checks that the caller may use the endpoint. Rate limits are applied later, to the
     // revocation itself.
@@ -101,7 +101,7 @@ pub(super) async fn handle_request(
         BodyError::TooLarge => Problem::too_large(BODY_BYTES_MAX),
         BodyError::Incomplete => Violation::new("body", "was cut off, or took too long").into(),
     })?;
-    let subject = parse_subject(&body, &provider, endpoints, &tenant)?;
+    let subject = parse_subject(&body, &revocation_caller, endpoints, &tenant)?;
 
     let revocation = v1::RevokeWhereRequest {
         tenant: tenant.to_string(),
@@ -128,7 +128,7 @@ pub(super) async fn handle_request(
 /// Returns the user that the request's body names. Fails for a user of another identity provider.
 fn parse_subject(
     body: &[u8],
-    provider: &GlobalRevocationCaller,
+    revocation_caller: &GlobalRevocationCaller,
     endpoints: &Endpoints,
     tenant: &TenantId,
 ) -> Result<String, Problem> {
@@ -141,7 +141,7 @@ fn parse_subject(
     let subject = match parsed.sub_id {
         Subject::Opaque { id: subject } | Subject::Email { email: subject } => subject,
         Subject::IssSub { iss, sub } => {
-            provider.check_issuer(endpoints, tenant, &iss)?;
+            revocation_caller.check_issuer(endpoints, tenant, &iss)?;
             sub
         }
     };

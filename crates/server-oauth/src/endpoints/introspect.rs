@@ -124,8 +124,8 @@ async fn introspect_refresh_token(
     use v1::validate_response::Outcome;
     match response.outcome {
         Some(Outcome::Active(family)) => {
-            let position = response.read.map_or(0, |read| read.position);
-            Ok(Some(active_response(request, &family, position)))
+            let log_position = response.read.map_or(0, |read| read.position);
+            Ok(Some(active_response(request, &family, log_position)))
         }
         Some(Outcome::Refusal(_)) => Ok(None),
         None => Err(OAuthError::server()),
@@ -134,7 +134,7 @@ async fn introspect_refresh_token(
 
 /// Builds the response for an active family. Times are whole seconds (RFC 7662 §2.2); the expiry is
 /// rounded down, so that no caller trusts a token for too long.
-fn active_response(request: &ClientRequest, family: &v1::Family, position: u64) -> Value {
+fn active_response(request: &ClientRequest, family: &v1::Family, log_position: u64) -> Value {
     let expires_at_ms = family.expires_at_unix_ms.min(family.idle_expires_at_unix_ms);
     let mut introspection_json = json!({
         "active": true,
@@ -147,7 +147,7 @@ fn active_response(request: &ClientRequest, family: &v1::Family, position: u64) 
         "jeton_family": hex::encode(&family.family_id),
         "jeton_generation": family.generation.to_string(),
         "jeton_family_exp": family.expires_at_unix_ms / 1_000,
-        "jeton_position": position.to_string(),
+        "jeton_position": log_position.to_string(),
     });
 
     if !family.device.is_empty() {

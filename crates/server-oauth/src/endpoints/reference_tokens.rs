@@ -34,7 +34,7 @@ pub(super) struct ReferenceToken {
     /// The client to which the token was issued.
     pub(super) client: String,
     record: Box<v1::Record>,
-    /// The position of the state that was read. The response reports it as `jeton_position`.
+    /// The log position of the state that was read. The response reports it as `jeton_position`.
     position: u64,
 }
 
@@ -44,6 +44,7 @@ pub(super) async fn find(
     token: &v1::PresentedToken,
 ) -> Result<Option<ReferenceToken>, OAuthError> {
     let Some(kind) = &request.client.access_token_kind else { return Ok(None) };
+    // Only an opaque token has this digest. A native refresh token is never a reference token.
     if token.opaque_digest.is_empty() {
         return Ok(None);
     }

@@ -121,7 +121,7 @@ async fn family_owner(
     use v1::get_family_response::Outcome;
     match response.outcome {
         Some(Outcome::Family(family)) => Ok(Some(family.client)),
-        Some(Outcome::Refusal(_)) => hidden_family_owner(request, token),
+        Some(Outcome::Refusal(_)) => family_owner_from_local_state(request, token),
         None => Err(OAuthError::server()),
     }
 }
@@ -129,7 +129,7 @@ async fn family_owner(
 /// Reads from this node's state which OAuth client owns the token's family. This is the fallback if
 /// `GetFamily` refuses to return the family. It doesn't check that the token is genuine, because
 /// the revocation that follows checks that.
-fn hidden_family_owner(
+fn family_owner_from_local_state(
     request: &ClientRequest,
     token: &v1::PresentedToken,
 ) -> Result<Option<String>, OAuthError> {

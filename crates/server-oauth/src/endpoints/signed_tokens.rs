@@ -84,11 +84,11 @@ pub(super) async fn revoke(request: &ClientRequest) -> Result<RevocationOutcome,
 pub(super) async fn introspect(request: &ClientRequest) -> Result<Option<Value>, OAuthError> {
     let Some(token) = request.token_if_jwt() else { return Ok(None) };
     let verification_result = request.endpoints.token_keys.verify(request.tenant.as_str(), token);
-    let Verification::Signed { kind, claims } = verification_result else { return Ok(None) };
+    let Verification::Signed { kind: typ, claims } = verification_result else { return Ok(None) };
 
     let claims = Claims(claims);
     let Ok(access_claims) = claims.to_access_claims() else { return Ok(None) };
-    let is_access_token = claims.is_access_token(kind.as_deref());
+    let is_access_token = claims.is_access_token(typ.as_deref());
     if !is_access_token
         || !claims.is_active_for(TokenForm::Signed, &access_claims.client, request).await?
     {

@@ -26,7 +26,7 @@ impl Claims {
         request: &ClientRequest,
     ) -> Result<bool, OAuthError> {
         // Check `iat` only for signed tokens, because it decides whether a revocation applies to
-        // them. For a reference token, the position of its record decides that.
+        // them. For a reference token, the log position of its record decides that.
         let checks_iat = form == TokenForm::Signed && self.0.contains_key("iat");
         let has_validity_period = self.0.contains_key("exp") || self.0.contains_key("nbf");
         if !checks_iat && !has_validity_period {
@@ -56,14 +56,14 @@ impl Claims {
     }
 
     /// Returns whether the requesting client may see the token, and the token is valid now.
-    /// `client` is the client to which the token was issued.
+    /// `token_client` is the client to which the token was issued.
     pub(super) async fn is_active_for(
         &self,
         form: TokenForm,
-        client: &str,
+        token_client: &str,
         request: &ClientRequest,
     ) -> Result<bool, OAuthError> {
-        let is_allowed = request.client.introspect == Reach::Any || request.client.id == client;
+        let is_allowed = request.client.introspect == Reach::Any || request.client.id == token_client;
         let is_visible = is_allowed && self.is_meant_for(&request.client.kind);
         Ok(is_visible && self.is_current(form, request).await?)
     }

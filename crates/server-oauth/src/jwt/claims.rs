@@ -52,10 +52,10 @@ impl Claims {
     }
 
     /// Returns whether the claims belong to an access token, and not to another token signed with
-    /// the same key (RFC 9068 §4). `kind` is the header's `typ`.
-    pub(crate) fn is_access_token(&self, kind: Option<&str>) -> bool {
-        let kind = kind.unwrap_or_default().to_ascii_lowercase();
-        match kind.trim_start_matches("application/") {
+    /// the same key (RFC 9068 §4). `typ` comes from the JWT's header.
+    pub(crate) fn is_access_token(&self, typ: Option<&str>) -> bool {
+        let typ = typ.unwrap_or_default().to_ascii_lowercase();
+        match typ.trim_start_matches("application/") {
             "at+jwt" => true,
             "jwt" | "" => self.has_claim("client_id") || self.has_azp_of_access_token(),
             _ => false,
@@ -70,8 +70,8 @@ impl Claims {
             && !self.audiences().eq([client.as_str()])
     }
 
-    /// Returns the claims for `CheckAccess`, by the same rules as the guards of the client
-    /// libraries.
+    /// Returns the claims for `CheckAccess`. The client libraries extract them by the same rules.
+    /// The claim `jpos` is the log position at which the token was issued.
     pub(crate) fn to_access_claims(&self) -> Result<v1::AccessClaims, MalformedClaim> {
         let client = self.client()?;
 
@@ -131,7 +131,7 @@ impl Claims {
     /// Returns whether `iat` is no later than `time`, allowing for clock skew. Revocations apply
     /// only to tokens issued before them, so a token with a future `iat` would escape them. Always
     /// returns `true` for a token with a `jpos` claim, because revocations then compare that
-    /// position instead of `iat`.
+    /// log position instead of `iat`.
     pub(crate) fn was_issued_by(&self, time: UnixMs) -> bool {
         if self.has_claim("jpos") {
             return true;
@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn id_tokens_logout_tokens_and_security_events_are_not_access_tokens() {
         let claims = Claims(Map::from_iter([("client_id".to_owned(), json!("web"))]));
-        for (kind, expected) in [
+        for (typ, expected) in [
             (Some("at+jwt"), true),
             (Some("application/AT+JWT"), true),
             (Some("JWT"), true),
@@ -191,7 +191,7 @@ mod tests {
             (Some("logout+jwt"), false),
             (Some("secevent+jwt"), false),
         ] {
-            assert_eq!(claims.is_access_token(kind), expected, "{kind:?}");
+            assert_eq!(claims.is_access_token(typ), expected, "{typ:?}");
         }
         assert!(!Claims(Map::new()).is_access_token(Some("JWT")), "an ID token must be refused");
     }

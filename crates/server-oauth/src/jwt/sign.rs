@@ -98,7 +98,7 @@ pub(crate) fn from_pem(
     let pem = Zeroizing::new(read_pem(text)?);
     let key = match &*pem {
         PrivateKeyDer::Pkcs1(key) => {
-            rsa_to_stored_form(key.secret_pkcs1_der(), Algorithm::RS256, requested_algorithm)?
+            pkcs1_to_stored_form(key.secret_pkcs1_der(), Algorithm::RS256, requested_algorithm)?
         }
         PrivateKeyDer::Sec1(key) => {
             sec1_to_stored_form(key.secret_sec1_der(), requested_algorithm)?
@@ -125,7 +125,7 @@ fn read_pem(text: &str) -> Result<PrivateKeyDer<'static>, SigningError> {
     });
     let text = Zeroizing::new(lines.collect::<Vec<_>>().concat());
 
-    let key = match PrivateKeyDer::from_pem_slice(text.as_bytes()) {
+    let parse_result = match PrivateKeyDer::from_pem_slice(text.as_bytes()) {
         // The END line was cut off, probably when the key was pasted. The key itself may be
         // complete, so append the line and try again.
         Err(pem::Error::MissingSectionEnd { end_marker: label }) => {
@@ -133,10 +133,10 @@ fn read_pem(text: &str) -> Result<PrivateKeyDer<'static>, SigningError> {
             let repaired_pem = Zeroizing::new([key, b"\n-----END ", &label, b"-----"].concat());
             PrivateKeyDer::from_pem_slice(&repaired_pem)
         }
-        key => key,
+        result => result,
     };
 
-    key.map_err(|error| match error {
+    parse_result.map_err(|error| match error {
         _ if text.contains("BEGIN ENCRYPTED") || text.contains("Proc-Type: 4,ENCRYPTED") => {
             signing_error("has a passphrase: remove it with `openssl pkey`")
         }
@@ -173,9 +173,10 @@ fn pkcs8_to_stored_form(
     let declared_algorithm = key_algorithm(&info)
         .ok_or_else(|| key_file_error("has an unsupported algorithm or curve"))?;
 
+    // An RSA key may serve two algorithms. Any other key must match the requested one exactly.
     match (declared_algorithm, requested_algorithm.unwrap_or(declared_algorithm)) {
         (Algorithm::RS256 | Algorithm::PS256, _) => {
-            rsa_to_stored_form(info.private_key.as_bytes(), declared_algorithm, requested_algorithm)
+            pkcs1_to_stored_form(info.private_key.as_bytes(), declared_algorithm, requested_algorithm)
         }
         (declared, requested) if declared != requested => {
             Err(algorithm_mismatch_error(declared, requested))
@@ -191,7 +192,7 @@ fn pkcs8_to_stored_form(
 
 /// Checks the size of a PKCS #1 RSA key, and converts it to the stored form. `declared_algorithm`
 /// is the algorithm that the key file specifies.
-fn rsa_to_stored_form(
+fn pkcs1_to_stored_form(
     key: &[u8],
     declared_algorithm: Algorithm,
     requested_algorithm: Option<Algorithm>,
@@ -437,7 +438,7 @@ mod tests {
     fn ps256_key_is_stored_as_pkcs8_with_a_fixed_rsassa_pss_header() {
         let rsa = generate_key(Algorithm::RS256).expect("a key");
         let stored =
-            rsa_to_stored_form(&rsa, Algorithm::RS256, Some(Algorithm::PS256)).expect("a key");
+            pkcs1_to_stored_form(&rsa, Algorithm::RS256, Some(Algorithm::PS256)).expect("a key");
         // DER: version 0, RSASSA-PSS with NULL parameters, and the start of the key's octet string.
         let expected_header =
             [2, 1, 0, 0x30, 13, 6, 9, 42, 134, 72, 134, 247, 13, 1, 1, 10, 5, 0, 4, 0x82];

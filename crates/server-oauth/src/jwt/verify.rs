@@ -167,31 +167,31 @@ impl KeyFile {
 impl TokenVerifier {
     /// Reads all configured files.
     pub fn open(configured: &[TokenKeys]) -> Result<Self, KeysError> {
-        let sources = configured.iter().map(|config| {
+        let key_files = configured.iter().map(|config| {
             let keys = ArcSwap::from_pointee(KeyFile::read(config)?);
             Ok(KeyFile { config: config.clone(), keys, has_reload_failed: AtomicBool::new(false) })
         });
-        Ok(Self(sources.collect::<Result<Vec<_>, _>>()?.into()))
+        Ok(Self(key_files.collect::<Result<Vec<_>, _>>()?.into()))
     }
 
     /// Rereads all files.
     pub fn reload(&self) {
-        for source in self.0.iter() {
-            let tenant = &*source.config.tenant;
-            match KeyFile::read(&source.config) {
+        for key_file in self.0.iter() {
+            let tenant = &*key_file.config.tenant;
+            match KeyFile::read(&key_file.config) {
                 Ok(keys) => {
                     let key_ids = |keys: &[VerificationKey]| -> Vec<_> {
                         keys.iter().map(|key| key.id.clone()).collect()
                     };
-                    if key_ids(&keys) != key_ids(&source.keys.load()) {
+                    if key_ids(&keys) != key_ids(&key_file.keys.load()) {
                         info!(tenant, keys = keys.len(), "new keys for access tokens were loaded");
                     }
 
-                    source.keys.store(Arc::new(keys));
-                    source.has_reload_failed.store(false, Ordering::Release);
+                    key_file.keys.store(Arc::new(keys));
+                    key_file.has_reload_failed.store(false, Ordering::Release);
                 }
                 Err(error) => {
-                    let had_failed = source.has_reload_failed.swap(true, Ordering::AcqRel);
+                    let had_failed = key_file.has_reload_failed.swap(true, Ordering::AcqRel);
                     if !had_failed {
                         let reason = error_chain(&error);
                         error!(tenant, why = reason, "the keys of access tokens can't be reloaded");
@@ -204,7 +204,7 @@ impl TokenVerifier {
     /// Reloads the key files periodically while a clone of the verifier exists.
     pub fn reload_periodically(&self) {
         if !self.0.is_empty() {
-            reread::spawn_periodic(&self.0, |sources| Self(sources).reload());
+            reread::spawn_periodic(&self.0, |key_files| Self(key_files).reload());
         }
     }
 
@@ -219,8 +219,8 @@ impl TokenVerifier {
 
         let mut has_matching_key = false;
         let mut is_other_issuer = false;
-        for source in self.0.iter().filter(|source| source.config.tenant == tenant) {
-            for key in source.keys.load().iter() {
+        for key_file in self.0.iter().filter(|key_file| key_file.config.tenant == tenant) {
+            for key in key_file.keys.load().iter() {
                 if !key.may_have_signed(header.alg, header.kid.as_deref()) {
                     continue;
                 }
@@ -230,7 +230,7 @@ impl TokenVerifier {
                     &key.public_key,
                     &validation,
                 ) {
-                    Ok(decoded) if source.config.matches_issuer(&decoded.claims) => {
+                    Ok(decoded) if key_file.config.matches_issuer(&decoded.claims) => {
                         return Verification::Signed {
                             kind: decoded.header.typ,
                             claims: decoded.claims,

@@ -158,8 +158,8 @@ impl SecurityEvent {
     pub(crate) fn fields(&self) -> Map<String, Value> {
         let mut fields = self.details.clone();
         if !self.event.contains("/ssf/") && !self.subject.is_null() {
-            let is_user = self.subject["format"] == "iss_sub" && self.event.contains("/caep/");
-            let subject = if is_user {
+            let must_wrap_user = self.subject["format"] == "iss_sub" && self.event.contains("/caep/");
+            let subject = if must_wrap_user {
                 json!({ "format": "complex", "user": self.subject })
             } else {
                 self.subject.clone()
@@ -207,8 +207,8 @@ impl EventConverter<'_> {
     /// Returns the events of a feed entry, in order.
     pub(crate) fn events(&self, entry: &FeedEntry) -> Result<Vec<SecurityEvent>, TablesError> {
         let mut events = Vec::new();
-        let for_client = false;
-        for change in new_changes(entry, for_client) {
+        let for_back_channel_logout = false;
+        for change in new_changes(entry, for_back_channel_logout) {
             if has_event_per_login(entry, change) || is_from_erasure(entry, change) {
                 continue;
             }
@@ -399,8 +399,8 @@ impl EventConverter<'_> {
         pairwise: bool,
     ) -> Result<Vec<SecurityEvent>, TablesError> {
         let mut events = Vec::new();
-        let for_client = true;
-        for change in new_changes(entry, for_client) {
+        let for_back_channel_logout = true;
+        for change in new_changes(entry, for_back_channel_logout) {
             let mut add_logout_event = |discriminator: &str, subject| {
                 let event = SecurityEvent::new(LOGOUT, subject, json!({}));
                 events.push(SecurityEvent { part: event_part(change, discriminator), ..event });
@@ -470,14 +470,14 @@ fn describe_cause(cause: RevocationCause) -> &'static str {
 /// directly follows a `WasOver` marker. The marker means that the login had already ended, so
 /// receivers were notified earlier.
 ///
-/// Back-channel logout sets `for_client`. A marked change is then skipped only if the marker states
-/// that the OAuth clients were notified, too.
-fn new_changes(entry: &FeedEntry, for_client: bool) -> impl Iterator<Item = &Change> {
+/// With `for_back_channel_logout`, a marked change is skipped only if the marker states that the
+/// OAuth clients were notified, too.
+fn new_changes(entry: &FeedEntry, for_back_channel_logout: bool) -> impl Iterator<Item = &Change> {
     let mut skip_next = false;
     entry.changes.iter().filter(move |change| {
         let is_new = !skip_next;
         skip_next = match change {
-            Change::WasOver { clients_know } => *clients_know || !for_client,
+            Change::WasOver { clients_know } => *clients_know || !for_back_channel_logout,
             _ => false,
         };
         is_new && !matches!(change, Change::WasOver { .. })

@@ -1,5 +1,6 @@
-//! Decides whether another cluster is a double of this deployment, or an unrelated cluster that has
-//! inherited an address.
+//! Decides whether another cluster is a *double*, that is, a second cluster of the same deployment,
+//! or an unrelated cluster that reuses an address. The younger of two doubles *yields*: it refuses
+//! new logins. A *search* is one round of probes to the addresses in `--join`.
 
 /// A conclusion that rests on addresses alone needs this many consecutive searches, about a minute.
 /// That outlasts the usual lifetime of a stale DNS record.
@@ -9,11 +10,11 @@ const CONFIRMING_SEARCHES: u32 = 12;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Evidence {
     pub(super) address: AddressOwner,
-    /// The other cluster's `--join` or members lead to this cluster, too.
+    /// The other cluster has also found this one, through its `--join` or its members' addresses.
     pub(super) is_mutual: bool,
     /// This cluster was restored or recovered from data that the other cluster also holds.
     pub(super) is_copy: bool,
-    /// This cluster is new or empty, so its `--join` can hardly be outdated.
+    /// This cluster is new or empty, so its `--join` is unlikely to be outdated.
     pub(super) is_new_cluster: bool,
     /// The number of consecutive searches that have found the other cluster.
     pub(super) searches: u32,
@@ -22,9 +23,11 @@ pub(super) struct Evidence {
 /// How this cluster has used the address at which another cluster responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AddressOwner {
+    /// The address of a current member.
     Member,
     /// A member has responded there, and has since moved or been removed.
     FormerMember,
+    /// This node has not seen a member there since it started.
     Unknown,
 }
 

@@ -7,7 +7,7 @@ use jeton_core::ids::ClusterId;
 /// The results of a node's searches for other clusters.
 #[derive(Default)]
 pub(in crate::health) struct Sightings {
-    /// The addresses at which a node of the own cluster has ever responded.
+    /// The addresses at which a member of this node's cluster has ever responded.
     own_addresses: BTreeSet<String>,
     /// For each other cluster, the number of consecutive searches that have found it.
     streaks: BTreeMap<ClusterId, u32>,

@@ -27,6 +27,7 @@ type MetricsReceiver = WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>;
 #[derive(Default)]
 pub(crate) struct Acknowledgements {
     metrics: OnceLock<MetricsReceiver>,
+    /// For each follower, the number of progress reports from snapshot (base) file transfers.
     snapshot_steps: Mutex<BTreeMap<NodeId, u64>>,
     progress: Mutex<BTreeMap<NodeId, FollowerProgress>>,
 }
@@ -77,14 +78,16 @@ impl Acknowledgements {
     }
 }
 
-/// Fails if `result` shows that the follower lacks the entry `acknowledged`, which it must have
-/// acknowledged before the request was sent.
+/// Fails if `result` shows that the follower has lost entries. `acknowledged` must be an entry that
+/// the follower acknowledged before the request was sent.
 pub(super) fn check_nothing_lost(
     address: &str,
     acknowledged: Option<LogId>,
     result: &AppendResult,
 ) -> Result<(), PeerCallError> {
     let Err(AppendError::Conflict { log_id, hint }) = result else { return Ok(()) };
+    // A conflict is normal only after the acknowledged entry. The hint's last log id is the end of
+    // the follower's log.
     let log_ends_early =
         hint.as_ref().is_some_and(|hint| hint.log_ids.last().copied() < acknowledged);
     if log_ends_early || Some(*log_id) <= acknowledged {

@@ -1,4 +1,4 @@
-//! Downloads another member's base file, for a node that must repair its own state.
+//! Downloads another member's snapshot (base) file, for a node that must repair its own state.
 
 use std::io;
 use std::path::Path;

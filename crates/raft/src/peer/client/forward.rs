@@ -152,7 +152,8 @@ pub(crate) fn open(
         if let Err(error) = run_stream(&peers, leader, &address, outgoing, &sink).await {
             tracing::debug!(leader, %error, "the stream of forwarded commands broke");
         }
-        sink.on_closed(task_gate.close());
+        let may_have_reached_leader = task_gate.close();
+        sink.on_closed(may_have_reached_leader);
     });
 
     ForwardLink { requests, gate }
@@ -178,10 +179,10 @@ async fn run_stream(
 
         // The leader reports where each forwarded command is in its log. This node can then compute
         // the command's reply itself when it applies that entry.
-        for pb::ForwardedPlace { tag, entry, place } in message.places {
+        for pb::ForwardedPlace { tag, entry, place: offset_in_entry } in message.places {
             let entry = entry
                 .ok_or_else(|| PeerCallError::malformed(address, "a log location has no log id"))?;
-            let location = CommandLocation { entry: log_id_from_pb(entry), offset: place as usize };
+            let location = CommandLocation { entry: log_id_from_pb(entry), offset: offset_in_entry as usize };
             Arc::clone(sink).on_appended(tag, location);
         }
 

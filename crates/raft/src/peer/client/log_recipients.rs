@@ -43,6 +43,7 @@ impl LogRecipients {
     }
 
     /// Waits until the log may be sent to `node`. `address` is only used in the timeout error.
+    /// Returns at once while the cluster's members are not known yet.
     pub(crate) async fn wait_until_allowed(
         &self,
         node: NodeId,

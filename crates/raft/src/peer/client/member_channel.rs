@@ -53,8 +53,9 @@ impl Service<http::Request<Body>> for MemberChannel {
         let Self { member, lane, .. } = *self;
         Box::pin(async move {
             let response = response.await?;
-            // A member of any cluster refuses a call for another node. A node that still waits for
-            // its cluster is unavailable.
+            // Both codes can mean that the wrong node has responded: `FailedPrecondition` if the
+            // call is addressed to another node, and `Unavailable` if the responding node has no
+            // cluster yet.
             let code = Status::from_header_map(response.headers()).map(|status| status.code());
             if matches!(code, Some(Code::FailedPrecondition | Code::Unavailable)) {
                 connections.drop_unresponsive(&address, member, lane);

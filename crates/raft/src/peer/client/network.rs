@@ -151,6 +151,7 @@ impl PeerNetwork {
         check_size(address, &first_message)?;
         let _ = requests.try_send(first_message);
         let mut request = self.peers.request_to(body, self.target);
+        // Ask for receipts, which keep a slow connection open while a large request is arriving.
         request.metadata_mut().insert(RECEIPTS_HEADER, MetadataValue::from_static("1"));
         let call = client.append(request);
 

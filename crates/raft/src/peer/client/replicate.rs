@@ -195,7 +195,8 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Appe
             None if this.input.is_none() => return Poll::Ready(None),
             None => Err(PeerCallError::unreachable(address, "it ended the stream")),
             Some(Err(status)) => Err(PeerCallError::from_status(address, &status)),
-            // A receipt answers no request, so poll again for the next message.
+            // A receipt only shows that the peer is still receiving bytes. It answers no request,
+            // so poll again for the next message.
             Some(Ok(response)) if response.receipt => {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;

@@ -111,8 +111,8 @@ pub(crate) async fn send(
         };
 
         let was_interrupted = result.as_ref().is_err_and(|error| !error.may_be_damage());
-        let has_progressed = progressed_at.is_some_and(|at| at.elapsed() < RESUME_TIMEOUT);
-        if !was_interrupted || !has_progressed {
+        let has_recent_progress = progressed_at.is_some_and(|at| at.elapsed() < RESUME_TIMEOUT);
+        if !was_interrupted || !has_recent_progress {
             return result;
         }
         sleep(RESUME_DELAY).await;

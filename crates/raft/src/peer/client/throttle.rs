@@ -50,7 +50,7 @@ pub(super) struct AppendThrottle {
     /// The index and send time of the append whose round trip is being measured.
     latency_probe: Option<(u64, Instant)>,
     /// Whether the last measured round trip was below [`NEARBY_ROUND_TRIP_MAX`].
-    is_near: bool,
+    is_follower_nearby: bool,
     /// How many more appends to this follower may be delayed for batching. It is 0 while appends
     /// are sent without delay.
     delays_left: u32,
@@ -82,7 +82,7 @@ impl AppendThrottle {
         let is_large =
             bytes > THROTTLED_BYTES_MAX || last_index - previous_index > THROTTLED_ENTRIES_MAX;
         let committed_before_sent = commit_index > previous_index;
-        self.delays_left = if !self.is_near || is_large {
+        self.delays_left = if !self.is_follower_nearby || is_large {
             0
         } else if self.delays_left == 0 && commits_without_follower {
             CONSECUTIVE_DELAYS_MAX
@@ -110,7 +110,7 @@ impl AppendThrottle {
         if let Some((_, sent_at)) =
             self.latency_probe.take_if(|(measured_index, _)| *measured_index <= index)
         {
-            self.is_near = sent_at.elapsed() < NEARBY_ROUND_TRIP_MAX;
+            self.is_follower_nearby = sent_at.elapsed() < NEARBY_ROUND_TRIP_MAX;
         }
     }
 

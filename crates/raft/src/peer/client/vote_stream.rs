@@ -37,7 +37,9 @@ type VoteSender = oneshot::Sender<Option<Vote>>;
 /// The state of the stream of vote queries to one member.
 enum VoteStream {
     Open {
+        /// The queries that have yet to be sent.
         queries: mpsc::UnboundedSender<VoteSender>,
+        /// The queries that were sent and await their responses, oldest first.
         pending: Arc<Mutex<VecDeque<VoteSender>>>,
     },
     /// The member runs an older release without vote queries. Contains the time at which this was
@@ -171,7 +173,7 @@ async fn run_stream(
 ) -> Result<(), Status> {
     // The transport may keep the request stream after this function returns. Dropping this guard
     // ends that stream.
-    let (_end_guard, end_signal) = oneshot::channel::<()>();
+    let (_close_on_drop, end_signal) = oneshot::channel::<()>();
     let senders = Arc::clone(pending);
     let outgoing =
         UnboundedReceiverStream::new(queries).take_until(end_signal).map(move |sender| {

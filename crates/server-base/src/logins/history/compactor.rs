@@ -31,6 +31,7 @@ pub(super) type CompactionWaiter = oneshot::Sender<io::Result<()>>;
 pub(super) struct Compactor {
     /// Whether a compaction pass has been requested, or the last pass has failed.
     is_due: bool,
+    /// The earliest start of the next pass, unless a caller is waiting for it.
     not_before: Instant,
     running_compaction: Option<CompactionPass>,
     /// The callers that wait for the next compaction pass. If there are any, that pass starts
@@ -78,7 +79,7 @@ impl Compactor {
 
     /// Compacts the history's files for about [`TIME_SLICE`], if a compaction pass is running or
     /// due.
-    pub(super) fn run_slice(&mut self, store: &mut History, secrets: &mut HistoryKeys) {
+    pub(super) fn run_slice(&mut self, store: &mut History, history_keys: &mut HistoryKeys) {
         let now = Instant::now();
 
         // A pass that continues from an earlier slice always has files to compact.
@@ -92,13 +93,13 @@ impl Compactor {
             self.is_due = false;
             let waiters = std::mem::take(&mut self.waiters);
             self.running_compaction = Some(CompactionPass { started_at: now, waiters });
-            match store.plan_compaction(secrets.is_rekeying()) {
+            match store.plan_compaction(history_keys.is_rekeying()) {
                 Ok(has_files_to_compact) => has_work = has_files_to_compact,
                 Err(error) => return self.finish_pass(Err(error), has_work),
             }
         }
 
-        match compact_until(store, secrets, now + TIME_SLICE) {
+        match compact_until(store, history_keys, now + TIME_SLICE) {
             Ok(PassProgress::Unfinished) => {}
             Ok(PassProgress::Finished) => self.finish_pass(Ok(()), has_work),
             Err(error) => self.finish_pass(Err(error), has_work),
@@ -136,17 +137,17 @@ impl Compactor {
 /// Continues a pass until the deadline.
 fn compact_until(
     store: &mut History,
-    secrets: &mut HistoryKeys,
+    history_keys: &mut HistoryKeys,
     deadline: Instant,
 ) -> io::Result<PassProgress> {
-    while store.compact(|entry| secrets.reencrypt(entry))? {
+    while store.compact(|entry| history_keys.reencrypt(entry))? {
         if Instant::now() >= deadline {
             return Ok(PassProgress::Unfinished);
         }
     }
 
-    if secrets.is_rekeying() {
-        secrets.finish_rekeying()?;
+    if history_keys.is_rekeying() {
+        history_keys.finish_rekeying()?;
     }
     Ok(PassProgress::Finished)
 }

@@ -46,7 +46,7 @@ use zeroize::Zeroizing;
 
 use super::block::SubjectHash;
 
-const VERSION: u8 = 2;
+const VERSION_2: u8 = 2;
 const KEY_BYTES: usize = 32;
 const RETIRED_KEYS_BYTES: usize = 2 * KEY_BYTES + size_of::<u64>();
 /// What the file contains in place of a retired value key that has been discarded.
@@ -77,9 +77,9 @@ impl HistoryKeys {
     /// Generates and stores the key of an empty history.
     pub(super) fn create(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<Self> {
         disk.create_dir_all(dir)?;
-        let secrets = Self::new(disk, dir, random_key()?, Vec::new());
-        secrets.write()?;
-        Ok(secrets)
+        let history_keys = Self::new(disk, dir, random_key()?, Vec::new());
+        history_keys.write()?;
+        Ok(history_keys)
     }
 
     /// Reads the history's keys, and replaces them if the disk's encryption keys have changed.
@@ -97,11 +97,11 @@ impl HistoryKeys {
         disk::remove_if_exists(disk.as_ref(), &path.with_extension("tmp"))?;
 
         if !must_replace_secret(disk.as_ref(), &path, &content)? {
-            let secrets = Self::new(disk, dir, secret, retired);
-            if !secrets.is_rekeying() {
+            let history_keys = Self::new(disk, dir, secret, retired);
+            if !history_keys.is_rekeying() {
                 disk::remove_if_exists(disk.as_ref(), &dir.join(LOGINS_REKEYING))?;
             }
-            return Ok(secrets);
+            return Ok(history_keys);
         }
 
         // Begin replacing the history's keys. The marker file `REKEYING` must be durable before the
@@ -111,9 +111,9 @@ impl HistoryKeys {
 
         let (name_key, value_key) = derive(&secret);
         retired.push(RetiredKeys { name_key, value_key: Some(value_key), last_day });
-        let secrets = Self::new(disk, dir, random_key()?, retired);
-        secrets.write()?;
-        Ok(secrets)
+        let history_keys = Self::new(disk, dir, random_key()?, retired);
+        history_keys.write()?;
+        Ok(history_keys)
     }
 
     fn new(disk: &Arc<dyn Disk>, dir: &Path, secret: Key, retired_keys: Vec<RetiredKeys>) -> Self {
@@ -127,7 +127,7 @@ impl HistoryKeys {
         let mut content = Zeroizing::new(Vec::new());
         let needs_version_2 = self.disk.encryption().is_some() || !self.retired_keys.is_empty();
         if needs_version_2 {
-            content.push(VERSION);
+            content.push(VERSION_2);
         }
         content.extend_from_slice(&*self.secret);
         for keys in &self.retired_keys {
@@ -245,7 +245,7 @@ fn decode(content: &[u8]) -> Option<(Key, Vec<RetiredKeys>)> {
         return Some((Key::new(secret), Vec::new()));
     }
 
-    let (secret, rest) = content.strip_prefix(&[VERSION])?.split_first_chunk()?;
+    let (secret, rest) = content.strip_prefix(&[VERSION_2])?.split_first_chunk()?;
     let mut retired_keys = Vec::new();
     for entry in rest.chunks(RETIRED_KEYS_BYTES) {
         retired_keys.push(decode_retired_keys(entry)?);

@@ -16,16 +16,16 @@ use super::{EVENTS_MAX, HistoryQuery};
 /// Returns the newest matching events, and the time since which the history is complete.
 pub(super) fn find_events(
     store: &mut history::History,
-    secrets: &HistoryKeys,
+    history_keys: &HistoryKeys,
     (tenant, subject): &HistoryQuery,
 ) -> (Vec<v1::LoginEvent>, Option<UnixMs>) {
-    let hashes = secrets.hashes(tenant, subject.as_ref());
+    let hashes = history_keys.hashes(tenant, subject.as_ref());
 
-    // The map sorts events by position, and removes the duplicates that a crash may have left.
+    // The map sorts events by log position, and removes the duplicates that a crash may have left.
     let mut matching_events = BTreeMap::new();
     let complete_since = store.find(&prefixes(hashes.iter()), |entries| {
         for (key, value) in entries {
-            let Some(block) = secrets.open(&key, &value) else { continue };
+            let Some(block) = history_keys.open(&key, &value) else { continue };
             for (subject_hash, event) in events(&block) {
                 let is_match = hashes.iter().any(|hash| hash.as_slice() == subject_hash);
                 if is_match && let Ok(decoded) = v1::LoginEvent::decode(event) {
@@ -47,12 +47,12 @@ pub(super) fn find_events(
 /// would store erased events again.
 pub(super) fn erase(
     store: &mut history::History,
-    secrets: &HistoryKeys,
+    history_keys: &HistoryKeys,
     erasures: &[Erasure],
 ) -> io::Result<()> {
     let mut erase_up_to = BTreeMap::<SubjectHash, Position>::new();
     for ((tenant, subject), up_to) in erasures {
-        for hash in secrets.hashes(tenant, Some(subject)) {
+        for hash in history_keys.hashes(tenant, Some(subject)) {
             let last_erased_position = erase_up_to.entry(hash).or_default();
             *last_erased_position = (*last_erased_position).max(*up_to);
         }
@@ -67,7 +67,7 @@ pub(super) fn erase(
     store.rewrite(&prefixes(erase_up_to.keys()), |(key, value)| {
         // If a block can't be decrypted, discard its content, because it could contain events of an
         // erased subject.
-        let Some(block) = secrets.open(key, value) else {
+        let Some(block) = history_keys.open(key, value) else {
             return if value.is_empty() { None } else { Some(Vec::new()) };
         };
 
@@ -81,7 +81,7 @@ pub(super) fn erase(
         }
         // Encryption fails if no random nonce is available. Discard the whole block in that case,
         // so that the erased events are still removed.
-        Some(secrets.seal(key, retained_events).unwrap_or_default())
+        Some(history_keys.seal(key, retained_events).unwrap_or_default())
     })
 }
 
@@ -99,7 +99,7 @@ mod tests {
     fn events_of_several_erased_subjects_are_removed_in_one_pass_over_the_history() {
         let dir = tempfile::tempdir().expect("a directory");
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        let secrets = HistoryKeys::create(&disk, dir.path()).expect("a key");
+        let history_keys = HistoryKeys::create(&disk, dir.path()).expect("a key");
         let mut store = history::History::new(dir.path().to_owned(), 2, Box::new(|| 0));
         let subject_key = |name: &str| {
             let tenant = TenantId::new("acme").expect("a tenant");
@@ -112,20 +112,20 @@ mod tests {
             for position in 1..=2 {
                 let event = v1::LoginEvent { position, ..v1::LoginEvent::default() };
                 let (tenant, subject) = subject_key(name);
-                let hash = secrets.hash(&tenant, Some(&subject));
+                let hash = history_keys.hash(&tenant, Some(&subject));
                 append(&mut block, &hash, &event.encode_to_vec());
             }
         }
         let key = [&UNSORTED_PREFIX[..], b"1"].concat();
-        let block = secrets.seal(&key, block).expect("encryption succeeds");
+        let block = history_keys.seal(&key, block).expect("encryption succeeds");
         store.put(UnixMs(1), vec![(key, block)], Vec::new()).expect("the block is written");
 
         let erasures = [(subject_key("ann"), Position(2)), (subject_key("ben"), Position(1))];
-        erase(&mut store, &secrets, &erasures).expect("the erasure succeeds");
+        erase(&mut store, &history_keys, &erasures).expect("the erasure succeeds");
 
         let mut remaining_events = |name| {
             let (tenant, subject) = subject_key(name);
-            find_events(&mut store, &secrets, &(tenant, Some(subject))).0.len()
+            find_events(&mut store, &history_keys, &(tenant, Some(subject))).0.len()
         };
         assert_eq!(
             [remaining_events("ann"), remaining_events("ben"), remaining_events("eve")],

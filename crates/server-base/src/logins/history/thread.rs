@@ -54,8 +54,8 @@ impl HistoryThread {
     ) {
         let mut store =
             history::History::new(self.dir.clone(), self.retention_days, space_shortfall);
-        let secrets = match self.load_keys(disk, &store) {
-            Ok(secrets) => secrets,
+        let history_keys = match self.load_keys(disk, &store) {
+            Ok(history_keys) => history_keys,
             Err(error) => return warn!(%error, "the history of logins can't be started"),
         };
         // Ignore an error here. Each write opens today's files again, and logs the error if it
@@ -64,7 +64,7 @@ impl HistoryThread {
 
         let history = OpenHistory {
             store,
-            secrets,
+            history_keys,
             writer: BlockWriter::new(self.recording_since),
             compactor: Compactor::new(),
             seen_lost_count: 0,
@@ -79,8 +79,8 @@ impl HistoryThread {
     /// Reads the history's keys. If that fails, removes the stored history and creates new keys,
     /// because without its keys a history can't be queried, and subjects can't be erased from it.
     fn load_keys(&self, disk: &Arc<dyn Disk>, store: &history::History) -> io::Result<HistoryKeys> {
-        let span = store.recover().and_then(|()| store.span(self.recording_since));
-        match span.and_then(|span| HistoryKeys::read(disk, &self.dir, span)) {
+        let stored_days = store.recover().and_then(|()| store.span(self.recording_since));
+        match stored_days.and_then(|stored_days| HistoryKeys::read(disk, &self.dir, stored_days)) {
             Ok(keys) => return Ok(keys),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
@@ -104,7 +104,7 @@ impl HistoryThread {
 struct OpenHistory {
     thread: HistoryThread,
     store: history::History,
-    secrets: HistoryKeys,
+    history_keys: HistoryKeys,
     writer: BlockWriter,
     compactor: Compactor,
     /// The number of lost events for which the history already records a gap.
@@ -144,7 +144,7 @@ impl OpenHistory {
                 Err(RecvTimeoutError::Disconnected) => return,
             }
 
-            self.compactor.run_slice(&mut self.store, &mut self.secrets);
+            self.compactor.run_slice(&mut self.store, &mut self.history_keys);
         }
     }
 
@@ -161,7 +161,7 @@ impl OpenHistory {
         }
 
         for (tenant, subject, event) in events {
-            self.writer.add(&self.secrets, tenant, subject, event);
+            self.writer.add(&self.history_keys, tenant, subject, event);
         }
         self.record_gap_if_events_were_lost();
 
@@ -209,7 +209,7 @@ impl OpenHistory {
         // Open today's history files even if there are no events to write, because opening them
         // also deletes the files of expired days.
         let open_result = self.store.open_today(now);
-        let write_result = self.writer.write(&self.secrets, &mut self.store, now, must_sort);
+        let write_result = self.writer.write(&self.history_keys, &mut self.store, now, must_sort);
         let result = open_result.and(write_result);
         if let Err(error) = &result
             && !self.is_failing
@@ -226,7 +226,7 @@ impl OpenHistory {
     fn erase_subjects(&mut self, erasures: &mut Vec<Erasure>, now: UnixMs) {
         // Only a compaction removes erased events physically. No caller waits for it.
         self.compactor.request(None);
-        match erase(&mut self.store, &self.secrets, erasures) {
+        match erase(&mut self.store, &self.history_keys, erasures) {
             Ok(()) => erasures.clear(),
             Err(error) => {
                 warn!(%error, "subjects are not yet erased from the history of logins");
@@ -236,7 +236,7 @@ impl OpenHistory {
     }
 
     fn find(&mut self, query: &HistoryQuery) -> HistoryResult {
-        let (events, since) = find_events(&mut self.store, &self.secrets, query);
+        let (events, since) = find_events(&mut self.store, &self.history_keys, query);
         HistoryResult {
             events,
             since_unix_ms: since.map_or(0, |since| since.0),

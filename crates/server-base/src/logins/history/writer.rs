@@ -35,7 +35,7 @@ pub(super) struct BlockWriter {
     unsorted_keys: Vec<Vec<u8>>,
     next_sort: UnixMs,
     /// The number that follows the prefix in the newest block's storage key.
-    last_key: u64,
+    last_block_number: u64,
     /// The number of events that could not be written.
     pub(super) lost_event_count: u64,
 }
@@ -48,7 +48,7 @@ impl BlockWriter {
             buffered_events: 0,
             unsorted_keys: Vec::new(),
             next_sort: now.plus(SORT_INTERVAL),
-            last_key: 0,
+            last_block_number: 0,
             lost_event_count: 0,
         }
     }
@@ -56,18 +56,18 @@ impl BlockWriter {
     /// Buffers an event in memory until the next call of `write`.
     pub(super) fn add(
         &mut self,
-        secrets: &HistoryKeys,
+        history_keys: &HistoryKeys,
         tenant: TenantId,
         subject: SubjectId,
         event: LoginEvent,
     ) {
         let event = login::encode(&event);
-        self.append(&secrets.hash(&tenant, Some(&subject)), &event);
+        self.append(&history_keys.hash(&tenant, Some(&subject)), &event);
 
         if matches!(event.kind, Some(Kind::Reused(_))) {
             // Store a second copy of a reuse event, indexed only by tenant, so that all token
             // reuses of a tenant can be listed.
-            self.append(&secrets.hash(&tenant, None), &without_personal_data(event));
+            self.append(&history_keys.hash(&tenant, None), &without_personal_data(event));
         }
     }
 
@@ -82,14 +82,14 @@ impl BlockWriter {
     /// Writes new events. Also sorts them into buckets if that is due, or if `must_sort` is set.
     pub(super) fn write(
         &mut self,
-        secrets: &HistoryKeys,
+        history_keys: &HistoryKeys,
         store: &mut history::History,
         now: UnixMs,
         must_sort: bool,
     ) -> io::Result<()> {
         let unsorted_events = std::mem::take(&mut self.unsorted_events);
         if must_sort || now >= self.next_sort || self.buffered_events >= UNSORTED_EVENTS_MAX {
-            return self.write_sorted(secrets, store, now);
+            return self.write_sorted(history_keys, store, now);
         }
 
         if unsorted_events.is_empty() {
@@ -97,7 +97,7 @@ impl BlockWriter {
         }
 
         let mut entries = Vec::new();
-        self.seal_blocks(secrets, UNSORTED_PREFIX, &unsorted_events, now, &mut entries)?;
+        self.seal_blocks(history_keys, UNSORTED_PREFIX, &unsorted_events, now, &mut entries)?;
         self.unsorted_keys.extend(entries.iter().map(|(key, _)| key.clone()));
         // If this write fails, the events stay buffered, and may still be stored when they are next
         // sorted into buckets.
@@ -107,7 +107,7 @@ impl BlockWriter {
     /// Writes the events since the last sort by bucket, and removes their unsorted blocks.
     fn write_sorted(
         &mut self,
-        secrets: &HistoryKeys,
+        history_keys: &HistoryKeys,
         store: &mut history::History,
         now: UnixMs,
     ) -> io::Result<()> {
@@ -117,7 +117,7 @@ impl BlockWriter {
 
         let mut entries = Vec::with_capacity(buckets.len());
         for (bucket, block) in &buckets {
-            self.seal_blocks(secrets, *bucket, block, now, &mut entries)?;
+            self.seal_blocks(history_keys, *bucket, block, now, &mut entries)?;
         }
 
         let unsorted_keys = std::mem::take(&mut self.unsorted_keys);
@@ -136,7 +136,7 @@ impl BlockWriter {
     /// them to `entries`.
     fn seal_blocks(
         &mut self,
-        secrets: &HistoryKeys,
+        history_keys: &HistoryKeys,
         prefix: BlockKeyPrefix,
         encoded: &[u8],
         now: UnixMs,
@@ -147,11 +147,11 @@ impl BlockWriter {
         while let Some((subject_hash, event)) = remaining.next() {
             append(&mut block, subject_hash, event);
             if block.len() >= BLOCK_BYTES || remaining.peek().is_none() {
-                // The block's storage key is the current time, but always greater than the previous
-                // key. Keys thus stay unique even if the clock is set back.
-                self.last_key = now.0.max(self.last_key + 1);
-                let key = [&prefix[..], &self.last_key.to_be_bytes()].concat();
-                let value = secrets.seal(&key, std::mem::take(&mut block))?;
+                // A block's number is the current time in milliseconds, but always greater than the
+                // previous number. Storage keys thus stay unique even if the clock is set back.
+                self.last_block_number = now.0.max(self.last_block_number + 1);
+                let key = [&prefix[..], &self.last_block_number.to_be_bytes()].concat();
+                let value = history_keys.seal(&key, std::mem::take(&mut block))?;
                 entries.push((key, value));
             }
         }

@@ -93,10 +93,9 @@ async fn check_tokens(
     after_margin: UnixMs,
 ) -> Option<Response> {
     let tenant = rows.tenant;
-    // If a token's family is about to expire, fall back to a read barrier. Local checks
-    // rely on revocations waiting until all nodes have applied them. But a cap on the
-    // number of logins revokes expired families without reporting it, and so without
-    // that wait.
+    // If a token's family is about to expire, fall back to a read barrier. Local checks are safe
+    // only because a revocation waits until all nodes have applied it. That wait is skipped when
+    // the cap on the number of logins evicts an expired family, since no revocation is reported.
     for family in tokens.iter().filter_map(|token| token.family) {
         match rows.paced_step(|tables| read::family(tables, after_margin, tenant, family)).await {
             Ok(family_later) if family_later.dead.is_none() => {}

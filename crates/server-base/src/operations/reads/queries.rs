@@ -21,7 +21,7 @@ use jeton_core::ids::{
 use jeton_core::limits;
 use jeton_core::read::{self, FamilyQuery, MatchCounter, MatchScope};
 use jeton_core::reply::{
-    Flight, MatchCount, Page as Rows, RecordPage, RecordView, Refusal, SessionView,
+    Flight, MatchCount, Page as RowPage, RecordPage, RecordView, Refusal, SessionView,
 };
 use jeton_core::tables::ReadTables;
 use jeton_raft::Node;
@@ -104,7 +104,7 @@ fn verify_token(
 const CHECKS_PER_STEP: usize = 8;
 
 pub(super) fn check_access(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> ReadResult {
-    let horizon = horizon_for(rows, tokens)?;
+    let horizon = token_horizon_if_needed(rows, tokens)?;
     let verdicts = rows.read_rows(|tables, _| check_tokens(rows, tables, tokens, horizon))?;
     Ok(Response::CheckAccess(check_access::encode_response(rows.read_mark, verdicts)))
 }
@@ -112,7 +112,7 @@ pub(super) fn check_access(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> Rea
 /// Returns the earliest issue time that an access token of this cluster can have
 /// ([`Node::token_horizon`]). Skips that lookup and returns `None` if none of `tokens` was issued
 /// before the cluster was formed.
-fn horizon_for(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> Result<Option<UnixMs>, ReadError> {
+fn token_horizon_if_needed(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> Result<Option<UnixMs>, ReadError> {
     let node = rows.reads.node;
     let formed_at = node.formed_at();
     if !tokens.iter().any(|token| forming::predates(&token.as_claims(), formed_at)) {
@@ -146,7 +146,7 @@ fn check_tokens(
 /// read. Later tokens may be checked against a newer state than the read's consistency requires,
 /// but never against an older state.
 pub(super) async fn check_many(rows: RowReader<'_>, tokens: &[AccessClaims]) -> ReadResult {
-    let horizon = horizon_for(&rows, tokens)?;
+    let horizon = token_horizon_if_needed(&rows, tokens)?;
     let mut verdicts = Vec::with_capacity(tokens.len());
 
     while verdicts.len() < tokens.len() {
@@ -188,11 +188,11 @@ pub(super) async fn list_family_page(rows: RowReader<'_>, request: &FamilyPageQu
                 after.copied(),
                 limit as usize,
             )?;
-            Ok(Rows { rows: family_batch.families, next: family_batch.next })
+            Ok(RowPage { rows: family_batch.families, next: family_batch.next })
         },
     );
 
-    let Rows { rows: families, next } = page.await?;
+    let RowPage { rows: families, next } = page.await?;
     let next = next.map(|after| list_families::encode_page_token(rows.tenant, query, after));
     let page = Page { rows: families, next };
     Ok(Response::ListFamilies(list_families::encode_response(rows.read_mark, page)?))
@@ -254,10 +254,13 @@ pub(super) async fn session_clients(rows: RowReader<'_>, request: &ClientPageQue
 
 /// Approximate size of an encoded session without its payload, in bytes.
 fn session_bytes(view: &SessionView) -> usize {
-    let pairs = view.attributes.iter().map(|(name, value)| name.len() + value.len() + 8);
+    const SESSION_OVERHEAD_BYTES: usize = 256;
+    const ATTRIBUTE_OVERHEAD_BYTES: usize = 8;
+
+    let pairs = view.attributes.iter().map(|(name, value)| name.len() + value.len() + ATTRIBUTE_OVERHEAD_BYTES);
     let device = view.device.as_ref().map_or(0, |device| device.as_str().len());
     let names = view.session.as_str().len() + view.subject.as_str().len() + device;
-    256 + names + pairs.sum::<usize>()
+    SESSION_OVERHEAD_BYTES + names + pairs.sum::<usize>()
 }
 
 /// Timeout for the command that renews a record.
@@ -311,10 +314,10 @@ pub(super) async fn list_record_page(rows: RowReader<'_>, request: &RecordPageQu
     let page = rows.read_page(*after, *records_max, size, |tables, after, limit| {
         let read_page = if *include_suspended { read::records_to_delete } else { read::records };
         let page = read_page(tables, rows.now, rows.tenant, kind, index, after, limit)?;
-        Ok(Rows { rows: page.records, next: page.next })
+        Ok(RowPage { rows: page.records, next: page.next })
     });
 
-    let Rows { rows: records, next } = page.await?;
+    let RowPage { rows: records, next } = page.await?;
     Ok(Response::FindRecords(find_records::encode_response(
         rows.read_mark,
         RecordPage { records, next },
@@ -363,6 +366,7 @@ pub(super) fn read_revocation(rows: &RowReader<'_>, position: Position) -> ReadR
     Ok(Response::GetRevocation(get_revocation::encode_response(rows.read_mark, &revocation)))
 }
 
+/// Counts what a revocation by criteria would revoke, without revoking it.
 pub(super) async fn dry_run(rows: RowReader<'_>, request: &RevokeWhere) -> ReadResult {
     let match_count = finish_count(&rows, MatchCounter::dry_run(request.clone())).await?;
     Ok(Response::RevokeWhere(revoke_where::encode_dry_run_response(rows.read_mark, match_count)))

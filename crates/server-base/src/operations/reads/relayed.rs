@@ -34,10 +34,10 @@ pub fn decode_request(read: Bytes) -> Option<v1::Operation> {
 impl ReadExecutor {
     /// Relays a read to the leader, and falls back to serving it locally.
     pub(super) async fn relay(&self, mut pending: PendingRead, queue: &Arc<ResponseQueue>) {
-        let mut permit = None;
+        let mut page_permit = None;
         if unread_responses::is_page(pending.kind.path()) {
-            permit = queue.acquire_page(pending.deadline).await;
-            if permit.is_none() {
+            page_permit = queue.acquire_page(pending.deadline).await;
+            if page_permit.is_none() {
                 return queue
                     .complete(pending.slot, Err(failures::slow_consumer("pages of listings")));
             }
@@ -51,11 +51,11 @@ impl ReadExecutor {
             Some(Response::Failure(failure)) => {
                 queue.complete(pending.slot, Err(failure.into()));
             }
-            Some(response) => queue.complete_page(pending.slot, Ok(response), permit),
+            Some(response) => queue.complete_page(pending.slot, Ok(response), page_permit),
             None => {
                 // The leader sent no usable response, so serve the read on this node. Release the
                 // permit for buffering a page first, because the local read acquires its own.
-                drop(permit);
+                drop(page_permit);
                 self.serve_group(Consistency::Linearizable, &[pending], queue).await;
             }
         }

@@ -146,8 +146,8 @@ impl<'a> RowReader<'a> {
     }
 }
 
-/// Returns the `ReadMark` for a response, which reports the position and age of the state that was
-/// read.
+/// Returns the `ReadMark` for a response, which reports the log position and age of the state that
+/// was read.
 pub(crate) fn to_read_mark(point: &ReadPoint) -> v1::ReadMark {
     let age = point.age.map(millis);
     operation::read_mark(point.position, age.map(DurationMs))

@@ -117,6 +117,7 @@ pub(super) async fn poll(mut receiver: ReceiverRequest) -> HttpResult {
     let SignedEvents { sets, has_more } = services.threads.run(&receiver.tenant, sign).await??;
 
     let mut response = json!({ "sets": sets });
+    // Omit `moreAvailable` for caep.dev's receiver, the only one that sends `stream_id`.
     if has_more && request.stream_id.is_none() {
         response["moreAvailable"] = true.into();
     }

@@ -94,8 +94,8 @@ impl ReceiverRequest {
         // `application/json`.
         let is_from_browser = credentials.headers.contains_key(ORIGIN)
             && (parts.method == Method::POST || !body.is_empty());
-        let needs_type = credentials.headers.contains_key(CONTENT_TYPE) || is_from_browser;
-        if needs_type && !body::has_content_type(&credentials.headers, "application/json") {
+        let requires_json_type = credentials.headers.contains_key(CONTENT_TYPE) || is_from_browser;
+        if requires_json_type && !body::has_content_type(&credentials.headers, "application/json") {
             return Err(Problem::unsupported_media_type("application/json"));
         }
 
@@ -152,6 +152,7 @@ impl ReceiverRequest {
     /// Returns whether the receiver may use this stream. Back-channel logout streams are never
     /// accessible through these endpoints.
     pub(super) fn owns(&self, stream: &Stream) -> bool {
+        // The name is empty if access control is off. Every caller then counts as the owner.
         let is_owner = self.name.is_empty() || stream.owner == self.name;
         is_owner && !matches!(stream.delivery, Delivery::Logout { .. })
     }

@@ -94,11 +94,11 @@ impl ReceiverRequest {
         Ok(requested_audience.into())
     }
 
-    /// Validates the requested delivery method. `before` is the current method.
+    /// Validates the requested delivery method. A new stream has no `current_delivery`.
     fn validate_delivery(
         &self,
         desired: Option<DeliveryRequest>,
-        before: Option<&Delivery>,
+        current_delivery: Option<&Delivery>,
     ) -> Result<Delivery, Problem> {
         let Some(DeliveryRequest { method, endpoint_url, authorization_header }) = desired else {
             return Ok(Delivery::Poll);
@@ -107,7 +107,7 @@ impl ReceiverRequest {
             Some(POLL_METHOD | LEGACY_POLL_METHOD) => Ok(Delivery::Poll),
             Some(PUSH_METHOD | LEGACY_PUSH_METHOD) => {
                 let url = endpoint_url.unwrap_or_default();
-                self.validate_push(url, authorization_header, before)
+                self.validate_push(url, authorization_header, current_delivery)
             }
             other => {
                 let problem = if other.is_none() { "is missing" } else { "is unknown" };
@@ -122,9 +122,9 @@ impl ReceiverRequest {
         &self,
         url: String,
         authorization_header: Option<String>,
-        before: Option<&Delivery>,
+        current_delivery: Option<&Delivery>,
     ) -> Result<Delivery, Problem> {
-        let is_url_unchanged = before.and_then(Delivery::url) == Some(&*url);
+        let is_url_unchanged = current_delivery.and_then(Delivery::url) == Some(&*url);
         if let Some(reason) = self.transmitter.http_client.refusal_reason(&url) {
             return Err(Violation::new("delivery.endpoint_url", reason).into());
         }
@@ -137,7 +137,7 @@ impl ReceiverRequest {
 
         // Keep the stored authorization header if the URL is unchanged. Responses never
         // contain the header, so a receiver that sends its configuration back will omit it.
-        let previous_authorization = match before {
+        let previous_authorization = match current_delivery {
             Some(Delivery::Push { url: previous, authorization }) if **previous == *url => {
                 authorization.clone()
             }
@@ -306,7 +306,8 @@ pub(super) async fn update_stream(receiver: ReceiverRequest, replace_all: bool) 
         let has_new_push_url = delivery.url().is_some() && delivery.url() != stream.delivery.url();
         if has_new_push_url && !receiver.name.is_empty() {
             // Record that the stream's owner has changed the push URL. Leave the flag unset while
-            // the cluster's level is too low, because members on an older release can't store it.
+            // the cluster's feature level is too low, because members on an older release can't
+            // store it.
             let node = &receiver.transmitter.services.node;
             let level = read_state(node, |rows, _| level::in_force(rows))?;
             stream.redirected = level >= Level::OF_REDIRECTED_STREAMS;
