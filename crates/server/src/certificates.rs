@@ -20,7 +20,7 @@ pub(crate) struct TlsSettings {
     pub(crate) peer_files: Files,
 }
 
-/// The certificates of both ports, if they use TLS. Clones share them.
+/// The TLS state of the client port and the peer port, in that order. Clones share it.
 #[derive(Clone, Default)]
 pub struct Certificates(Arc<[PortTls; 2]>);
 
@@ -28,7 +28,8 @@ pub struct Certificates(Arc<[PortTls; 2]>);
 #[derive(Default)]
 struct PortTls {
     /// The setting: `client_tls` or `peer_tls`.
-    key: &'static str,
+    setting_name: &'static str,
+    /// The port's loaded certificate and CAs, or `None` if TLS is off.
     port: Option<Arc<Port>>,
     /// The error of the last reload, if it failed and left the old certificate in use.
     reload_error: Mutex<Option<String>>,
@@ -38,14 +39,14 @@ impl Certificates {
     /// Loads the certificates of both ports. An error includes the name of the affected port's TLS
     /// setting.
     pub(crate) fn open(settings: TlsSettings) -> Result<Self, (&'static str, TlsError)> {
-        let open_port = |key, callers, mode: Mode, files| {
+        let open_port = |setting_name, callers, mode: Mode, files| {
             let port = if mode == Mode::Off {
                 None
             } else {
                 let opened = Port::open(mode, settings.min_version, callers, files);
-                Some(opened.map_err(|error| (key, error))?)
+                Some(opened.map_err(|error| (setting_name, error))?)
             };
-            Ok(PortTls { key, port, reload_error: Mutex::default() })
+            Ok(PortTls { setting_name, port, reload_error: Mutex::default() })
         };
 
         Ok(Self(Arc::new([
@@ -73,7 +74,7 @@ impl Certificates {
                     *tls.reload_error.lock() = None;
                     if changed {
                         let names = port.certificate().names.to_list_text();
-                        info!(port = tls.key, names, "the new certificate is in use");
+                        info!(port = tls.setting_name, names, "the new certificate is in use");
                     }
                 }
                 Err(error) => {
@@ -81,7 +82,7 @@ impl Certificates {
                     // Log only the first of several consecutive failures.
                     if tls.reload_error.lock().replace(error.clone()).is_none() {
                         error!(
-                            port = tls.key,
+                            port = tls.setting_name,
                             error, "the new certificate can't be used, so the old one stays in use"
                         );
                     }
@@ -105,9 +106,9 @@ impl Certificates {
         }
     }
 
-    /// Returns whether the last reload has failed for the port with the setting `key`.
-    pub(crate) fn is_stale(&self, key: &str) -> bool {
-        self.0.iter().any(|tls| tls.key == key && tls.reload_error.lock().is_some())
+    /// Returns whether the last reload failed for the given port: `client_tls` or `peer_tls`.
+    pub(crate) fn is_stale(&self, setting_name: &str) -> bool {
+        self.0.iter().any(|tls| tls.setting_name == setting_name && tls.reload_error.lock().is_some())
     }
 
     /// Returns each TLS port's setting name, its certificate, and whether its last reload failed.
@@ -119,7 +120,7 @@ impl Certificates {
             for issuer in port.issuers() {
                 certificate.not_after = certificate.not_after.min(issuer.not_after);
             }
-            Some((tls.key, certificate, tls.reload_error.lock().is_some()))
+            Some((tls.setting_name, certificate, tls.reload_error.lock().is_some()))
         })
     }
 }

@@ -91,7 +91,7 @@ macro_rules! settings {
                 })
             }
 
-            /// Sets a key from text: environment or flag. `None` if there is no such key.
+            /// Sets a key from an environment variable or a flag. `None` if there is no such key.
             fn set_text(&mut self, key: &str, text: &str) -> Option<Result<(), SettingError>> {
                 Some(match key {
                     $( stringify!($name) => {
@@ -101,7 +101,8 @@ macro_rules! settings {
                 })
             }
 
-            /// Formats a setting's value as TOML. Returns `None` for an unknown key.
+            /// Formats a setting's value as TOML. Returns an empty string for an unset optional
+            /// setting, and `None` for an unknown key.
             #[must_use]
             pub fn shown(&self, key: &str) -> Option<String> {
                 Some(match key {

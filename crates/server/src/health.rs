@@ -1,5 +1,8 @@
-//! Monitors the node's health, and publishes it through `grpc.health.v1`. It combines the Raft
-//! node's [`Problem`]s with those that the server detects.
+//! Monitors the node's health, and publishes it through `grpc.health.v1`.
+//!
+//! The status has two kinds of findings. A [`Problem`] comes from the Raft node and can make it not
+//! ready. A [`Trouble`] is a message with advice that a node reports about itself, such as an
+//! expiring certificate.
 
 pub(crate) mod restart_check;
 
@@ -18,7 +21,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Request, Response};
 use tonic_health::ServingStatus;
-use tonic_health::pb::health_check_response::ServingStatus as Reported;
+use tonic_health::pb::health_check_response::ServingStatus as WireServingStatus;
 use tonic_health::pb::health_server::Health;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tonic_health::server::{HealthReporter, HealthService};
@@ -63,7 +66,7 @@ impl Health for HealthChecks {
             Ok(known) => known.into_inner().boxed(),
             Err(_) => {
                 let unknown_service_response =
-                    HealthCheckResponse { status: Reported::ServiceUnknown.into() };
+                    HealthCheckResponse { status: WireServingStatus::ServiceUnknown.into() };
                 stream::iter([Ok(unknown_service_response)]).chain(stream::pending()).boxed()
             }
         }))
@@ -78,21 +81,21 @@ pub(crate) async fn set_serving_status(reporter: &HealthReporter, serving: bool)
     }
 }
 
-/// Logs each of this node's own problems once when it begins, and once when it ends.
-fn log_problem_changes(status: &Status, logged_problems: &mut BTreeSet<&'static str>) {
-    let local_problems = status.troubles.iter().filter(|(node, _)| *node == status.node);
-    let local_problems: Vec<&Trouble> = local_problems.map(|(_, trouble)| trouble).collect();
-    for trouble in &local_problems {
-        if logged_problems.insert(trouble.kind.name()) {
+/// Logs each of this node's own troubles once when it begins, and once when it ends.
+fn log_trouble_changes(status: &Status, logged_troubles: &mut BTreeSet<&'static str>) {
+    let local_troubles = status.troubles.iter().filter(|(node, _)| *node == status.node);
+    let local_troubles: Vec<&Trouble> = local_troubles.map(|(_, trouble)| trouble).collect();
+    for trouble in &local_troubles {
+        if logged_troubles.insert(trouble.kind.name()) {
             let problem = trouble.kind.name();
             let todo = trouble.advice.as_str();
             warn!(problem, todo, "{trouble}");
         }
     }
 
-    logged_problems.retain(|problem| {
+    logged_troubles.retain(|problem| {
         let is_still_reported =
-            local_problems.iter().any(|trouble| trouble.kind.name() == *problem);
+            local_troubles.iter().any(|trouble| trouble.kind.name() == *problem);
         if !is_still_reported {
             info!(problem, "the problem is resolved");
         }
@@ -130,7 +133,7 @@ impl Outage {
 /// Polls the node's status and publishes its readiness. Never returns.
 pub(crate) async fn monitor(
     services: Arc<Services>,
-    transmitter: Arc<Transmitter>,
+    event_transmitter: Arc<Transmitter>,
     certificates: Certificates,
     restart_check: Arc<RestartCheck>,
     reporter: HealthReporter,
@@ -140,7 +143,7 @@ pub(crate) async fn monitor(
     // The kind of problem that was last published, or `None` while the node serves.
     let mut last_kind = None;
     let mut outage = Outage::default();
-    let mut logged_problems: BTreeSet<&str> = BTreeSet::new();
+    let mut logged_troubles: BTreeSet<&str> = BTreeSet::new();
     let mut ticks = tokio::time::interval(HEALTH_POLL_INTERVAL);
 
     loop {
@@ -152,10 +155,10 @@ pub(crate) async fn monitor(
         let mut troubles = checks::find_problems(&certificates, &status, SystemClock.wall());
         troubles.extend(restart_check.troubles());
         troubles.extend(services.metrics.backup_troubles.lock().clone());
-        troubles.extend(transmitter.trouble());
+        troubles.extend(event_transmitter.trouble());
         services.node.set_troubles(troubles);
         services.metrics.log_lines_lost.store(logging::lost_lines(), Ordering::Relaxed);
-        log_problem_changes(&status, &mut logged_problems);
+        log_trouble_changes(&status, &mut logged_troubles);
 
         let blocker = status.why_not_ready();
         if outage.should_warn(blocker)

@@ -1,4 +1,5 @@
-//! Finds the errors with which a start would fail on this machine, for this user.
+//! A dry run of startup: finds the errors that would keep the current user from starting a node on
+//! this machine.
 //!
 //! The checks change no file, take no lock and don't occupy the node's ports, so they can run
 //! beside the node. They don't read the log or the state, which a running node verifies itself.
@@ -36,8 +37,8 @@ pub enum KeyCommands {
     Skip,
 }
 
-/// Returns the errors that a start with this valid configuration would meet. A certificate that
-/// other members would refuse counts as an error, too.
+/// Returns the errors that starting a node would cause. `config` must have passed validation. A
+/// certificate that other members would refuse counts as an error, too.
 pub async fn find_errors(config: Config, key_commands: KeyCommands) -> Vec<StartError> {
     let mut errors = Vec::new();
     let mut keys = None;
@@ -104,7 +105,8 @@ fn check_certificates(config: &Config) -> Result<(), StartError> {
     result.map_err(|source| StartError::Tls { key: "peer_tls", source })
 }
 
-/// Checks that the IP address belongs to this machine. The node may be using the port.
+/// Checks that the IP address belongs to this machine. Binds an ephemeral port, because a running
+/// node may hold the configured one.
 fn check_address(address: SocketAddr, key: &'static str) -> Result<(), StartError> {
     let mut any_port = address;
     any_port.set_port(0);

@@ -73,8 +73,7 @@ impl BootHistory {
 
     /// Durably replaces the `LIVES` file.
     ///
-    /// # Errors
-    /// The operating system's error. The old content is still there.
+    /// The operating system's error. The file then has either its old or its new content.
     pub fn write(&self, dir: &DataDir) -> io::Result<()> {
         let mut bytes = Vec::new();
         bytes.extend_from_slice(&MAGIC);
@@ -117,6 +116,8 @@ pub fn read(dir: &DataDir) -> io::Result<Option<BootHistory>> {
     history.map(Some)
 }
 
+/// Parses the `LIVES` file: magic, format version, number of boot ids, the boot ids, the peer
+/// entries, and a CRC-32 of all that. Integers are little-endian. Returns `None` if it is invalid.
 fn decode(bytes: &[u8]) -> Option<BootHistory> {
     let (body, crc) = bytes.split_last_chunk::<4>()?;
     if crc32fast::hash(body) != u32::from_le_bytes(*crc) {

@@ -66,7 +66,8 @@ const OUTDATED: &str = "OUTDATED";
 /// File that exists while the node refuses all calls because it has discovered an older cluster,
 /// which takes precedence over its own. The file contains that cluster's id.
 pub const YIELDED: &str = "YIELDED";
-/// File with the ids of the older clusters that belong to the same deployment, one on each line.
+/// File with the ids of older clusters, one per line, for a deployment that has formed more than
+/// one cluster.
 pub const DOUBLES: &str = "DOUBLES";
 /// File with the data keys of an encrypted directory.
 pub(crate) const KEYS: &str = "KEYS";
@@ -291,6 +292,7 @@ pub struct DataDir {
     /// Whether files may be encrypted. If so, the `STAMP` file is written with
     /// [`ENCRYPTED_FORMAT`].
     is_encrypted: AtomicBool,
+    /// The lock on the `LOCK` file. `None` if it was released, or if this handle is read-only.
     lock: Mutex<Option<Lock>>,
 }
 
@@ -541,8 +543,9 @@ impl DataDir {
         result.map_err(io_error("write", &file))
     }
 
-    /// Creates or removes a marker file. A crash leaves the old or the new state.
-    fn set_marker(&self, name: &str, text: &[u8], should_exist: bool) -> Result<(), DataDirError> {
+    /// Creates or removes a marker file. Only its existence matters: `note`, its content, is for
+    /// human readers. A crash leaves the old or the new state.
+    fn set_marker(&self, name: &str, note: &[u8], should_exist: bool) -> Result<(), DataDirError> {
         let file = self.path.join(name);
         if self.disk.exists(&file).map_err(io_error("look for", &file))? == should_exist {
             return Ok(());
@@ -550,7 +553,7 @@ impl DataDir {
 
         let _guard = self.write_guard().map_err(io_error("write", &file))?;
         if should_exist {
-            let result = disk::replace(self.disk.as_ref(), &file, text);
+            let result = disk::replace(self.disk.as_ref(), &file, note);
             return result.map_err(io_error("write", &file));
         }
 

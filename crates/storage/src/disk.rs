@@ -151,7 +151,8 @@ pub trait Disk: Any + fmt::Debug + Send + Sync {
 
 /// An open file. Handles can be shared, because every read and write takes an explicit offset.
 pub trait DiskFile: fmt::Debug + Send + Sync {
-    /// Reads at `offset`. Returns fewer bytes than requested only at the end of the file.
+    /// Reads at `offset`, and returns the number of bytes read, which is 0 at the end of the file.
+    /// Reads may be short: use [`DiskFile::read_exact_at`] to fill the buffer.
     ///
     /// # Errors
     /// The operating system's error.

@@ -6,7 +6,7 @@
 //!   frames: 64 KiB each, the last one 0 to 64 KiB, each followed by a tag of 16 bytes
 //! ```
 //!
-//! Numbers are big endian. The keys are derived in two steps:
+//! Sizes are in bytes, and integers are big endian. The keys are derived in two steps:
 //! - scrypt (RFC 7914; N = 2^cost, r = 8, p = 1) derives a secret from passphrase and salt.
 //! - HKDF-SHA256 (RFC 5869) derives the key, a nonce prefix and the commitment from that secret.
 //!   Its `info` input includes all header bytes before the commitment.
@@ -47,10 +47,18 @@ const SALT_OFFSET: usize = 11;
 /// Size of the header fields that are input to the key derivation: magic, version, cost and salt.
 const KDF_HEADER_BYTES: usize = 8 + 2 + 1 + 32;
 /// Size of the whole header: the key derivation's input, the key commitment and a checksum.
-pub const HEADER_BYTES: usize = KDF_HEADER_BYTES + 32 + 4;
+pub const HEADER_BYTES: usize = KDF_HEADER_BYTES + COMMITMENT_BYTES + 4;
 /// The number of plaintext bytes in a full frame, the unit in which a file is encrypted.
 const FRAME_BYTES: usize = 64 * 1024;
 const TAG_BYTES: usize = 16;
+const KEY_BYTES: usize = 32;
+/// XChaCha20's 24-byte nonce, minus STREAM's 4-byte frame counter and 1-byte last-frame flag.
+const NONCE_PREFIX_BYTES: usize = 19;
+const COMMITMENT_BYTES: usize = 32;
+/// scrypt's parameter r.
+const SCRYPT_BLOCK_SIZE: u32 = 8;
+/// scrypt's parameter p.
+const SCRYPT_PARALLELISM: u32 = 1;
 /// Size of a full frame in the file. In this module, *sealed* means encrypted and authenticated.
 const SEALED_FRAME_BYTES: u64 = (FRAME_BYTES + TAG_BYTES) as u64;
 /// The highest scrypt cost that a reader accepts. It needs 256 MiB of memory, and about a second.
@@ -141,7 +149,7 @@ struct StreamCipher {
     frame_cipher: StreamBE32<XChaCha20Poly1305>,
     /// A check value that is derived from the passphrase together with the key. It equals the value
     /// in the file's header only if the passphrase is correct.
-    commitment: [u8; 32],
+    commitment: [u8; COMMITMENT_BYTES],
 }
 
 impl StreamCipher {
@@ -179,19 +187,19 @@ impl StreamCipher {
     fn derive(passphrase: &Passphrase, kdf_header: &[u8; KDF_HEADER_BYTES]) -> io::Result<Self> {
         let scrypt_cost = kdf_header[COST_OFFSET];
         let salt = &kdf_header[SALT_OFFSET..];
-        let params = scrypt::Params::new(scrypt_cost, 8, 1, 32).map_err(cipher_error)?;
+        let params = scrypt::Params::new(scrypt_cost, SCRYPT_BLOCK_SIZE, SCRYPT_PARALLELISM, KEY_BYTES).map_err(cipher_error)?;
         let mut secret = Zeroizing::new([0; 32]);
         scrypt::scrypt(&passphrase.0, salt, &params, &mut *secret).map_err(cipher_error)?;
 
-        // Expand the secret into the key (32 bytes), the nonce prefix (19) and the commitment (32).
-        let mut keys = Zeroizing::new([0; 32 + 19 + 32]);
+        // One HKDF expansion yields all three values.
+        let mut keys = Zeroizing::new([0; KEY_BYTES + NONCE_PREFIX_BYTES + COMMITMENT_BYTES]);
         let info: [&[u8]; 2] = [b"jeton/sealed/1", kdf_header];
         Hkdf::<Sha256>::new(None, &*secret)
             .expand_multi_info(&info, &mut *keys)
             .map_err(cipher_error)?;
-        let (key, rest) = keys.split_at(32);
-        let (nonce, commitment_bytes) = rest.split_at(19);
-        let mut commitment = [0; 32];
+        let (key, rest) = keys.split_at(KEY_BYTES);
+        let (nonce, commitment_bytes) = rest.split_at(NONCE_PREFIX_BYTES);
+        let mut commitment = [0; COMMITMENT_BYTES];
         commitment.copy_from_slice(commitment_bytes);
         Ok(Self { frame_cipher: StreamBE32::new(key.into(), nonce.into()), commitment })
     }

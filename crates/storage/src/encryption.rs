@@ -1,8 +1,8 @@
 //! Encryption at rest for all user data on a node, with a key that the operator provides.
 //!
-//! The operator's key encrypts only the file `<data>/KEYS`, in the format of `encrypted_backup`.
-//! That file holds the *data keys*, newest first. Each log segment, base file and redo file is
-//! encrypted with its own key, which is derived from a data key.
+//! This is envelope encryption. The operator's key encrypts only the file `<data>/KEYS`, in the
+//! format of `encrypted_backup`. That file holds the *data keys*, newest first. Each log segment,
+//! snapshot (base) file and incremental (redo) file has its own key, derived from a data key.
 //!
 //! [`open`] returns an [`EncryptedDisk`] for the log and the state. Plaintext files and files under
 //! an earlier data key remain readable until they are replaced: at startup the log switches to a
@@ -140,21 +140,22 @@ pub fn open(
         && plaintext_file.is_none()
         && files::data_subdirs(dir)?.is_empty();
     // The operator's key has changed if one of the earlier keys decrypted `KEYS`.
-    let needs_new_key = decrypting_key.is_none_or(|key| !Arc::ptr_eq(key, wrapping_key));
+    let needs_new_data_key = decrypting_key.is_none_or(|key| !Arc::ptr_eq(key, wrapping_key));
     let keys = stored_keys_file.map_or_else(Vec::new, |file| file.keys);
     let mut keys_file =
         KeysFile { keys, is_fully_encrypted: encrypts && (was_fully_encrypted || is_empty) };
     let random = seeded_random(seed)?;
-    if needs_new_key {
+    if needs_new_data_key {
         keys_file.keys.insert(0, DataKey::new(random.next_bytes()));
     }
-    if needs_new_key || keys_file.is_fully_encrypted != was_fully_encrypted {
+    if needs_new_data_key || keys_file.is_fully_encrypted != was_fully_encrypted {
         keys_file.write(dir, wrapping_key, operator_keys.cost, random.next_bytes())?;
     }
     if encrypts {
         dir.set_encrypted(true)?;
     }
 
+    // `KEYS` needs no later rewrite if it has the proof, and no earlier data key to drop.
     let keys_are_final = keys_file.is_fully_encrypted && keys_file.keys.len() == 1;
     let keyring = Arc::new(Keyring::new(keys_file.keys, encrypts, random));
     if refuses_plaintext(operator_keys, was_fully_encrypted || is_empty) {

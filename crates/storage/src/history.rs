@@ -234,14 +234,14 @@ impl History {
         (day, attempt)
     }
 
-    /// Removes the databases of expired days. If disk space is short, also removes the oldest
+    /// Removes failed and expired databases. If disk space is short, also removes the oldest
     /// remaining databases until enough is free. Returns the ids of the remaining databases.
     fn prune(&self, day: u64) -> io::Result<Vec<DayId>> {
-        let is_old = |day_id: &DayId| {
+        let is_failed_or_expired = |day_id: &DayId| {
             self.failed_databases.contains(day_id)
                 || day_number(*day_id) + self.retention_days <= day
         };
-        let (old, mut retained): (Vec<_>, Vec<_>) = self.list_days()?.into_iter().partition(is_old);
+        let (old, mut retained): (Vec<_>, Vec<_>) = self.list_days()?.into_iter().partition(is_failed_or_expired);
         for day_id in old {
             RealDisk.remove_dir_all(&self.path(day_id))?;
         }
@@ -286,7 +286,7 @@ impl History {
         let day_ids = self.list_days().unwrap_or_default();
         let mut complete_since = None;
         let mut wants_more = true;
-        let mut expected_day = day_ids.last().map(|day_id| encode_day_id(*day_id));
+        let mut next_day_in_chain = day_ids.last().map(|day_id| encode_day_id(*day_id));
 
         for day_id in day_ids.into_iter().rev() {
             // Once `read` has returned `false`, fetch no more entries. Older databases must still
@@ -296,19 +296,19 @@ impl History {
                 Ok((scan_prefixes(db, &day_prefixes)?, db.get(DAY_START_KEY)?))
             });
             self.close_old();
-            let Ok((entries, day_start)) = day else { continue };
+            let Ok((entries, day_metadata)) = day else { continue };
             if wants_more {
                 wants_more = read(entries);
             }
 
             // Each day's database stores the id of the previous day's database, unless events were
             // lost between them. The history is complete as far back as this chain is unbroken.
-            let day_start = day_start.as_deref().and_then(|value| value.split_first_chunk::<8>());
-            if let Some((started_at, previous)) = day_start
-                && expected_day == Some(encode_day_id(day_id))
+            let day_metadata = day_metadata.as_deref().and_then(|value| value.split_first_chunk::<8>());
+            if let Some((started_at, previous)) = day_metadata
+                && next_day_in_chain == Some(encode_day_id(day_id))
             {
                 complete_since = Some(UnixMs(u64::from_be_bytes(*started_at)));
-                expected_day = Some(previous.to_vec());
+                next_day_in_chain = Some(previous.to_vec());
             }
         }
         complete_since

@@ -324,8 +324,8 @@ impl RaftLog {
         self.inner.shared.index.lock().bytes_since(index)
     }
 
-    /// Returns the lowest log index that can be kept if the log may occupy at most `bytes`. The
-    /// result keeps as many of the newest segments as fit completely.
+    /// Returns the first log index to keep if the log must shrink to `bytes`. Counts whole
+    /// segments, starting with the newest.
     #[must_use]
     pub fn first_within(&self, bytes: u64) -> u64 {
         self.inner.shared.index.lock().first_within(bytes)

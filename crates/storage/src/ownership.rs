@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | the log gets a record with its owner, synced | a log with nothing else in it | begins again |
 //! | `state/OWNER` is written | that log, and the `OWNER` file | begins again |
-//! | the stamp is written again, with the number | three marked, empty parts | continues |
+//! | the stamp is written again, with the number | the number in all three places | continues |
 //! | the first vote or entry | a node in normal use | continues |
 //!
 //! To begin again, the node generates a new incarnation and writes it to all three places.
@@ -23,12 +23,13 @@
 //! | stamp | log | state | result |
 //! |---|---|---|---|
 //! | no incarnation | never used | empty | may begin |
-//! | no incarnation | used | or not empty | refused: the stamp is older than the log or state |
+//! | no incarnation | used | | refused: the stamp is older than the log |
+//! | no incarnation | | not empty | refused: the stamp is older than the state |
 //! | *i* | no owner, or no files | | refused: the log was lost |
-//! | *i* | of *i* | of *i* | continues |
-//! | *i* | of *i* | empty | continues if the log reaches back far enough, which the caller checks |
-//! | *i* | of another | | refused: exchanged |
-//! | *i* | of *i* | of another, or unmarked and not empty | refused: exchanged |
+//! | *i* | has *i* | has *i* | continues |
+//! | *i* | has *i* | empty | continues if the log reaches back far enough (the caller checks) |
+//! | *i* | has another owner | | refused: the log was swapped |
+//! | *i* | has *i* | has another owner, or data but no owner | refused: the state was swapped |
 //!
 //! This check can't detect a log that is an older copy of the same log: never restore a log alone.
 

@@ -208,6 +208,7 @@ impl StateOptions {
     fn fit_to_memory(self) -> Self {
         let limit = (self.memory_bytes / 4).max(OVERLAY_BYTES_MIN);
         let overlay_bytes_max = self.overlay_bytes_max.min(limit);
+        // Stay below half of the limit, because new writes accumulate during a checkpoint.
         let checkpoint_bytes = self.checkpoint_bytes.min(overlay_bytes_max * 2 / 5);
         Self { checkpoint_bytes, overlay_bytes_max, ..self }
     }
@@ -294,8 +295,8 @@ impl State {
         let location = Location { disk, dir: dir.to_owned() };
         let open_legacy_rows: import::OpenLegacyRows<'_> =
             &|dir| Ok(Box::new(SledRows::open(dir)?));
-        let uses_index = options.indexed_bytes_min.is_some();
-        let recovered_state = recovery::recover(&location, open_legacy_rows, uses_index)?;
+        let uses_base_index_file = options.indexed_bytes_min.is_some();
+        let recovered_state = recovery::recover(&location, open_legacy_rows, uses_base_index_file)?;
         let recovery::RecoveredState { loaded_base, changes, base_is_only_copy, mut report } =
             recovered_state;
 

@@ -34,6 +34,9 @@ use crate::probation::Probation;
 const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 /// First bytes of an HTTP/2 connection.
 const HTTP2_PREFIX: &[u8] = b"PRI";
+const HTTP2_SETTINGS: u8 = 4;
+const HTTP2_GOAWAY: u8 = 7;
+const HTTP2_INADEQUATE_SECURITY: u8 = 12;
 /// The first byte of a request in the Redis protocol.
 const REDIS_PREFIX: &[u8] = b"*";
 /// Timeout for sending the error response to a refused caller.
@@ -78,7 +81,7 @@ pub struct IncomingConnection {
 }
 
 enum ConnectionState {
-    Undecided { stream: TcpStream, server: Arc<ServerConfig>, required: bool },
+    AwaitingFirstByte { stream: TcpStream, server: Arc<ServerConfig>, is_tls_required: bool },
     Handshaking(Box<FallibleAccept<TcpStream>>),
     Open(Box<dyn network::Stream>),
     Closed,
@@ -110,18 +113,17 @@ impl IncomingConnection {
         }
     }
 
-    /// Wraps a TCP connection whose first byte will show whether it uses TLS. If `required` is set,
-    /// a caller without TLS is refused.
+    /// Wraps a TCP connection whose first byte will show whether it uses TLS.
     pub(crate) fn with_tls_detection(
         stream: TcpStream,
         server: Arc<ServerConfig>,
-        required: bool,
+        is_tls_required: bool,
         callers: Callers,
         revoked_certificates: Arc<ArcSwap<RevokedCertificates>>,
         caller_certificates: Arc<CallerCertificates>,
     ) -> Self {
         Self {
-            state: ConnectionState::Undecided { stream, server, required },
+            state: ConnectionState::AwaitingFirstByte { stream, server, is_tls_required },
             probation: None,
             probation_outcome: None,
             handshake: Arc::default(),
@@ -209,7 +211,7 @@ impl IncomingConnection {
 
                     self.complete_handshake(stream)?;
                 }
-                ConnectionState::Undecided { stream, .. } => {
+                ConnectionState::AwaitingFirstByte { stream, .. } => {
                     let mut prefix = [0; HTTP2_PREFIX.len()];
                     let mut prefix = ReadBuf::new(&mut prefix);
                     ready!(stream.poll_peek(cx, &mut prefix))?;
@@ -263,7 +265,7 @@ impl IncomingConnection {
 
     fn detect_tls(&mut self, prefix: &[u8]) -> io::Result<()> {
         let state = std::mem::replace(&mut self.state, ConnectionState::Closed);
-        let ConnectionState::Undecided { stream, server, required } = state else { return Ok(()) };
+        let ConnectionState::AwaitingFirstByte { stream, server, is_tls_required } = state else { return Ok(()) };
 
         match prefix.first() {
             Some(&TLS_HANDSHAKE_BYTE) => {
@@ -273,7 +275,7 @@ impl IncomingConnection {
                     probation.begin_tls();
                 }
             }
-            Some(_) if required => {
+            Some(_) if is_tls_required => {
                 self.refuse(stream, encode_refusal(prefix));
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "a caller without TLS"));
             }
@@ -321,13 +323,16 @@ fn encode_refusal(prefix: &[u8]) -> Vec<u8> {
     }
 
     if prefix.starts_with(HTTP2_PREFIX) {
-        // A SETTINGS frame, then GOAWAY with the error INADEQUATE_SECURITY (RFC 9113 §6.5, §6.8). A
-        // frame header consists of the length (3 bytes), the type (4 for SETTINGS, 7 for GOAWAY),
-        // the flags (1 byte) and the stream id (4 bytes). GOAWAY continues with the last stream id
-        // (0) and the error code (12), of 4 bytes each.
+        // An empty SETTINGS frame, then GOAWAY (RFC 9113 §6.5, §6.8). A frame header consists of
+        // the length (3 bytes), the type, the flags and the stream id (4 bytes).
         let length = u8::try_from(8 + message.len()).expect("the message is short");
-        let mut frames = vec![0, 0, 0, 4, 0, 0, 0, 0, 0];
-        frames.extend([0, 0, length, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 12]);
+        let mut frames = vec![0, 0, 0, HTTP2_SETTINGS, 0, 0, 0, 0, 0];
+        let goaway_header = [0, 0, length, HTTP2_GOAWAY, 0, 0, 0, 0, 0];
+        let last_stream_id = [0_u8; 4];
+        let error_code = [0, 0, 0, HTTP2_INADEQUATE_SECURITY];
+        frames.extend(goaway_header);
+        frames.extend(last_stream_id);
+        frames.extend(error_code);
         frames.extend(message);
         return frames;
     }
@@ -436,7 +441,7 @@ impl AsyncWrite for IncomingConnection {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.state {
-            ConnectionState::Undecided { stream, .. } => Pin::new(stream).poll_shutdown(cx),
+            ConnectionState::AwaitingFirstByte { stream, .. } => Pin::new(stream).poll_shutdown(cx),
             ConnectionState::Open(stream) => Pin::new(stream).poll_shutdown(cx),
             ConnectionState::Handshaking(_) | ConnectionState::Closed => Poll::Ready(Ok(())),
         }

@@ -10,14 +10,14 @@ use crate::material::validity::Validity;
 
 /// The maximum number of callers that are remembered.
 const CALLERS_MAX: usize = 1024;
-/// A caller is forgotten if it has had no connection for this long. It may have renewed its
-/// certificate, and use another node.
+/// A caller is forgotten after this long without a connection, because it may have renewed its
+/// certificate and moved to another node.
 const RETENTION_S: u64 = 3600;
 /// Certificates with a shorter lifetime are ignored. They are renewed automatically, and an open
 /// connection doesn't show the renewal.
 const LIFETIME_S_MIN: u64 = 7 * 24 * 3600;
 
-/// The latest certificate of each caller, by its first name. Times are Unix seconds.
+/// The latest certificate of each caller, by its first URI or DNS name. Times are Unix seconds.
 #[derive(Default)]
 pub(crate) struct CallerCertificates(Mutex<BTreeMap<String, CallerEntry>>);
 
@@ -27,7 +27,9 @@ struct CallerEntry {
 }
 
 impl CallerCertificates {
-    /// Records a caller's certificate. The caller counts as connected while the result is kept.
+    /// Records a caller's certificate, and returns a guard: the caller counts as connected until it
+    /// is dropped. Returns `None` if the certificate is nameless or short-lived, or the map is
+    /// full.
     pub(crate) fn record(&self, certificate: &Certificate, now_s: u64) -> Option<Arc<Validity>> {
         let Certificate { not_before, not_after, .. } = *certificate;
         let holder = certificate.names.all().next()?;

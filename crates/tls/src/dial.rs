@@ -51,6 +51,7 @@ pub struct ClientTls {
 
 #[derive(Debug)]
 struct CachedConfig {
+    /// A hash of the PEM files from which this configuration was built.
     digest: [u8; 32],
     client: Arc<ClientConfig>,
     revoked_certificates: RevokedCertificates,
@@ -95,6 +96,7 @@ impl ClientTls {
         connect: impl Future<Output = io::Result<S>>,
     ) -> io::Result<OutgoingConnection> {
         // Read the files on a detached thread, because a read from a lost mount can hang forever.
+        // The path only labels the task, so that reads of the same file share a thread limit.
         let ca_path = self.files.authorities.to_string_lossy();
         let this = Arc::clone(self);
         let cached_config =

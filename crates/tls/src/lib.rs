@@ -6,9 +6,9 @@
 //!  names.rs      the names in a certificate
 //!  port.rs       the current TLS settings of a port     accepted.rs  its connections
 //!  dial.rs       outgoing connections                   verify.rs    checks without host names
-//!  revoked.rs    revoked certificates           network.rs  replaces TCP in simulations
+//!  revoked.rs    revoked certificates                   network.rs   replaces TCP in simulations
 //!  probation.rs  connections whose callers have not identified themselves
-//!  waiting.rs    waits for name servers, files and commands that may never respond
+//!  waiting.rs    blocking calls that may hang: DNS lookups, file reads and commands
 //! ```
 //!
 //! This crate authenticates callers, but never authorizes them. Private keys are never printed.

@@ -24,6 +24,10 @@ use crate::material::revoked::RevokedCertificates;
 use crate::material::validity::{Validity, find_issuers};
 use crate::names::Names;
 
+const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
+const UTF16_LE_BOM: &[u8] = b"\xff\xfe";
+const UTF16_BE_BOM: &[u8] = b"\xfe\xff";
+
 /// The paths of the PEM files with a certificate, its private key, and the trusted CAs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Files {
@@ -177,15 +181,16 @@ pub(crate) fn parse_peer_chain(chain: &[CertificateDer<'_>]) -> Option<Certifica
 pub(crate) fn read_pem_file(path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError> {
     let read_error = |source| TlsError::Read { path: path.to_owned(), source };
     let mut bytes = Zeroizing::new(Vec::new());
+    // The guard logs a warning if the read hangs.
     let _wait = crate::waiting::Wait::for_file(path);
     let open_result = std::fs::OpenOptions::new().read(true).open(path);
     open_result.and_then(|mut file| file.read_to_end(&mut bytes)).map_err(read_error)?;
 
-    if let Some(rest) = bytes.strip_prefix(b"\xef\xbb\xbf") {
+    if let Some(rest) = bytes.strip_prefix(UTF8_BOM) {
         return Ok(Zeroizing::new(rest.to_vec()));
     }
 
-    let is_utf16 = bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff");
+    let is_utf16 = bytes.starts_with(UTF16_LE_BOM) || bytes.starts_with(UTF16_BE_BOM);
     let problem = if is_utf16 {
         "is UTF-16 text: save it as UTF-8"
     } else if bytes.first() == Some(&0x30) {

@@ -44,6 +44,7 @@ struct CurrentConfig {
     client: Option<Arc<ClientConfig>>,
     certificate: Certificate,
     issuers: Vec<Validity>,
+    /// A hash of the PEM files, by which a reload detects changes.
     digest: [u8; 32],
 }
 
@@ -155,7 +156,8 @@ impl Port {
         self.current_config.load().issuers.clone()
     }
 
-    /// Returns the certificate of a recent client that expires next after `now_s`, a Unix time.
+    /// Returns the validity of the certificate that expires soonest among recently connected
+    /// clients. Ignores those that have expired by `now_s`, in Unix seconds.
     #[must_use]
     pub fn next_caller_to_expire(&self, now_s: u64) -> Option<Validity> {
         self.caller_certificates.next_to_expire(now_s)
@@ -201,7 +203,7 @@ impl Port {
 impl CurrentConfig {
     fn new(
         material: TlsMaterial,
-        oldest: Oldest,
+        min_version: Oldest,
         callers: Callers,
         files: &Files,
     ) -> Result<Self, TlsError> {
@@ -215,7 +217,7 @@ impl CurrentConfig {
 
         // Configure incoming connections. Only members must present a certificate.
         let server = ServerConfig::builder_with_provider(provider())
-            .with_protocol_versions(oldest.versions())?;
+            .with_protocol_versions(min_version.versions())?;
         let server = match (&material.authorities, callers) {
             (None, Callers::Clients) => server.with_no_client_auth(),
             (None, Callers::Members) => {
@@ -248,7 +250,7 @@ impl CurrentConfig {
 
         let client = match (callers, material.authorities) {
             (Callers::Members, Some(authorities)) => {
-                Some(Arc::new(member_client_config(authorities, resolver, oldest)?))
+                Some(Arc::new(member_client_config(authorities, resolver, min_version)?))
             }
             _ => None,
         };
@@ -277,11 +279,11 @@ impl CurrentConfig {
 fn member_client_config(
     authorities: Arc<RootCertStore>,
     resolver: Arc<SingleCertAndKey>,
-    oldest: Oldest,
+    min_version: Oldest,
 ) -> Result<ClientConfig, TlsError> {
     let verifier = AuthorityVerifier { authorities, provider: provider() };
     let client = ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(oldest.versions())?
+        .with_protocol_versions(min_version.versions())?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
     let mut client = client.with_client_cert_resolver(resolver);

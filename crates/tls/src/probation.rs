@@ -70,7 +70,7 @@ struct ConnectionCounts {
     identified_count: usize,
     /// The connections whose callers have not identified themselves yet, by connection number, and
     /// so oldest first.
-    unidentified_connections: BTreeMap<u64, PendingConnection>,
+    unidentified_connections: BTreeMap<u64, UnidentifiedConnection>,
     /// The number of unidentified connections from each IP address.
     counts_by_address: BTreeMap<Option<IpAddr>, usize>,
     /// The total memory used by connections whose callers have not identified themselves. The first
@@ -78,14 +78,14 @@ struct ConnectionCounts {
     bytes: usize,
 }
 
-struct PendingConnection {
+struct UnidentifiedConnection {
     probation: Arc<Probation>,
     address: Option<IpAddr>,
     bytes: usize,
 }
 
-/// The stages of a connection whose caller must identify itself. A connection never returns to an
-/// earlier stage.
+/// The stages of a connection whose caller must identify itself. A connection may skip stages, but
+/// never returns to an earlier one. Comparisons rely on the order of declaration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     /// The caller has not identified itself yet.
@@ -120,7 +120,7 @@ pub struct Probation {
     socket_permit: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
-impl PendingConnection {
+impl UnidentifiedConnection {
     fn counted_bytes(&self) -> usize {
         self.bytes.saturating_sub(EXEMPT_BYTES)
     }
@@ -131,13 +131,13 @@ impl ConnectionCounts {
         self.identified_count + self.unidentified_connections.len()
     }
 
-    fn insert(&mut self, connection: PendingConnection) {
+    fn insert(&mut self, connection: UnidentifiedConnection) {
         *self.counts_by_address.entry(connection.address).or_default() += 1;
         self.bytes += connection.counted_bytes();
         self.unidentified_connections.insert(connection.probation.connection_number, connection);
     }
 
-    fn remove(&mut self, number: u64) -> Option<PendingConnection> {
+    fn remove(&mut self, number: u64) -> Option<UnidentifiedConnection> {
         let connection = self.unidentified_connections.remove(&number)?;
         self.bytes -= connection.counted_bytes();
         // Decrement the address's count, or remove the count if this was its last connection.
@@ -159,7 +159,7 @@ impl ConnectionCounts {
             .counts_by_address
             .iter()
             .find(|(_, count)| **count > self.unidentified_connections.len() / 2);
-        let is_candidate = |connection: &PendingConnection| {
+        let is_candidate = |connection: &UnidentifiedConnection| {
             dominant_address.is_none_or(|(address, _)| *address == connection.address)
         };
 
@@ -241,7 +241,7 @@ impl OpenConnections {
             socket_permit: Mutex::new(socket),
         });
 
-        counts.insert(PendingConnection { probation: Arc::clone(&probation), address, bytes: 0 });
+        counts.insert(UnidentifiedConnection { probation: Arc::clone(&probation), address, bytes: 0 });
         if counts.open_count() > self.capacity {
             counts.evict_before(u64::MAX);
         }
@@ -376,7 +376,7 @@ impl Probation {
     /// Applies `change` to the port's record of this connection. Then, while unidentified
     /// connections exceed their shared memory limit, evicts the oldest one that uses more than
     /// [`EXEMPT_BYTES`].
-    fn update_connection(&self, change: impl FnOnce(&mut PendingConnection)) {
+    fn update_connection(&self, change: impl FnOnce(&mut UnidentifiedConnection)) {
         let mut counts = self.open_connections.counts.lock();
         let Some(mut connection) = counts.remove(self.connection_number) else { return };
         change(&mut connection);
@@ -388,7 +388,7 @@ impl Probation {
                 .iter()
                 .find(|(_, connection)| connection.counted_bytes() > 0);
             let Some((&oldest_number, _)) = oldest_connection else { return };
-            let Some(PendingConnection { probation, .. }) = counts.remove(oldest_number) else {
+            let Some(UnidentifiedConnection { probation, .. }) = counts.remove(oldest_number) else {
                 return;
             };
             probation.is_too_large.store(true, Ordering::Relaxed);

@@ -37,6 +37,7 @@ pub struct Wait(u64);
 struct WaitRegistry {
     last_id: u64,
     active_waits: BTreeMap<u64, ActiveWait>,
+    /// Whether the thread that logs the warnings is running.
     has_thread: bool,
 }
 
@@ -163,14 +164,14 @@ async fn start(kind: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
 
 fn thread_permits(kind: &str) -> Arc<Semaphore> {
     let mut by_kind = THREAD_PERMITS.lock();
-    if let Some(threads) = by_kind.get(kind).and_then(Weak::upgrade) {
-        return threads;
+    if let Some(permits) = by_kind.get(kind).and_then(Weak::upgrade) {
+        return permits;
     }
 
-    by_kind.retain(|_, threads| threads.strong_count() > 0);
-    let threads = Arc::new(Semaphore::new(THREADS_PER_KIND_MAX));
-    by_kind.insert(kind.to_owned(), Arc::downgrade(&threads));
-    threads
+    by_kind.retain(|_, permits| permits.strong_count() > 0);
+    let permits = Arc::new(Semaphore::new(THREADS_PER_KIND_MAX));
+    by_kind.insert(kind.to_owned(), Arc::downgrade(&permits));
+    permits
 }
 
 #[cfg(test)]

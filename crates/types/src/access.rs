@@ -12,9 +12,12 @@
 //! 5. Is a root of its family or session revoked? Only nodes can check this.
 //! 6. Does a cutoff revoke it, according to `iat`? This is checked only if 4 and 5 can't decide.
 //!
-//! A cutoff revokes only the tokens that are older than it. There are three ways to decide that:
+//! A *family* is the chain of refresh tokens of one login. Its *roots* are what it belongs to, such
+//! as its subject or grant. A *cutoff* revokes all tokens of a subject, client, device or session
+//! that are older than the cutoff. There are three ways to decide whether a token is older:
 //!
-//! - The position claim gives an exact result, because cutoffs have positions, too.
+//! - The position claim (`jpos`), the log position of the write that led to the token, gives an
+//!   exact result, because cutoffs have log positions, too.
 //! - The token's family gives an exact result on a node, because the family's row contains its
 //!   origin.
 //! - `iat` is approximate, because clocks differ. A token with only `iat` counts as older than a
@@ -166,7 +169,7 @@ pub trait RevocationFacts {
 
     /// Returns which kinds of cutoffs exist, as a bit set. A cutoff's mask encodes which of
     /// subject, client, device and session it names. Bit *m* of the result is set if a cutoff with
-    /// mask *m* exists.
+    /// mask *m* exists. For example, subject and client give mask `0b0011`, which sets bit 3.
     fn cutoff_masks(&self) -> u16;
 
     /// Returns the newest cutoff for exactly these `names`, which are the subject, client, device
@@ -257,7 +260,7 @@ fn first_cutoff<F: RevocationFacts>(
     claims: &Claims<'_>,
     applies: impl Fn(&Mark) -> bool,
 ) -> Result<Option<Mark>, F::Error> {
-    let masks = facts.cutoff_masks();
+    let masks_in_use = facts.cutoff_masks();
     let mut earliest_revocation: Option<Mark> = None;
     if let Some(subject) = claims.subject {
         earliest_revocation = facts.reauthentication(subject)?.filter(&applies);
@@ -266,7 +269,7 @@ fn first_cutoff<F: RevocationFacts>(
     // Each mask stands for the fields that a cutoff matches on: some combination of subject,
     // client, device and session. For each mask in use, look up the cutoff that has the token's
     // values in those fields.
-    for mask in (0..MASK_COUNT).filter(|mask| masks & (1 << mask) != 0) {
+    for mask in (0..MASK_COUNT).filter(|mask| masks_in_use & (1 << mask) != 0) {
         let Some(names) = masked(claims.names(), mask) else { continue };
         let Some(revocation) = facts.cutoff(mask, names, claims)? else { continue };
         if applies(&revocation)

@@ -2,16 +2,16 @@
 //! and never from elapsed time, so all replicas get the same result.
 //!
 //! The state machine accesses rows through the wrapper `Metered`, which charges every row that is
-//! read or written to a budget. The budget is *spent* once the charged work exceeds its limit.
+//! read or written to a budget. The budget is exhausted once the charged work exceeds its limit.
 //!
 //! An exhausted budget does not interrupt anything by itself. Each loop over rows must check
 //! `ReadTables::is_spent` and react: a sweep leaves the remaining rows to its next step, a listing
 //! returns a shorter page, a creation is refused, and a revocation takes a cheaper path.
 //! [`Operation::budget`] lists the limit of each operation.
 //!
-//! From [`Level::OF_BUDGETS`] on, these costs affect the result of applying a command, so they must
-//! be identical on all replicas. Therefore a cost may change only with a new level. Also, the reads
-//! that are charged must never depend on a cache or on the build profile: see `unmetered`.
+//! From feature level [`Level::OF_BUDGETS`] on, these costs affect the result of a command, so they
+//! must be identical on all replicas. A cost may therefore change only with a new feature level.
+//! Reads that depend on a cache or on the build profile must not be charged: see `unmetered`.
 //!
 //! [`Operation::budget`]: crate::command::Operation::budget
 //! [`Level::OF_BUDGETS`]: crate::level::Level::OF_BUDGETS
@@ -33,7 +33,7 @@ impl Work {
     /// The work budget for one step of a job that runs in several steps, such as a sweep, a listing
     /// or a pipeline of commands. Work beyond the budget is left to the next step.
     pub const STEP: Self = Self(limits::STEP_WORK_MAX as u64);
-    /// The budget of one log entry. Once it is spent, the entry's remaining commands are deferred
+    /// The budget of one log entry. Once it runs out, the entry's remaining commands are deferred
     /// to a later entry.
     pub const ENTRY: Self = Self(limits::ENTRY_WORK_MAX as u64);
     /// The most work that a command or read can need without being rate-limited. Anything above
@@ -158,7 +158,7 @@ impl Budget {
         self.max - self.spent()
     }
 
-    /// Returns whether the spent work exceeds the budget.
+    /// Returns whether the budget is exhausted: the work charged so far exceeds the limit.
     #[inline]
     #[must_use]
     pub fn is_spent(&self) -> bool {

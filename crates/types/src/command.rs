@@ -257,11 +257,10 @@ pub enum Operation {
     /// Runs a transaction: evaluates its comparisons to select a list of operations, and then
     /// applies either all of those operations or none.
     Transact(Box<Transact>),
-    /// Writes an earlier predicate's revocation into the rows that it matches. Callers see no
-    /// change, because the predicate already applies to those rows.
+    /// Copies an earlier bulk revocation (a predicate) into the rows that it matches. Callers see
+    /// no change, because the predicate already applies to those rows.
     SweepRevocation(SweepRevocation),
-    /// Raises the cluster's level, which enables newer features. Every member must support the new
-    /// level.
+    /// Raises the cluster's feature level. Every member must support the new level.
     RaiseLevel(Level),
     /// Undoes the most recent forward jump of the cluster's clock.
     SetClockBack(SetClockBack),
@@ -558,8 +557,8 @@ pub struct CreateFamily {
     pub idle: Option<DurationMs>,
     /// Grace window; the tenant's default if `None`.
     pub grace: Option<Grace>,
-    /// The cluster's position at the time when the caller checked the user's credentials. The
-    /// family is not created if a matching cutoff has a later position.
+    /// The log position at which the caller checked the user's credentials. The family is not
+    /// created if a matching bulk revocation (cutoff) has a later position.
     pub authenticated_at: Option<Position>,
     /// A limit on the subject's active families, which this creation enforces. `None` means no
     /// limit.
@@ -678,7 +677,8 @@ pub struct Rotate {
 pub struct Touch {
     /// The token whose receipt the OAuth client confirms. It must be the family's newest token.
     pub token: Presented,
-    /// Reports the opposite: `token` is spent, and its successor never reached the OAuth client.
+    /// If set, the command reports a failed delivery instead of confirming one: `token` has been
+    /// rotated, but its successor never reached the OAuth client.
     pub undelivered: bool,
 }
 
@@ -706,7 +706,7 @@ pub struct RevokeFamily {
     pub family: FamilyId,
     /// A free-text reason, which is reported to callers that the revocation affects.
     pub reason: Option<Arc<str>>,
-    /// Reports a theft that the caller has detected: where a spent token was presented again from.
+    /// Set if the caller has detected token reuse itself: the origin of the replaying request.
     pub reused_from: Option<Box<Origin>>,
 }
 

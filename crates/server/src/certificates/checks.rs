@@ -1,5 +1,5 @@
-//! Finds problems with the certificates on which this node's connections depend: an expiry anywhere
-//! in a chain, files that can't be reloaded, and a missing address.
+//! Health checks for TLS certificates. They report an expiry anywhere in a chain, files that can't
+//! be reloaded, and a certificate that doesn't cover the node's advertised address.
 
 use std::time::Duration;
 
@@ -24,16 +24,16 @@ pub(crate) fn find_problems(
     now: UnixMs,
 ) -> Vec<Trouble> {
     let local_member = status.members.iter().find(|member| member.id == status.node);
-    let address = local_member.map_or("", |local| local.member.client_addr.as_str());
+    let advertised_address = local_member.map_or("", |local| local.member.client_addr.as_str());
 
     let mut problems = Vec::new();
     for tls in certificates.0.iter() {
         let Some(port) = &tls.port else { continue };
-        let key = tls.key;
-        problems.extend(check_own_expiry(key, &port.certificate(), now));
+        let setting = tls.setting_name;
+        problems.extend(check_own_expiry(setting, &port.certificate(), now));
 
         for issuer in port.issuers() {
-            let name = format!("the certificate of its CA for {key}, {},", issuer.holder);
+            let name = format!("the certificate of its CA for {setting}, {},", issuer.holder);
             let advice = "renew or replace the certificate authority, on all nodes and callers";
             problems.extend(check_expiry(&name, &issuer, advice, now));
         }
@@ -44,13 +44,13 @@ pub(crate) fn find_problems(
         }
 
         if let Some(error) = &*tls.reload_error.lock() {
-            let message = format!("its certificate files for {key} can't be used: {error}");
+            let message = format!("its certificate files for {setting} can't be used: {error}");
             let advice = "correct the files before you restart the node: it reads them within 30 s";
             problems.push(Trouble::new(TroubleKind::RestartFails, message, advice));
         }
     }
     if let Some(port) = certificates.client() {
-        problems.extend(check_host_name(&port.certificate(), address));
+        problems.extend(check_host_name(&port.certificate(), advertised_address));
     }
     problems
 }
@@ -62,6 +62,7 @@ fn check_own_expiry(port: &str, certificate: &Certificate, now: UnixMs) -> Optio
 }
 
 /// Reports a certificate that has expired or expires soon. The message begins with `name`.
+/// The times in `validity` are Unix seconds.
 fn check_expiry(name: &str, validity: &Validity, advice: &str, now: UnixMs) -> Option<Trouble> {
     let Validity { not_before, not_after, .. } = *validity;
     let time_until_expiry = Duration::from_secs(not_after.saturating_sub(now.0 / 1_000));
@@ -79,9 +80,9 @@ fn check_expiry(name: &str, validity: &Validity, advice: &str, now: UnixMs) -> O
     Some(Trouble::new(TroubleKind::CertificateEnds, message, advice))
 }
 
-/// Reports a certificate that doesn't cover the `address` that this node advertises to clients.
-fn check_host_name(certificate: &Certificate, address: &str) -> Option<Trouble> {
-    let (host, _port) = address.rsplit_once(':')?;
+/// Reports a certificate that doesn't cover the address that this node advertises to clients.
+fn check_host_name(certificate: &Certificate, advertised_address: &str) -> Option<Trouble> {
+    let (host, _port) = advertised_address.rsplit_once(':')?;
     let host = host.trim_matches(['[', ']']);
     if certificate.names.covers(host) {
         return None;

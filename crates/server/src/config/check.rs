@@ -24,7 +24,7 @@ use crate::port::web_pages;
 pub struct InvalidSetting {
     /// The name of the setting.
     pub key: &'static str,
-    /// A description of the error and how to fix it.
+    /// The error and its fix, phrased to follow the setting's name: "is empty: name a directory".
     pub problem: String,
 }
 
@@ -59,7 +59,7 @@ impl Config {
     /// [`ConfigError::Invalid`] lists all faults.
     pub fn check(&self) -> Result<(), ConfigError> {
         let mut errors = ValidationErrors::default();
-        self.check_durations(&mut errors);
+        self.check_scheduling(&mut errors);
         self.check_sizes(&mut errors);
         self.check_addresses(&mut errors);
         self.check_security_settings(&mut errors);
@@ -167,7 +167,8 @@ impl Config {
         }
     }
 
-    fn check_durations(&self, errors: &mut ValidationErrors) {
+    /// Checks the settings that control elections, periodic work and timeouts.
+    fn check_scheduling(&self, errors: &mut ValidationErrors) {
         self.check_timers(errors);
         errors.check_range("leader_priority", self.leader_priority.into(), 0, 100);
         errors.check_range("clock_skew_max_ms", self.clock_skew_max_ms, 100, 60_000);
@@ -178,6 +179,7 @@ impl Config {
     }
 
     fn check_sizes(&self, errors: &mut ValidationErrors) {
+        // 0 means that the budget is derived from the available memory.
         if self.state_memory_bytes != 0 {
             errors.check_range("state_memory_bytes", self.state_memory_bytes, 32 * MIB, u64::MAX);
         }
@@ -245,12 +247,12 @@ impl Config {
             errors.add("other_clusters", problem);
         }
 
-        let mut seen = BTreeSet::new();
+        let mut join_addresses = BTreeSet::new();
         for address in &self.join {
             if let Some(problem) = join_entry_error(address) {
                 errors.add("join", format!("names \"{address}\", which {problem}"));
             }
-            if !seen.insert(address) {
+            if !join_addresses.insert(address) {
                 errors.add("join", format!("names \"{address}\" twice: remove one"));
             }
         }
@@ -261,17 +263,17 @@ impl Config {
             return;
         }
 
-        if self.bootstrap_expect > 1 && seen.len() != self.bootstrap_expect {
+        if self.bootstrap_expect > 1 && join_addresses.len() != self.bootstrap_expect {
             let problem = format!(
                 "names {} peers although bootstrap_expect is {}: name all of them, this node too",
-                seen.len(),
+                join_addresses.len(),
                 self.bootstrap_expect
             );
             errors.add("join", problem);
         }
 
         let own_address = advertised_address(&self.peer_advertise, self.peer_listen);
-        if self.bootstrap_expect > 1 && !seen.contains(&own_address) {
+        if self.bootstrap_expect > 1 && !join_addresses.contains(&own_address) {
             let problem = format!(
                 "does not name this node, {own_address}: the list must be the same on all nodes, \
                  this one included (or set peer_advertise to the name in it)"

@@ -73,6 +73,7 @@ impl<'s> KeySource<'s> {
             }
             Self::Command(line) => {
                 let advice = "check the key service that it asks; it is ended after 10 minutes";
+                // The guard logs a periodic "still waiting" warning until it is dropped.
                 let _wait = Wait::begin(format!("the {name} in encryption_keys"), advice);
                 timeout(KEY_COMMAND_TIMEOUT, run_command(line)).await.map_err(|_| {
                     let message = "it printed no key within 10 minutes: check the key service that \
@@ -124,11 +125,13 @@ pub(super) fn is_enabled(entries: &[String]) -> bool {
     entries.first().is_some_and(|entry| entry != ENCRYPTION_OFF_ENTRY)
 }
 
-/// Returns whether reading the keys has no side effects: it runs no command, and empties no pipe.
+/// Returns whether the keys can be read again without side effects. They can't if a key comes from
+/// a command, or from a pipe or device, whose data a read would consume.
 pub(crate) async fn can_reread(entries: &[String]) -> bool {
     let entries = entries.to_vec();
     let can_reread_entry = |entry: &String| match KeySource::parse(entry) {
         Some(KeySource::Command(_)) => false,
+        // Anything but a pipe, socket or device. Reading a directory or a missing file just fails.
         Some(KeySource::File(path)) => path.is_file() || path.is_dir() || !path.exists(),
         Some(KeySource::Variable(_)) | None => true,
     };
@@ -176,7 +179,7 @@ pub async fn read(entries: &[String]) -> Result<OperatorKeys, KeyError> {
     Ok(keys)
 }
 
-/// Reads the key of one entry. `number` is its place in the setting, counted from 1.
+/// Reads the key of one entry. `number` is the entry's 1-based index, for error messages.
 async fn read_entry(entry: &str, number: usize) -> Result<Passphrase, KeyError> {
     // Name the source for error messages. Commands and invalid entries are identified only by
     // number, because their text may contain a secret.

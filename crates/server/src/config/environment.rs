@@ -16,7 +16,8 @@ pub fn value_problem(value: &str) -> Option<&'static str> {
         Some("ends with a carriage return: save the env file with Unix line ends")
     } else if value.contains(char::is_control) {
         Some("contains a line break or another control character: remove it")
-    } else if value.contains('\u{fffd}') {
+    } else if value.contains(char::REPLACEMENT_CHARACTER) {
+        // A lossy conversion to UTF-8 has replaced the invalid bytes.
         Some("is not UTF-8: save the env file as UTF-8")
     } else if value.starts_with(QUOTES) || value.ends_with(QUOTES) {
         Some("is between quotes, which env files keep: write it without them")

@@ -1,4 +1,5 @@
-//! Extracts each feature's settings, so that no feature depends on the whole [`Config`].
+//! Builds the settings of backups, TLS and the Raft node from [`Config`], so that none of these
+//! components depends on the whole configuration.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -57,6 +58,7 @@ impl Config {
         node.client_addr = advertised_address(&self.client_advertise, client_addr);
         node.bootstrap_expect = self.bootstrap_expect;
         node.join = self.join.clone();
+        // `Config::check` rejects ids that don't parse, so these filters drop nothing.
         let other_clusters = self.other_clusters.iter();
         node.other_clusters = other_clusters.filter_map(|id| parse_cluster_id(id)).collect();
         node.skip_commands = self.skip_commands.iter().filter_map(|id| id.parse().ok()).collect();

@@ -61,6 +61,8 @@ impl Entry for GatewayClient {
     fn from_fields(fields: GatewayClientFields) -> Result<Self, String> {
         let audience = fields.audience.as_ref().map(|audience| audience.0.as_str());
         let kind = parse_kind(fields.kind.as_ref().map(|kind| kind.0.as_str()), audience)?;
+        // A `Reach` is the set of tokens that a permission covers: none, those issued to this
+        // client, or all of its tenant.
         let parse_reach = |key: &str, value: Option<Text>, default: Reach| match value {
             None => Ok(default),
             Some(text) => Reach::named(&text.0)

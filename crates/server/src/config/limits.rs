@@ -42,6 +42,7 @@ impl Entry for Limit {
     type Fields = LimitFields;
 
     fn from_fields(fields: LimitFields) -> Result<Self, String> {
+        // `LimitTarget` represents the wildcard as `None`.
         let unless_wildcard = |name: String| (name != WILDCARD).then_some(name);
         let target = match (fields.identity, fields.tenant) {
             (Some(name), None) => {

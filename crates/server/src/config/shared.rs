@@ -1,4 +1,4 @@
-//! The settings on which all members of a cluster must agree.
+//! The settings that should be identical on all members. Nodes exchange them to detect a mismatch.
 
 use jeton_core::ids::millis;
 use jeton_server_base::metrics::shared_settings::SharedSettings;

@@ -53,7 +53,7 @@ impl Config {
         self
     }
 
-    pub(super) fn check_timers(&self, faults: &mut ValidationErrors) {
+    pub(super) fn check_timers(&self, errors: &mut ValidationErrors) {
         let Timers { heartbeat, election_min, election_max } = self.timers();
         let heartbeat = millis(heartbeat);
         let election_min = millis(election_min);
@@ -66,15 +66,15 @@ impl Config {
             None => format!(" (from timing = \"{}\")", self.timing),
         };
 
-        faults.check_range("heartbeat_ms", heartbeat, 10, 10_000);
-        let election_timeout_min = heartbeat.saturating_mul(3);
-        if election_min < election_timeout_min {
+        errors.check_range("heartbeat_ms", heartbeat, 10, 10_000);
+        let three_heartbeats = heartbeat.saturating_mul(3);
+        if election_min < three_heartbeats {
             let source = describe_source(self.election_min_ms);
             let problem = format!(
                 "is {election_min}{source}: it must be at least three heartbeats, \
-                 {election_timeout_min}"
+                 {three_heartbeats}"
             );
-            faults.add("election_min_ms", problem);
+            errors.add("election_min_ms", problem);
         }
 
         if election_max <= election_min {
@@ -83,9 +83,9 @@ impl Config {
                 describe_source(self.election_max_ms),
                 describe_source(self.election_min_ms)
             );
-            faults.add("election_max_ms", problem);
+            errors.add("election_max_ms", problem);
         }
-        faults.check_range("election_max_ms", election_max, 0, 600_000);
+        errors.check_range("election_max_ms", election_max, 0, 600_000);
     }
 
     /// Returns a warning for each Raft timer that is configured to be shorter than in the

@@ -23,7 +23,7 @@ const ADVICE: &str =
 /// Loads the configuration that the next start would have. It may block.
 pub type ConfigLoader = Arc<dyn Fn() -> Result<Config, ConfigError> + Send + Sync>;
 
-/// Repeats the checks of a start, and keeps their latest result.
+/// Periodically repeats the startup checks, and keeps their latest result.
 #[derive(Default)]
 pub(crate) struct RestartCheck {
     troubles: Mutex<Vec<Trouble>>,
@@ -74,9 +74,12 @@ impl RestartCheck {
     }
 }
 
-/// Returns whether another health check covers `error`. A failed reload of a certificate is
-/// reported separately. For the peer certificate in use, the real handshakes show whether the
-/// members accept it, since their CAs may differ from this node's.
+/// Returns whether another health check already covers `error`. There are two such cases:
+///
+/// The port's certificate failed to reload, which the certificate checks report.
+///
+/// The peer certificate in use fails a test handshake against this node's own CAs. The other
+/// members may trust different CAs, so only real handshakes show whether they accept it.
 fn is_reported_elsewhere(error: &StartError, certificates: &Certificates) -> bool {
     let StartError::Tls { key, .. } = error else { return false };
     certificates.is_stale(key)

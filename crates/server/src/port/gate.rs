@@ -2,8 +2,8 @@
 //!
 //! 1. **Caller**: the gate determines the caller's certificate, API key ([`access`]) and address. A
 //!    trusted proxy may report the address.
-//! 2. **Connections**: an identified caller gets a slot for its connection ([`probation`]). If no
-//!    slot is free, only a few kinds of calls are served immediately. All other calls wait until
+//! 2. **Connections**: an identified caller takes a connection permit ([`probation`]). If no
+//!    permit is free, only a few kinds of calls are served immediately. All other calls wait until
 //!    another connection closes.
 //! 3. **Web pages**: without access control, cross-origin requests from browsers are refused
 //!    ([`OriginPolicy`]).
@@ -12,7 +12,8 @@
 //! 5. **Deadline**: a call whose deadline has passed is refused ([`deadline`]).
 //! 6. **Access**: if the caller isn't permitted to call the method in any tenant, the call is
 //!    refused before its body is read.
-//! 7. **Backpressure**: callers that don't read their responses get no more listing pages.
+//! 7. **Backpressure**: a paginated list call waits while the connection has too many unread
+//!    responses.
 //! 8. **Handler**: the protocol decodes the message, and submits each operation for admission.
 //!
 //! Each step refuses with a [`Failure`]. [`port::refuse`] converts it into the format of the
@@ -75,6 +76,8 @@ impl Gate {
             let caller =
                 Caller::from_headers(request.headers(), &self.remote(&slot, request.headers()));
             request.extensions_mut().insert(Arc::new(caller));
+            // A connection is on probation until its caller is identified and it fits within the
+            // connection limit.
             if !slot.probation().has_passed() {
                 return Box::pin(probation::handle(self.clone(), slot, request));
             }
@@ -103,8 +106,8 @@ impl Gate {
         }
 
         let caller = access::caller(request.extensions());
-        // Check access only for API methods. The handlers of all other paths check access
-        // themselves.
+        // Check access only for API methods; other handlers do their own checks. The tenant is
+        // `None` because the body, which names it, has not been read yet.
         let is_authorized = port::api_method_name(&request).is_none_or(|method| {
             self.access.check(&method, &caller, None).is_ok()
                 && self.access.can_identify_locally(&caller)
@@ -184,6 +187,7 @@ async fn handle_after_catch_up(
     if let Err(failure) = access.authorize(&method, &caller, None, deadline).await {
         return Ok(port.refuse(&request, failure));
     }
+    // `method` borrows from the request, which is modified below.
     drop(method);
 
     // The time spent catching up counts towards the request's deadline.

@@ -57,6 +57,7 @@ pub(crate) async fn serve(
             // could stop the server after that.
             _ = closing.wait_for(|closing| *closing) => break,
             Some(result) = servers.join_next() => {
+                // A transport error stops the port. A panic in one connection's task does not.
                 result.unwrap_or(Ok(()))?;
                 continue;
             }

@@ -31,12 +31,14 @@ use crate::port::Port;
 /// this handler, and the referenced components own the node.
 pub(crate) struct RelayedCalls {
     pub(crate) dispatcher: Weak<Dispatcher>,
+    /// Delivers revocation events to their receivers.
     pub(crate) transmitter: Weak<Transmitter>,
     pub(crate) port: Weak<OnceLock<Port>>,
     pub(crate) redis: Weak<RedisServer>,
 }
 
 impl RelayHandler for RelayedCalls {
+    /// Encodes this node's status for another member. Empty once the server has been dropped.
     fn report(&self, status: &Status) -> Bytes {
         let Some(dispatcher) = self.dispatcher.upgrade() else { return Bytes::new() };
         let Some(transmitter) = self.transmitter.upgrade() else { return Bytes::new() };

@@ -34,15 +34,15 @@ pub(crate) fn drain_body_on_refusal(
         return handler(request);
     }
 
-    let (owner, mut unread_body) = oneshot::channel();
+    let (body_sender, mut body_receiver) = oneshot::channel();
     let response_future = handler(
-        request.map(|body| Body::new(ReclaimableBody { body, return_sender: Some(owner) })),
+        request.map(|body| Body::new(ReclaimableBody { body, return_sender: Some(body_sender) })),
     );
 
     Box::pin(async move {
         let response = response_future.await?;
         if !response.status().is_success()
-            && let Ok(body) = unread_body.try_recv()
+            && let Ok(body) = body_receiver.try_recv()
         {
             // If the body doesn't arrive in time, respond anyway and let the stream be reset.
             let _ = timeout(DISCARD_TIMEOUT, discard(body)).await;
@@ -89,12 +89,12 @@ impl http_body::Body for ReclaimableBody {
 
 impl Drop for ReclaimableBody {
     fn drop(&mut self) {
-        if let Some(owner) = self.return_sender.take()
+        if let Some(body_sender) = self.return_sender.take()
             && !self.body.is_end_stream()
         {
             // Handing the body back fails if the response has already been sent. The body then no
             // longer needs to be drained.
-            let _ = owner.send(std::mem::take(&mut self.body));
+            let _ = body_sender.send(std::mem::take(&mut self.body));
         }
     }
 }

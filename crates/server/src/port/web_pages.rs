@@ -3,9 +3,9 @@
 //!
 //! | request | accepted if |
 //! |---|---|
-//! | with `Origin` | the page is this node's own, or the settings name its origin |
-//! | of a browser, without `Origin` | `Host` is a name of this node, or of such an origin |
-//! | of any other program | always, whatever its `Host` |
+//! | with `Origin` | this node served the page, or `web_origins` lists its origin |
+//! | from a browser, without `Origin` | `Host` names this node, or a host in `web_origins` |
+//! | from any other program | always, whatever its `Host` |
 //!
 //! It is not enough that `Origin` equals `Host`, because a page's owner can make the page's host
 //! name resolve to this node (DNS rebinding). IP addresses, `localhost` and the advertised name are
@@ -32,6 +32,7 @@ const QUOTED_ORIGIN_CHARS_MAX: usize = 128;
 pub(crate) struct OriginPolicy {
     /// The value of `client_advertise`, if set.
     advertised_address: Option<Authority>,
+    /// The additional origins that `web_origins` allows, normalized.
     origins: Vec<String>,
 }
 
@@ -142,6 +143,6 @@ fn is_exempt_path(path: &str) -> bool {
         path_segments[..],
         ["livez" | "readyz" | "openapi.json"]
             | ["oauth2" | ".well-known", ..]
-            | ["t", _, "oauth2" | "jwks.json" | "status-lists", ..]
+            | ["t", _tenant, "oauth2" | "jwks.json" | "status-lists", ..]
     )
 }

@@ -59,22 +59,22 @@ pub enum LogFormat {
     Json,
 }
 
-/// Returns the log filter to install: `filter`, followed by the directives in `openraft` unless
-/// `filter` already mentions openraft. Ignores whitespace. An empty `filter` is replaced by the
-/// default, because it would otherwise silence the log.
-fn expand_filter(filter: &str, openraft: &str) -> String {
+/// Returns `filter` with `openraft_directives` appended, unless `filter` already mentions openraft.
+/// Ignores whitespace. An empty `filter` is replaced by the default, because it would otherwise
+/// silence the log.
+fn expand_filter(filter: &str, openraft_directives: &str) -> String {
     let directives: Vec<&str> = split_directives(filter).collect();
     let filter =
         if directives.is_empty() { DEFAULT_FILTER.to_owned() } else { directives.join(",") };
-    if filter.contains("openraft") { filter } else { format!("{filter},{openraft}") }
+    if filter.contains("openraft") { filter } else { format!("{filter},{openraft_directives}") }
 }
 
 fn split_directives(filter: &str) -> impl Iterator<Item = &str> {
     filter.split(',').map(str::trim).filter(|part| !part.is_empty())
 }
 
-fn parse_filter(text: &str, openraft: &str) -> Result<EnvFilter, LoggingError> {
-    EnvFilter::try_new(expand_filter(text, openraft)).map_err(LoggingError::Filter)
+fn parse_filter(text: &str, openraft_directives: &str) -> Result<EnvFilter, LoggingError> {
+    EnvFilter::try_new(expand_filter(text, openraft_directives)).map_err(LoggingError::Filter)
 }
 
 /// Returns an error message if a filter is invalid. Also rejects bare words such as "warning",
@@ -179,6 +179,7 @@ struct LogWriter;
 
 /// The writer of one line.
 struct LogLine {
+    /// Whether the line is also kept in `RECENT_WARNINGS`.
     should_record: bool,
 }
 

@@ -17,23 +17,22 @@ pub(crate) fn raise_limit() -> usize {
     // Ignore a failure: the old limit then remains, and is returned below.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     let soft_limit = getrlimit(Resource::Nofile).current;
-    soft_limit.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX))
+    soft_limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX))
 }
 
-/// Returns the maximum number of client connections. This is `wanted`, reduced if the process's
-/// file descriptor limit, `files`, doesn't allow that many.
-pub(crate) fn connections_max(wanted: usize, files: usize) -> usize {
+/// Returns `wanted`, the configured connection limit, capped to fit `descriptor_limit`.
+pub(crate) fn connections_max(wanted: usize, descriptor_limit: usize) -> usize {
     // Even if the file descriptor limit is very low, client connections may use a quarter of the
     // descriptors.
-    let unreserved = files.saturating_sub(RESERVED_DESCRIPTORS);
-    let available = unreserved.max(files / 4);
+    let unreserved = descriptor_limit.saturating_sub(RESERVED_DESCRIPTORS);
+    let available = unreserved.max(descriptor_limit / 4);
     wanted.min(available).max(1)
 }
 
 /// Returns how many connections the node accepts beyond its connection limit, for health checks and
 /// unauthenticated callers. In addition, up to the same number of connections may still be closing.
-pub(crate) fn excess_connections_max(files: usize) -> usize {
-    (files / 16).clamp(4, 64)
+pub(crate) fn excess_connections_max(descriptor_limit: usize) -> usize {
+    (descriptor_limit / 16).clamp(4, 64)
 }
 
 #[cfg(test)]
@@ -49,11 +48,11 @@ mod tests {
 
         // A quarter of the file descriptors must stay free, even counting the connections that are
         // accepted beyond the limit and those that are still closing.
-        for files in [128, 256, 512, 1_024, 1 << 20] {
+        for descriptor_limit in [128, 256, 512, 1_024, 1 << 20] {
             assert!(
-                connections_max(4_096, files) + 2 * excess_connections_max(files)
-                    <= files - files / 4,
-                "{files}"
+                connections_max(4_096, descriptor_limit) + 2 * excess_connections_max(descriptor_limit)
+                    <= descriptor_limit - descriptor_limit / 4,
+                "{descriptor_limit}"
             );
         }
     }

@@ -38,14 +38,14 @@ pub struct MemDisk {
 struct State {
     /// The number of simulated crashes so far. File handles and locks from before the latest crash
     /// are invalid.
-    epoch: u64,
+    crash_count: u64,
     inodes: Vec<Inode>,
     /// All paths as the running process sees them, including unsynced changes.
     names: BTreeMap<PathBuf, DirectoryEntry>,
     /// The paths that are durable.
-    names_synced: BTreeMap<PathBuf, DirectoryEntry>,
+    durable_names: BTreeMap<PathBuf, DirectoryEntry>,
     /// Directory changes (creations, renames, removals) that are not durable yet, oldest first.
-    names_pending: Vec<DirectoryChange>,
+    unsynced_name_changes: Vec<DirectoryChange>,
     locks: BTreeSet<PathBuf>,
     sync_count: u64,
     /// Number of fsyncs left before they start to fail; `None` if they never fail.
@@ -96,13 +96,13 @@ enum UnsyncedFileChange {
 struct MemFile {
     state: Arc<Mutex<State>>,
     inode: usize,
-    epoch: u64,
+    crash_count: u64,
 }
 
 struct MemLock {
     state: Arc<Mutex<State>>,
     path: PathBuf,
-    epoch: u64,
+    crash_count: u64,
 }
 
 impl MemDisk {
@@ -125,7 +125,7 @@ impl MemDisk {
             }
         }
 
-        state.epoch += 1;
+        state.crash_count += 1;
         state.locks.clear();
         state.syncs_left = None;
         state.calls_left = None;
@@ -226,13 +226,13 @@ impl MemDisk {
                 })
                 .collect();
             copied_state.names.clone_from(&from.names);
-            copied_state.names_synced.clone_from(&from.names);
+            copied_state.durable_names.clone_from(&from.names);
         }
         copy
     }
 
-    fn file_handle(&self, inode: usize, epoch: u64) -> Arc<dyn DiskFile> {
-        Arc::new(MemFile { state: Arc::clone(&self.state), inode, epoch })
+    fn file_handle(&self, inode: usize, crash_count: u64) -> Arc<dyn DiskFile> {
+        Arc::new(MemFile { state: Arc::clone(&self.state), inode, crash_count })
     }
 }
 
@@ -263,7 +263,7 @@ impl Disk for MemDisk {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let state = self.state.lock();
         let inode = state.find_inode(path).ok_or(io::ErrorKind::NotFound)?;
-        Ok(self.file_handle(inode, state.epoch))
+        Ok(self.file_handle(inode, state.crash_count))
     }
 
     fn create_new(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
@@ -276,7 +276,7 @@ impl Disk for MemDisk {
         let inode = state.inodes.len();
         state.inodes.push(Inode::default());
         state.update_names(vec![(path.to_owned(), Some(DirectoryEntry::File(inode)))])?;
-        Ok(self.file_handle(inode, state.epoch))
+        Ok(self.file_handle(inode, state.crash_count))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -314,11 +314,11 @@ impl Disk for MemDisk {
             return Err(stopped_error());
         }
 
-        let pending = std::mem::take(&mut state.names_pending);
+        let pending = std::mem::take(&mut state.unsynced_name_changes);
         let (synced, unsynced): (Vec<_>, _) =
             pending.into_iter().partition(|change| change.dir == dir);
-        state.names_pending = unsynced;
-        synced.iter().for_each(|change| apply_names(&mut state.names_synced, change));
+        state.unsynced_name_changes = unsynced;
+        synced.iter().for_each(|change| apply_names(&mut state.durable_names, change));
         Ok(())
     }
 
@@ -336,8 +336,8 @@ impl Disk for MemDisk {
         }
 
         let path = path.to_owned();
-        let epoch = state.epoch;
-        let guard = MemLock { state: Arc::clone(&self.state), path, epoch };
+        let crash_count = state.crash_count;
+        let guard = MemLock { state: Arc::clone(&self.state), path, crash_count };
         Ok(Some(Lock { _guard: Box::new(guard) }))
     }
 }
@@ -345,7 +345,7 @@ impl Disk for MemDisk {
 impl Drop for MemLock {
     fn drop(&mut self) {
         let mut state = self.state.lock();
-        if state.epoch == self.epoch {
+        if state.crash_count == self.crash_count {
             state.locks.remove(&self.path);
         }
     }
@@ -355,9 +355,9 @@ impl State {
     /// Simulates a power loss: keeps each unsynced change for which `survives` returns true, then
     /// drops the paths that are no longer reachable.
     fn lose_unsynced(&mut self, mut survives: impl FnMut() -> bool) {
-        for change in std::mem::take(&mut self.names_pending) {
+        for change in std::mem::take(&mut self.unsynced_name_changes) {
             if survives() {
-                apply_names(&mut self.names_synced, &change);
+                apply_names(&mut self.durable_names, &change);
             }
         }
 
@@ -382,15 +382,15 @@ impl State {
         }
 
         // A path is lost if one of its parent directories was lost.
-        let names = &self.names_synced;
+        let names = &self.durable_names;
         let is_reachable = |path: &Path| {
             path.ancestors()
                 .skip(1)
                 .all(|dir| is_root(dir) || names.get(dir) == Some(&DirectoryEntry::Dir))
         };
         let surviving_names = names.iter().filter(|(path, _)| is_reachable(path));
-        self.names = surviving_names.map(|(path, node)| (path.clone(), *node)).collect();
-        self.names_synced = self.names.clone();
+        self.names = surviving_names.map(|(path, dir_entry)| (path.clone(), *dir_entry)).collect();
+        self.durable_names = self.names.clone();
     }
 
     /// Returns the inode of the file at `path`, if there is one.
@@ -424,7 +424,7 @@ impl State {
         let dir = names.first().map_or(Path::new(""), |(path, _)| parent(path)).to_owned();
         let change = DirectoryChange { dir, names };
         apply_names(&mut self.names, &change);
-        self.names_pending.push(change);
+        self.unsynced_name_changes.push(change);
         if succeeds { Ok(()) } else { Err(stopped_error()) }
     }
 
@@ -436,7 +436,7 @@ impl State {
     }
 
     fn used_bytes(&self) -> u64 {
-        let files = self.names.values().filter_map(|node| match node {
+        let files = self.names.values().filter_map(|dir_entry| match dir_entry {
             DirectoryEntry::File(inode) => Some(self.inodes[*inode].content.len() as u64),
             DirectoryEntry::Dir => None,
         });
@@ -449,7 +449,7 @@ impl MemFile {
     /// crash.
     fn state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.state.lock();
-        if state.epoch != self.epoch {
+        if state.crash_count != self.crash_count {
             return Err(io::Error::other("opened before the crash"));
         }
         Ok(state)
@@ -539,9 +539,9 @@ impl DiskFile for MemFile {
 }
 
 fn apply_names(names: &mut BTreeMap<PathBuf, DirectoryEntry>, change: &DirectoryChange) {
-    for (path, node) in &change.names {
-        match node {
-            Some(node) => names.insert(path.clone(), *node),
+    for (path, dir_entry) in &change.names {
+        match dir_entry {
+            Some(dir_entry) => names.insert(path.clone(), *dir_entry),
             None => names.remove(path),
         };
     }

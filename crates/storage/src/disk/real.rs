@@ -17,6 +17,8 @@ use super::{Disk, DiskFile, Lock};
 /// Permissions of files that only their owner may use.
 const PRIVATE_FILE_MODE: u32 = 0o600;
 const PRIVATE_DIR_MODE: u32 = 0o700;
+/// Permissions of files whose access only the umask restricts.
+const SHARED_FILE_MODE: u32 = 0o666;
 
 /// The buffer from which preallocation writes zeros.
 static ZEROS: [u8; 256 << 10] = [0; 256 << 10];
@@ -37,7 +39,7 @@ fn open_with_retry<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let mut has_warned = false;
     loop {
         match open() {
-            Err(error) if is_out_of_files(&error) => {
+            Err(error) if is_out_of_descriptors(&error) => {
                 if !has_warned {
                     has_warned = true;
                     tracing::warn!(%error, "this process may not open more files: waiting");
@@ -49,7 +51,7 @@ fn open_with_retry<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     }
 }
 
-fn is_out_of_files(error: &io::Error) -> bool {
+fn is_out_of_descriptors(error: &io::Error) -> bool {
     let limits = [Errno::MFILE, Errno::NFILE].map(Errno::raw_os_error);
     error.raw_os_error().is_some_and(|code| limits.contains(&code))
 }
@@ -158,7 +160,7 @@ impl Disk for RealDisk {
     }
 
     fn create_new_readable(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        create(path, 0o666)
+        create(path, SHARED_FILE_MODE)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -1,7 +1,8 @@
-//! The id of the node key that encrypted a backup. The id is stored in the salt:
+//! Identifies which of a node's `encryption_keys` encrypted a backup. The id is stored in the
+//! backup's 32-byte salt:
 //!
 //! ```text
-//!   "key:" ‖ id 4 ‖ random 24
+//!   "key:" ‖ id (4 bytes) ‖ random (24 bytes)
 //! ```
 //!
 //! Backups that are encrypted with a passphrase get no id. A passphrase that a person chose may be
@@ -11,7 +12,7 @@ use std::{fmt, io};
 
 use jeton_core::text::hex;
 
-use super::{Passphrase, SALT_OFFSET, cipher_error, has_encryption_magic};
+use super::{KEY_BYTES, SCRYPT_BLOCK_SIZE, SCRYPT_PARALLELISM, Passphrase, SALT_OFFSET, cipher_error, has_encryption_magic};
 
 const SALT_PREFIX: &[u8] = b"key:";
 /// The scrypt cost of deriving a key's id. With this cost, the id gives an attacker no shortcut:
@@ -28,7 +29,7 @@ impl KeyId {
     /// # Errors
     /// If scrypt fails.
     pub fn from_key(key: &Passphrase) -> io::Result<Self> {
-        let params = scrypt::Params::new(SCRYPT_COST, 8, 1, 32).map_err(cipher_error)?;
+        let params = scrypt::Params::new(SCRYPT_COST, SCRYPT_BLOCK_SIZE, SCRYPT_PARALLELISM, KEY_BYTES).map_err(cipher_error)?;
         let mut id = [0; 4];
         scrypt::scrypt(&key.0, b"jeton/key-id/1", &params, &mut id).map_err(cipher_error)?;
         Ok(Self(id))

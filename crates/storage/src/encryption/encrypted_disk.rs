@@ -1,8 +1,8 @@
 //! A disk wrapper that encrypts files, so that no plaintext reaches the underlying disk.
 //!
 //! ```text
-//!   magic 8 ‖ version u32 ‖ 0 20 ‖ id 28 ‖ crc u32       the header, little endian
-//!   chunks of 4 KiB, the last one 1 byte to 4 KiB, each encrypted with its number
+//!   header (little endian): magic (8 bytes) ‖ version u32 ‖ zeros (20) ‖ file id (28) ‖ crc u32
+//!   chunks of 4 KiB, the last one 1 byte to 4 KiB, each with its index as associated data
 //! ```
 //!
 //! Reads decrypt only the chunks that they need, and fail with `InvalidData` if a chunk was
@@ -34,6 +34,7 @@ const MAGIC: [u8; 8] = *b"JETONCRY";
 const VERSION: u32 = 1;
 /// Plaintext size of a full chunk.
 const CHUNK_BYTES: usize = 4096;
+/// Size of a full chunk on disk, where it is sealed: encrypted, with a nonce and a tag.
 const SEALED_CHUNK_BYTES: usize = CHUNK_BYTES + SEAL_BYTES;
 
 /// A disk that encrypts its files, and stores them on another disk.
@@ -333,6 +334,7 @@ impl DiskFile for EncryptedFile {
         let chunks = match &*encoding {
             Encoding::Encrypted(chunks) => chunks,
             Encoding::Empty if self.inner.is_empty()? => return Ok(0),
+            // `Empty` gets here if the file has grown since this handle detected its encoding.
             Encoding::Empty | Encoding::Plaintext => {
                 self.keyring.check_plaintext_allowed()?;
                 return self.inner.read_at(buffer, offset);

@@ -1,4 +1,5 @@
-//! Finds the files of a data directory that are in plaintext or use outdated encryption.
+//! Finds the files of a data directory that are in plaintext, or are *outdated*: not encrypted the
+//! way new files are. A `raw_disk` returns the stored bytes without decrypting them.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,7 +9,7 @@ use super::keyring::{FILE_HEADER_BYTES, Keyring, finish_header, parse_file_id};
 use crate::data_dir::{AUDIT, DataDir};
 use crate::disk::{Disk, is_device_error};
 
-/// The magic bytes of unencrypted state files.
+/// The magic bytes of unencrypted snapshot (`base-…`) and incremental (`redo-…`) files.
 const PLAINTEXT_STATE_MAGICS: [&[u8]; 2] = [b"jetonbas", b"jetonred"];
 
 /// Returns the log and state directories that exist.
@@ -59,7 +60,8 @@ fn is_plaintext(raw_disk: &dyn Disk, path: &Path, name: &str) -> io::Result<bool
     match kind {
         // Early releases stored rows in a `rows-` directory, always unencrypted.
         "rows" => Ok(true),
-        // A plaintext segment has no file id in its header, and a valid checksum.
+        // A plaintext segment has no file id and a valid checksum. So its header stays the same
+        // when the id is cleared and the checksum recomputed.
         "log" => {
             let Some(header) = read_header(raw_disk, path)? else { return Ok(false) };
             let mut plaintext_header = header;
@@ -71,6 +73,7 @@ fn is_plaintext(raw_disk: &dyn Disk, path: &Path, name: &str) -> io::Result<bool
                 Ok(PLAINTEXT_STATE_MAGICS.iter().any(|magic| header.starts_with(magic)))
             }
             Err(error) if !is_device_error(&error) => Err(error),
+            // A missing or empty file, or an unreadable sector, is left to recovery.
             Ok(None) | Err(_) => Ok(false),
         },
         _ => Ok(false),

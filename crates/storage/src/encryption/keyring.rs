@@ -22,11 +22,14 @@ pub(crate) const SEAL_BYTES: usize = NONCE_LEN + 16;
 /// Header size of log segments and encrypted state files. The last 32 bytes are the [`FileId`]
 /// (zeros if the file is not encrypted) and a checksum.
 pub(crate) const FILE_HEADER_BYTES: usize = 64;
+/// Offset of the [`FileId`] in a file's header.
 const ID_OFFSET: usize = 32;
+const DATA_KEY_ID_BYTES: usize = 8;
+const FILE_SALT_BYTES: usize = 20;
 
 /// Identifies the encryption key of a file. It consists of the id of the data key (8 bytes) and the
 /// salt from which the file's key is derived.
-pub(crate) type FileId = [u8; 28];
+pub(crate) type FileId = [u8; DATA_KEY_ID_BYTES + FILE_SALT_BYTES];
 
 /// Returns the [`FileId`] in a header, or `None` if the file is plaintext or the header is corrupt.
 pub(crate) fn parse_file_id(header: &[u8]) -> Option<FileId> {
@@ -75,12 +78,13 @@ impl DataKey {
     }
 
     /// Returns an id for this data key, from which the key itself can't be derived.
-    fn id(&self) -> [u8; 8] {
+    fn id(&self) -> [u8; DATA_KEY_ID_BYTES] {
         derive(&self.0, b"jeton/data-key-id/1", &[])
     }
 }
 
-/// A seeded random generator, so that simulations are reproducible.
+/// A random generator for keys, salts and nonces, which applies HKDF to a secret seed and a
+/// counter. The caller supplies the seed, so that simulations are reproducible.
 pub(super) struct Random {
     seed: Zeroizing<[u8; 32]>,
     counter: AtomicU64,
@@ -102,7 +106,7 @@ pub struct Keyring {
     /// The data keys, newest first.
     pub(super) keys: Vec<DataKey>,
     /// The id of each data key, in the order of `keys`.
-    ids: Vec<[u8; 8]>,
+    ids: Vec<[u8; DATA_KEY_ID_BYTES]>,
     /// Whether new files are encrypted. If so, they use the newest data key.
     pub(super) encrypts: bool,
     refuses_plaintext: AtomicBool,
@@ -155,8 +159,8 @@ impl Keyring {
         let key = self.keys.first()?;
         let id = self.ids.first()?;
         let mut file_id = FileId::default();
-        file_id[..8].copy_from_slice(id);
-        file_id[8..].copy_from_slice(&self.random.next_bytes::<20>());
+        file_id[..DATA_KEY_ID_BYTES].copy_from_slice(id);
+        file_id[DATA_KEY_ID_BYTES..].copy_from_slice(&self.random.next_bytes::<FILE_SALT_BYTES>());
         Some((file_id, self.derive_cipher(key, &file_id)))
     }
 

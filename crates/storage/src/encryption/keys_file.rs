@@ -1,7 +1,7 @@
 //! The `KEYS` file: a directory's data keys, encrypted with the operator's key.
 //!
 //! ```text
-//!   version 1 ‖ data keys of 32 bytes, the newest first ‖ perhaps a proof of 32 bytes
+//!   version (1 byte) ‖ data keys (32 bytes each), newest first ‖ optional proof (32 bytes)
 //! ```
 //!
 //! The *proof* is a marker that is added once all files of the directory are encrypted. It is
@@ -38,7 +38,7 @@ impl KeysFile {
     /// `None` if the directory is not encrypted.
     pub(super) fn read<'o>(
         dir: &DataDir,
-        operator: &'o OperatorKeys,
+        operator_keys: &'o OperatorKeys,
     ) -> Result<Option<(Self, &'o Arc<Passphrase>)>, EncryptionError> {
         let path = dir.path().join(KEYS);
         if !dir.disk().exists(&path).map_err(io_error("look for", &path))? {
@@ -48,13 +48,13 @@ impl KeysFile {
                 Ok(None)
             };
         }
-        if operator.all().next().is_none() {
+        if operator_keys.all().next().is_none() {
             return Err(EncryptionError::NoKey { dir: dir.path().to_owned() });
         }
 
         // Try each configured key in turn.
         let file = dir.disk().open_to_read(&path).map_err(io_error("open", &path))?;
-        for key in operator.all() {
+        for key in operator_keys.all() {
             let reader = DecryptingReader::open(Arc::clone(&file), key);
             let content = match reader.and_then(|reader| Ok(reader.read_all()?)) {
                 Ok(content) => Zeroizing::new(content),

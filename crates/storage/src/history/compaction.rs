@@ -1,6 +1,6 @@
-//! Compaction removes overwritten values from a day's files. sled only appends to its files, so the
-//! live entries are copied into a new database. The copy proceeds in batches, and the original
-//! serves reads and writes between the batches.
+//! The login history has one sled database per day. Compaction erases overwritten values from a
+//! day's files. sled only appends to its files, so the live entries are copied into a new database.
+//! The copy proceeds in batches, and the original serves reads and writes in between.
 //!
 //! A day without overwritten values has the marker file `COMPACT`, which is durably removed before
 //! the first overwrite. Days written by release 0.2.0 lack the marker, so they are compacted once.
@@ -87,7 +87,8 @@ impl History {
     }
 
     /// Runs one step of compaction: copies the next batch of entries from the first queued day into
-    /// a new database, passing each entry through `recode`. Returns whether more calls are needed.
+    /// a new database. `recode` may rewrite each entry, or drop it by returning `None`. Returns
+    /// whether more calls are needed.
     ///
     /// # Errors
     /// Any I/O error, after which the remaining days must be queued again. If the disk is too full
@@ -136,7 +137,7 @@ impl History {
         let mut copy = match self.compaction_copy.take() {
             Some(copy) => copy,
             None => {
-                remove_dir(&self.copy_path(day_id))?;
+                remove_dir_if_exists(&self.copy_path(day_id))?;
                 let is_write_heavy = true;
                 let db = Database::new(self.copy_path(day_id), is_write_heavy, self.timeout);
                 CompactionCopy { source: day_id, db, cursor: Vec::new(), is_compact: true }
@@ -151,6 +152,7 @@ impl History {
         // Appending a zero byte gives the smallest key after `last_key`.
         copy.cursor = [&last_key[..], &[0]].concat();
 
+        // The day's metadata entry is copied unchanged.
         let recode =
             |entry: Entry| if entry.0 == DAY_START_KEY { Some(entry) } else { recode(entry) };
         let entries = batch.into_iter().filter_map(recode).collect();
@@ -242,7 +244,7 @@ impl History {
     }
 }
 
-fn remove_dir(dir: &Path) -> io::Result<()> {
+fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {
     match RealDisk.remove_dir_all(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,

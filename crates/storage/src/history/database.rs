@@ -14,9 +14,9 @@ use crate::disk::{Disk as _, RealDisk};
 
 /// The cache size of today's database, which receives the writes. sled actually uses several times
 /// this much memory.
-const CACHE_BYTES: u64 = 2 << 20;
+const WRITE_HEAVY_CACHE_BYTES: u64 = 2 << 20;
 /// The cache size for the database of a past day, while that database is being read.
-const OLD_CACHE_BYTES: u64 = 1 << 20;
+const READ_MOSTLY_CACHE_BYTES: u64 = 1 << 20;
 /// sled's flush interval for today's database, which receives the writes.
 const FLUSH_INTERVAL_MS: u64 = 500;
 /// Maximum attempts to open a database that is still locked because it is being closed.
@@ -29,6 +29,7 @@ pub(super) struct Database {
     /// Whether the database gets frequent writes.
     is_write_heavy: bool,
     timeout: Duration,
+    /// `None` while the database is closed.
     db: Option<sled::Db>,
     /// Whether the database is corrupt, has panicked or has timed out. If so, the caller must
     /// remove its files.
@@ -146,9 +147,9 @@ fn open_at(path: &Path, is_write_heavy: bool) -> sled::Result<sled::Db> {
     // Disable periodic flushes for databases that are only read. Otherwise sled would fsync their
     // files even though nothing has changed.
     if is_write_heavy {
-        open_sled(path, CACHE_BYTES, Some(FLUSH_INTERVAL_MS))
+        open_sled(path, WRITE_HEAVY_CACHE_BYTES, Some(FLUSH_INTERVAL_MS))
     } else {
-        open_sled(path, OLD_CACHE_BYTES, None)
+        open_sled(path, READ_MOSTLY_CACHE_BYTES, None)
     }
 }
 

@@ -32,7 +32,7 @@ use crate::disk::Disk;
 
 /// When the disk is full, the segment size divided by this number is reserved for records other
 /// than log entries, such as votes and purges.
-const RESERVED_SEGMENT_DIVISOR: u64 = 16;
+const METADATA_RESERVE_DIVISOR: u64 = 16;
 /// How long the log must be idle before it writes a sync marker. That record proves to recovery
 /// that the last batch was fsynced. A busy log needs no markers, because each batch records how
 /// much of the segment was fsynced before it.
@@ -67,7 +67,7 @@ struct WriteQueueState {
     cache: Cache,
     queue: VecDeque<PendingWrite>,
     /// Bytes of all writes that are queued or being written, and not synced yet.
-    unwritten_bytes: usize,
+    unsynced_bytes: usize,
     /// Whether the latest committed log id still has to be written to the segment.
     committed_is_dirty: bool,
     /// Ticket of the last queued write.
@@ -110,13 +110,14 @@ impl Shared {
         segment_allocator.remove(recovered_log.obsolete);
 
         let index = Arc::new(Mutex::new(recovered_log.index));
+        let ends_with_sync_marker = recovered_log.report.marked;
         let mut writer = Writer::new(
             dir.to_owned(),
             recovered_log.tail,
             recovered_log.metadata.clone(),
             Arc::clone(&index),
             Arc::clone(&segment_allocator),
-            recovered_log.report.marked,
+            ends_with_sync_marker,
         );
         writer.rotate_if_outdated()?;
 
@@ -172,8 +173,9 @@ impl Shared {
             return;
         }
 
+        // `accept_write` has just assigned this ticket.
         let ticket = queue_state.last_queued_ticket;
-        queue_state.unwritten_bytes += op.record_bytes();
+        queue_state.unsynced_bytes += op.record_bytes();
         queue_state.queue.push_back(PendingWrite { op, ticket, on_complete });
         let needs_wakeup = std::mem::take(&mut queue_state.is_flusher_idle);
         drop(queue_state);
@@ -262,17 +264,20 @@ impl Shared {
         LogStats { segments, cache_bytes, full, ..queue_state.stats }
     }
 
+    /// Returns whether `bytes` more can be written without blocking on a full disk. If there is no
+    /// space for a new segment, they must fit into the current one, with all queued writes.
     pub fn has_capacity(&self, bytes: usize) -> bool {
         if !self.allocator.full() {
             return true;
         }
 
         let queue_state = self.queue_state.lock();
-        let reserved_bytes = self.options.segment_bytes / RESERVED_SEGMENT_DIVISOR;
-        (queue_state.unwritten_bytes + bytes) as u64 + reserved_bytes
+        let reserved_bytes = self.options.segment_bytes / METADATA_RESERVE_DIVISOR;
+        (queue_state.unsynced_bytes + bytes) as u64 + reserved_bytes
             <= queue_state.stats.remaining_bytes
     }
 
+    /// Blocks until the entry at the log index `index` is durable.
     pub fn wait_synced(&self, index: u64) -> Result<(), LogError> {
         let mut queue_state = self.queue_state.lock();
         if index >= queue_state.metadata.next {
@@ -297,6 +302,8 @@ impl Shared {
         Ok(())
     }
 
+    /// Returns the entries in the log index range `from..to`: at most `bytes_max` bytes, but at
+    /// least one entry if any exists. Older entries come from the files, newer ones from the cache.
     pub fn read(
         &self,
         from: u64,
@@ -448,7 +455,7 @@ impl Shared {
                 queue_state.failure = Some(error.clone());
             }
         } else {
-            queue_state.unwritten_bytes -=
+            queue_state.unsynced_bytes -=
                 batch.iter().map(|item| item.op.record_bytes()).sum::<usize>();
             if let Some(last_write) = batch.last() {
                 queue_state.last_synced_ticket = last_write.ticket;

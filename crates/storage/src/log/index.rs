@@ -34,6 +34,7 @@ struct Segment {
 pub struct EntryRun {
     pub sequence: u64,
     pub file: SegmentFile,
+    /// Log index of the first entry.
     pub first: u64,
     /// Offset of each entry's record.
     pub offsets: Vec<u32>,
@@ -155,8 +156,8 @@ impl Index {
         bytes.sum()
     }
 
-    /// Returns the lowest log index that can be kept if the log may occupy at most `bytes`. The
-    /// result keeps as many of the newest segments as fit completely.
+    /// Returns the first log index to keep if the log must shrink to `bytes`. Counts whole
+    /// segments, starting with the newest.
     pub fn first_within(&self, bytes: u64) -> u64 {
         let mut bytes_left = bytes;
         let mut first_index = self.segments.back().map_or(0, Segment::next_index);

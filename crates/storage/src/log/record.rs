@@ -49,6 +49,7 @@ pub enum Kind {
 pub struct Header {
     pub payload_bytes: usize,
     pub kind: Kind,
+    /// A log index, whose meaning depends on `kind`. It is 0 for kinds that need none.
     pub index: u64,
     pub previous_crc: u32,
     pub synced_to: u32,

@@ -61,6 +61,7 @@ pub struct TornBatch {
 pub struct RecoveredLog {
     pub index: Index,
     pub metadata: LogMetadata,
+    /// The segment and offset at which writing continues.
     pub tail: ActiveSegment,
     /// The preallocated next segment and its sequence number, if one exists.
     pub blank: Option<(u64, SegmentFile)>,
@@ -114,7 +115,7 @@ struct SegmentReplay {
     /// Header crc of the last record; `None` before the first.
     last_crc: Option<u32>,
     /// The sequence number of the last segment read.
-    last_segment: Option<u64>,
+    last_sequence: Option<u64>,
     /// The last records read, which may not have been fsynced.
     unsynced_tail: Option<UnsyncedTail>,
     /// The offset and segment at which the log ends; `None` until recovery has reached it.
@@ -149,7 +150,7 @@ impl SegmentReplay {
         file: SegmentFile,
         content: &[u8],
     ) -> Result<(), LogError> {
-        if let Some(last) = self.last_segment
+        if let Some(last) = self.last_sequence
             && sequence != last + 1
         {
             return Err(self.missing_segment_error(last + 1, "there are newer segments"));
@@ -164,7 +165,7 @@ impl SegmentReplay {
                 return Err(LogError::damaged(&path, tail.offset, reason));
             }
             self.blank_segment.get_or_insert((sequence, file));
-            self.last_segment = Some(sequence);
+            self.last_sequence = Some(sequence);
             return Ok(());
         }
 
@@ -176,7 +177,7 @@ impl SegmentReplay {
 
         self.index.add_segment(sequence, file.clone(), self.metadata.next);
         let end = self.replay_records(sequence, &file, content)?;
-        self.last_segment = Some(sequence);
+        self.last_sequence = Some(sequence);
         if let SegmentEnd::At(offset) = end {
             self.torn_batch = self.classify_tail(sequence, content, offset)?;
             let crc = self.last_crc.unwrap_or(0);
@@ -247,6 +248,7 @@ impl SegmentReplay {
     ) -> Result<(), String> {
         let metadata = &mut self.metadata;
         let index = header.index;
+        // Appends and purges compute `index + 1`, which must not overflow.
         if index == u64::MAX {
             return Err("the record's index is out of range".to_owned());
         }
@@ -331,16 +333,16 @@ impl SegmentReplay {
     /// Checks that no segment is missing, and makes the recovered log durable.
     fn finish(mut self) -> Result<RecoveredLog, LogError> {
         let Some(tail) = self.tail.take() else {
-            let next_sequence = self.last_segment.map_or(1, |sequence| sequence + 1);
+            let next_sequence = self.last_sequence.map_or(1, |sequence| sequence + 1);
             return Err(
                 self.missing_segment_error(next_sequence, "the one before it ends with a seal")
             );
         };
         // The segments on disk must reach back to the first entry that has not been purged.
-        let (oldest, first) = self.index.oldest().unwrap_or((1, None));
-        if !self.metadata.is_empty() && first.is_none_or(|first| first > self.metadata.first) {
+        let (oldest_sequence, first_stored_index) = self.index.oldest().unwrap_or((1, None));
+        if !self.metadata.is_empty() && first_stored_index.is_none_or(|index| index > self.metadata.first) {
             return Err(self
-                .missing_segment_error(oldest.saturating_sub(1), "it contained unpurged entries"));
+                .missing_segment_error(oldest_sequence.saturating_sub(1), "it contained unpurged entries"));
         }
 
         self.rewrite_unsynced_tail()?;

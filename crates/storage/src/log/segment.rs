@@ -1,8 +1,9 @@
-//! A segment file: its name, its header, and how it is created.
+//! A segment of the write-ahead log: a preallocated file that is named after its sequence number. A
+//! segment without records is *blank*.
 //!
 //! ```text
 //! log-0000000000000007:  header (64 bytes) | Begin | records … | Seal | zeros
-//! header:                magic 8 | format 4 | 0 4 | sequence 8 | file's bytes 8 | id 28 | crc 4
+//! header, in bytes:      magic 8 | format 4 | zeros 4 | sequence 8 | file size 8 | id 28 | crc 4
 //! ```
 //!
 //! In format 2, payloads are encrypted, with the record's kind, index and previous CRC as
@@ -142,8 +143,8 @@ pub fn create(
     bytes: u64,
 ) -> Result<SegmentFile, LogError> {
     let tmp = dir.join(TMP_FILE_NAME);
-    let key = disk.encryption().and_then(|encrypted| encrypted.keyring().new_file());
-    let (id, cipher) = key.unzip();
+    let id_and_cipher = disk.encryption().and_then(|encrypted| encrypted.keyring().new_file());
+    let (id, cipher) = id_and_cipher.unzip();
     let disk = raw_disk(disk);
 
     let create_file = || -> io::Result<_> {

@@ -112,7 +112,7 @@ impl SegmentAllocator {
     /// Requests a segment that [`SegmentAllocator::take`] will return later.
     pub fn prepare(self: &Arc<Self>, sequence: u64) {
         let mut state = self.state.lock();
-        if state.preallocated_segment.as_ref().is_none_or(|(ready, _)| *ready != sequence) {
+        if state.preallocated_segment.as_ref().is_none_or(|(ready_sequence, _)| *ready_sequence != sequence) {
             state.requested_sequence = Some(sequence);
             drop(state);
             self.wake();
@@ -128,7 +128,7 @@ impl SegmentAllocator {
     /// writer has already taken that segment.
     pub fn replace_blank(self: &Arc<Self>, sequence: u64) -> bool {
         let mut state = self.state.lock();
-        if state.preallocated_segment.take_if(|(ready, _)| *ready == sequence).is_none() {
+        if state.preallocated_segment.take_if(|(ready_sequence, _)| *ready_sequence == sequence).is_none() {
             return false;
         }
         state.requested_sequence = Some(sequence);
@@ -180,7 +180,7 @@ impl SegmentAllocator {
         let mut state = self.state.lock();
         loop {
             if let Some((_, file)) =
-                state.preallocated_segment.take_if(|(ready, _)| *ready == sequence)
+                state.preallocated_segment.take_if(|(ready_sequence, _)| *ready_sequence == sequence)
             {
                 return Ok(file);
             }
@@ -276,11 +276,11 @@ impl SegmentAllocator {
         loop {
             // If the disk has space, create the next segment before removing obsolete ones.
             // Removals are slow, and writes may be waiting for the next segment.
-            let creates_first = state.requested_sequence.is_some()
+            let should_create_first = state.requested_sequence.is_some()
                 && !state.should_stop
                 && self.check_free_space().is_ok()
                 && !self.full();
-            if !creates_first && let Some(sequence) = state.obsolete_segments.pop_front() {
+            if !should_create_first && let Some(sequence) = state.obsolete_segments.pop_front() {
                 drop(state);
                 self.remove_one(sequence);
                 state = self.state.lock();

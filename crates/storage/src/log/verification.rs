@@ -4,7 +4,8 @@
 //! A *segment* is one file of the log, and `sequence` is its number. The *blank* segment is the
 //! preallocated next one, which has no records yet.
 //!
-//! Only a blank segment is replaced here. The caller gets rid of any other by purging its entries.
+//! A damaged blank segment is simply recreated. Damage to any other segment is only reported: the
+//! caller removes that segment by purging its entries.
 
 use std::io::{self, BufRead as _, BufReader, Read};
 use std::path::PathBuf;
@@ -20,7 +21,7 @@ const READ_BUFFER_BYTES: usize = 256 << 10;
 
 impl RaftLog {
     /// Returns the path of the segment that is being written, if that file was deleted or moved.
-    /// Writes still succeed in that case, but a restart loses them.
+    /// Writes through the open handle still succeed in that case, but a restart loses them.
     #[must_use]
     pub fn missing_live_segment(&self) -> Option<PathBuf> {
         let shared = &self.inner.shared;
@@ -39,6 +40,7 @@ impl RaftLog {
             return false;
         }
         let mut sequences = shared.index.lock().sequences();
+        // Check `is_in_use` last, because a concurrent purge may have removed the segment.
         !sequences.any(|sequence| self.is_missing(sequence) && self.is_in_use(sequence))
     }
 
@@ -90,7 +92,8 @@ impl RaftLog {
             offset += bytes.len();
         }
 
-        // A start also reads the unused rest of the file.
+        // Recovery reads the whole file, so an unreadable sector in the unused part would also
+        // prevent a restart.
         io::copy(&mut reader, &mut io::sink()).map_err(LogError::io("read", &path))?;
         Ok(())
     }

@@ -20,6 +20,8 @@ use super::segment_allocator::SegmentAllocator;
 
 /// The page size of the kernel's page cache.
 const PAGE_BYTES: usize = 4096;
+/// The index field of a record that doesn't refer to a log entry.
+const NO_INDEX: u64 = 0;
 
 /// One write requested by a caller.
 #[derive(Debug)]
@@ -128,15 +130,15 @@ impl Writer {
                 }
             }
             WriteOperation::Vote(vote) => {
-                self.append_record(Kind::Vote, 0, vote)?;
+                self.append_record(Kind::Vote, NO_INDEX, vote)?;
                 self.metadata.vote = Some(vote.clone());
             }
             WriteOperation::Committed(committed) => {
-                self.append_record(Kind::Committed, 0, committed)?;
+                self.append_record(Kind::Committed, NO_INDEX, committed)?;
                 self.metadata.committed = Some(committed.clone());
             }
             WriteOperation::Owner(owner) => {
-                self.append_record(Kind::Owner, 0, owner)?;
+                self.append_record(Kind::Owner, NO_INDEX, owner)?;
                 self.metadata.owner = Some(owner.clone());
             }
             WriteOperation::Truncate(index) => {
@@ -193,7 +195,7 @@ impl Writer {
             return Ok(());
         }
 
-        self.buffer_record(Kind::Synced, 0, &[]);
+        self.buffer_record(Kind::Synced, NO_INDEX, &[]);
         self.has_sync_marker = true;
         self.flush_buffer()
     }
@@ -247,7 +249,8 @@ impl Writer {
         // that page. For a partial write, the kernel would first have to read the page from disk if
         // it is not cached.
         let padded_end = end.next_multiple_of(PAGE_BYTES).min(self.tail.bytes);
-        if padded_end > end.max(self.tail.offset.next_multiple_of(PAGE_BYTES)) {
+        let current_page_end = self.tail.offset.next_multiple_of(PAGE_BYTES);
+        if padded_end > end.max(current_page_end) {
             self.buffer.resize(padded_end - self.tail.offset, 0);
         }
 
@@ -330,13 +333,13 @@ impl Writer {
         let metadata = self.metadata.clone();
         self.buffer_record(Kind::Begin, metadata.next, &metadata.first.to_le_bytes());
         if let Some(owner) = &metadata.owner {
-            self.buffer_record(Kind::Owner, 0, owner);
+            self.buffer_record(Kind::Owner, NO_INDEX, owner);
         }
         if let Some(vote) = &metadata.vote {
-            self.buffer_record(Kind::Vote, 0, vote);
+            self.buffer_record(Kind::Vote, NO_INDEX, vote);
         }
         if let Some(committed) = &metadata.committed {
-            self.buffer_record(Kind::Committed, 0, committed);
+            self.buffer_record(Kind::Committed, NO_INDEX, committed);
         }
         if let Some((index, log_id)) = &metadata.purged {
             self.buffer_record(Kind::Purge, *index, log_id);

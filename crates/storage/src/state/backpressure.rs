@@ -132,6 +132,8 @@ impl Gate {
             && state.stop_reason.is_none()
     }
 
+    /// Waits for one notification or `timeout` if `should_wait` holds, and consumes any wake-up
+    /// request. It may return early, so callers must recheck their condition.
     fn wait_once(&self, timeout: Duration, should_wait: impl Fn(&GateState) -> bool) {
         let mut state = self.state.lock();
         if should_wait(&state) && !state.wake_requested && state.stop_reason.is_none() {

@@ -1,12 +1,12 @@
-//! Writes and reads backup files. A backup holds the rows of a base file, except for data that must
-//! not leave the cluster. It has the format of a base file, with different magic bytes and its own
-//! header.
+//! Writes and reads backup files. A backup holds the rows of a snapshot (base) file, except for
+//! data that must not leave the cluster. It has the format of a base file, with different magic
+//! bytes and its own header.
 //!
 //! | after the step | a crash leaves | then |
 //! |---|---|---|
 //! | on a node: write `outgoing-….tmp`, sync | the file | the node's next start removes it |
-//! | open it, remove its name | nothing | |
-//! | at the operator: write `FILE.partial` | a part of it | it is not a backup; start again |
+//! | open it, then unlink it | nothing | |
+//! | on the operator's machine: write `FILE.partial` | a partial file | repeat the backup |
 //! | verify it, sync, rename to `FILE`, sync the directory | either name | |
 //!
 //! The caller chooses the rows and the header. This module treats both as bytes.

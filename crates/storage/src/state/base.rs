@@ -149,7 +149,9 @@ pub(super) fn write_pages(
 
 struct BaseBuilder<'d> {
     writer: Writer<'d>,
+    /// The frames written so far, indexed in memory by their first key.
     frames: Directory<Frame>,
+    /// The summary of the frame that is still being filled.
     open_frame: FrameSummaryBuilder,
 }
 
@@ -181,11 +183,11 @@ impl<'d> BaseBuilder<'d> {
     /// Writes all rows. Returns false if `should_continue` aborted the build.
     fn write(
         &mut self,
-        older: &Frames,
+        old_base: &Frames,
         changes: &mut RedoFiles<'_>,
         should_continue: &dyn Fn() -> Result<bool, StateError>,
     ) -> Result<bool, StateError> {
-        let frames = older.frames();
+        let frames = old_base.frames();
         for slot in frames.iter_from(b"") {
             if !should_continue()? {
                 return Ok(false);
@@ -200,13 +202,13 @@ impl<'d> BaseBuilder<'d> {
             if !has_changes && self.open_frame.is_empty() && frame.summary.is_well_sized() {
                 let mut summary = frame.summary.clone();
                 summary.location.offset =
-                    self.writer.push_frame(&older.read_stored_bytes(frame)?, summary.rows)?;
+                    self.writer.push_frame(&old_base.read_stored_bytes(frame)?, summary.rows)?;
                 self.frames.insert(frames.lower_bound(slot).into(), Frame::new(summary));
                 continue;
             }
 
             // Otherwise decode the frame, and merge the changes in its key range.
-            self.merge(base_rows(&older.payload(slot)?)?.into_iter(), changes)?;
+            self.merge(base_rows(&old_base.payload(slot)?)?.into_iter(), changes)?;
             self.push_changes(changes, end)?;
             // End the new frame at the old frame's boundary if it is at least half full, so that
             // the following unchanged frames can be copied verbatim.
@@ -228,7 +230,8 @@ impl<'d> BaseBuilder<'d> {
         changes: &mut RedoFiles<'_>,
     ) -> Result<(), StateError> {
         for (key, value) in old_rows {
-            // Skip an old row if a change replaces or deletes it.
+            // Skip an old row if a change has the same key. That change stays pending, and the next
+            // call of `push_changes` handles it.
             let is_changed = self.push_changes(changes, Some(key))?;
             if !is_changed {
                 self.push(key, value)?;

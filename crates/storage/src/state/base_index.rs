@@ -6,7 +6,7 @@
 //! An index is a [file of rows](super::row_file) with one row for each frame of its base:
 //!
 //! ```text
-//!   head    the base's log index and digest, and its last frame, with a checksum of all others
+//!   header  the base's log index and digest, and its end frame, which checksums the whole base
 //!   row     first key → offset u64 ‖ stored u32 ‖ raw u32 ‖ rows u64 ‖ digest u128 ‖ filter
 //! ```
 //!
@@ -98,8 +98,8 @@ fn write(location: &Location, base: &Frames, info: &BaseInfo) -> Result<(), Stat
     let disk = location.disk.as_ref();
     let path = index_path(&location.dir, info.marker.index);
 
-    // Require free disk space of 9/8 of the base file's size. The index file typically takes 1/15
-    // of that size, and is allowed 1/8. The other 8/8 must remain free for the next base file.
+    // Leave room for the next base file, plus 1/8 of its size for the index file, which typically
+    // takes 1/15.
     check_free_space(disk, &location.dir, info.bytes / 8 * 9)
         .map_err(disk_error("write", &path))?;
 

@@ -40,6 +40,10 @@ impl ChangeSize {
 
 /// Tracks the size of the rows that have changed since the base file. It counts each checkpoint
 /// separately, so that it can drop the checkpoints that a new base file includes.
+///
+/// For example, checkpoint 1 stores a 100-byte row, which is then overwritten by a 120-byte row.
+/// That checkpoint's `current_size` drops to 0 at once, but [`Self::checkpointed_size`] stays 100
+/// until checkpoint 2 is durable, and then becomes 120.
 #[derive(Default)]
 pub(super) struct ChangeSizeTracker {
     /// The sequence number of the last write that the base file contains.
@@ -55,13 +59,13 @@ pub(super) struct ChangeSizeTracker {
 struct CheckpointSize {
     /// The sequence number of the last write that this checkpoint contains.
     last_write: WriteNumber,
-    /// The current size.
+    /// The size of this checkpoint's rows that have not been overwritten since.
     current_size: ChangeSize,
     /// The value of `current_size` at the moment when the latest checkpoint began.
     size_at_checkpoint_start: ChangeSize,
     /// The value of `current_size` at the beginning of the latest checkpoint that has been
     /// completely written to disk.
-    size_on_disk: ChangeSize,
+    size_at_durable_checkpoint: ChangeSize,
 }
 
 impl ChangeSizeTracker {
@@ -95,14 +99,14 @@ impl ChangeSizeTracker {
             last_write,
             current_size,
             size_at_checkpoint_start: current_size,
-            size_on_disk: ChangeSize::default(),
+            size_at_durable_checkpoint: ChangeSize::default(),
         });
     }
 
     /// Records that the checkpoint that began at the last [`Self::record_freeze`] is durable.
     pub(super) fn record_checkpoint(&mut self) {
         for checkpoint in &mut self.checkpoint_sizes {
-            checkpoint.size_on_disk = checkpoint.size_at_checkpoint_start;
+            checkpoint.size_at_durable_checkpoint = checkpoint.size_at_checkpoint_start;
         }
     }
 
@@ -117,7 +121,7 @@ impl ChangeSizeTracker {
     pub(super) fn checkpointed_size(&self) -> ChangeSize {
         let mut total = ChangeSize::default();
         for checkpoint in &self.checkpoint_sizes {
-            total.increase(checkpoint.size_on_disk);
+            total.increase(checkpoint.size_at_durable_checkpoint);
         }
         total
     }

@@ -61,13 +61,12 @@ impl Changes {
     }
 
     /// Calls `read` to read at most `rows_max` rows. If the log entry must not block, `read` may
-    /// only use rows in memory. In that case `count` must return how many rows were read, and they
-    /// are deducted from `rows_left`.
+    /// only use rows in memory, and the result of `count_rows` is deducted from `rows_left`.
     fn read<T>(
         &self,
         rows_max: usize,
         read: impl FnOnce(&Layers, usize, ReadMode) -> Result<T, RowsError>,
-        count: impl FnOnce(&T) -> usize,
+        count_rows: impl FnOnce(&T) -> usize,
     ) -> Result<T, TablesError> {
         let Some(rows_left) = &self.rows_left else {
             return read(&self.state.layers(), rows_max, ReadMode::Disk).map_err(tables_error);
@@ -83,7 +82,7 @@ impl Changes {
         let rows = result.map_err(tables_error)?;
 
         // Looking up an absent row costs as much as reading one.
-        rows_left.set(budget.saturating_sub(count(&rows).max(1)));
+        rows_left.set(budget.saturating_sub(count_rows(&rows).max(1)));
         if self.would_block() { Err(tables_error(RowsError::WouldBlock)) } else { Ok(rows) }
     }
 

@@ -1,6 +1,6 @@
-//! A checkpoint writes the overlay, which holds the recent writes, to a redo file. Base files are
-//! built from the redo files of many checkpoints. The parent module lists what a crash leaves at
-//! each step.
+//! A checkpoint writes the overlay, an in-memory buffer of recent writes, to an incremental (redo)
+//! file. The redo files of many checkpoints are merged into a snapshot (base) file. The parent
+//! module lists what a crash leaves at each step.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -34,10 +34,9 @@ const COLD_BYTES_MIN: usize = 48 << 20;
 /// keeps startup fast.
 const REDO_BYTES_MIN: usize = 256 << 20;
 const REDO_BYTES_MAX: usize = 768 << 20;
-/// The redo files may always grow to the base file's uncompressed size divided by this number
-/// before their size makes a new base file due. For a very large state, that is more than
-/// [`REDO_BYTES_MAX`] allows. With a fixed limit, write amplification would grow with the size of
-/// the state.
+/// For a very large state, the redo size threshold rises above [`REDO_BYTES_MAX`], to the base
+/// file's uncompressed size divided by this number. With a fixed threshold, write amplification
+/// would grow with the size of the state.
 const REDO_BYTES_DIVISOR: usize = 8;
 /// The memory that is budgeted for each redo file, because building a base file keeps one frame of
 /// every redo file in memory. The state's memory limit divided by this size is the number of redo
@@ -47,7 +46,9 @@ const REDO_FILES_MIN: usize = 32;
 
 /// The state that the files on disk hold after a checkpoint.
 pub(super) struct CheckpointPosition {
+    /// The state's log index and digest.
     pub(super) marker: Marker,
+    /// The sequence number of the last row write that the checkpoint includes.
     last_write: WriteNumber,
 }
 
@@ -320,7 +321,8 @@ impl State {
         Ok(true)
     }
 
-    /// Removes the files that are not even the fallback of a newly built base.
+    /// Removes the files that a newly built base makes obsolete. Keeps the previous base and its
+    /// redo files, in case the new one turns out to be corrupt.
     pub(super) fn remove_obsolete_files(&self) -> Result<(), StateError> {
         files::remove_obsolete(self.inner.location.disk.as_ref(), &self.inner.location.dir)?;
         self.measure_files()?;

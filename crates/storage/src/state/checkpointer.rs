@@ -1,5 +1,5 @@
-//! Runs checkpoints when they are due: on a dedicated thread or, in a simulation, on the writer's
-//! thread.
+//! Runs checkpoints, which flush the state's buffered writes to disk, when they are due. They run
+//! on a dedicated thread or, in a simulation, on the thread that applies log entries.
 
 use std::error::Error;
 use std::sync::Arc;

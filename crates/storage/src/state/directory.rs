@@ -34,6 +34,8 @@ pub(super) struct Slot {
 
 /// Maps consecutive key ranges to values of type `T`, called parts. Each part covers the keys from
 /// its lower bound up to the next part's lower bound. The first part also covers all smaller keys.
+/// With the bounds `b` and `m`, the keys `a` and `k` belong to the first part, and `z` to the
+/// second.
 pub(super) struct Directory<T> {
     /// The first 32 bytes of the key at which each group starts. A lookup searches them to find the
     /// group of a key.
@@ -46,7 +48,7 @@ struct Group<T> {
     prefix_len: usize,
     /// For each lower bound, the first bytes after the shared prefix as an integer. A search
     /// compares these hints first, and needs the full keys only if they are equal.
-    abbreviated_keys: Vec<u32>,
+    part_hints: Vec<u32>,
     lower_bounds: Vec<Box<[u8]>>,
     parts: Vec<T>,
 }
@@ -60,15 +62,15 @@ impl<T> Default for Directory<T> {
 /// Binary-searches for the last item that is less than or equal to a key. Returns its index, or 0
 /// if there is none.
 ///
-/// `hints` and `hint` are order-preserving prefixes of the items and of the key. If they are equal,
-/// `is_before(index)` must compare the full item with the key.
-fn find_floor_index<H: Ord>(hints: &[H], hint: &H, is_before: impl Fn(usize) -> bool) -> usize {
+/// `hints` and `hint` are order-preserving prefixes of the items and of the key. On a tie,
+/// `is_at_or_before(index)` must compare the full item with the key.
+fn find_floor_index<H: Ord>(hints: &[H], hint: &H, is_at_or_before: impl Fn(usize) -> bool) -> usize {
     let mut from = 0;
     let mut to = hints.len();
     while from < to {
         let middle = from.midpoint(to);
         let order = hints[middle].cmp(hint);
-        if order.is_lt() || (order.is_eq() && is_before(middle)) {
+        if order.is_lt() || (order.is_eq() && is_at_or_before(middle)) {
             from = middle + 1;
         } else {
             to = middle;
@@ -83,9 +85,10 @@ impl<T> Directory<T> {
         let group = find_floor_index(&self.group_start_keys, &key_start(key), |group_index| {
             *self.groups[group_index].lower_bounds[0] <= *key
         });
-        let Group { prefix_len, abbreviated_keys, lower_bounds, .. } = self.groups.get(group)?;
+        let Group { prefix_len, part_hints, lower_bounds, .. } = self.groups.get(group)?;
+        // Every key in a group's range starts with the group's prefix, so the slice can't panic.
         let index = find_floor_index(
-            abbreviated_keys,
+            part_hints,
             &leading_bytes_as_u32(&key[*prefix_len..]),
             |part_index| *lower_bounds[part_index] <= *key,
         );
@@ -136,7 +139,7 @@ impl<T> Directory<T> {
             group.parts.reserve_exact(GROUP_PARTS_MAX / 8);
         }
         group
-            .abbreviated_keys
+            .part_hints
             .insert(index, leading_bytes_as_u32(&lower_bound[group.prefix_len..]));
         group.lower_bounds.insert(index, lower_bound);
         group.parts.insert(index, part);
@@ -157,7 +160,7 @@ impl<T> Directory<T> {
     /// keys, so the first range must not be removed.
     pub(super) fn remove(&mut self, Slot { group: group_index, index }: Slot) -> T {
         let group = &mut self.groups[group_index];
-        group.abbreviated_keys.remove(index);
+        group.part_hints.remove(index);
         group.lower_bounds.remove(index);
         let part = group.parts.remove(index);
         if index > 0 {
@@ -181,7 +184,7 @@ impl<T> Directory<T> {
         self.group_start_keys.insert(group_index, key_start(&lower_bounds[0]));
         self.groups.insert(
             group_index,
-            Group { prefix_len: 0, abbreviated_keys: Vec::new(), lower_bounds, parts },
+            Group { prefix_len: 0, part_hints: Vec::new(), lower_bounds, parts },
         );
         self.rebuild_hints(group_index);
     }
@@ -199,10 +202,10 @@ impl<T> Directory<T> {
         let group = &mut self.groups[group_index];
         // Recompute the hints only if the shared prefix or the number of parts has changed.
         if group.prefix_len != prefix_len
-            || group.abbreviated_keys.len() != group.lower_bounds.len()
+            || group.part_hints.len() != group.lower_bounds.len()
         {
             group.prefix_len = prefix_len;
-            group.abbreviated_keys = group
+            group.part_hints = group
                 .lower_bounds
                 .iter()
                 .map(|lower_bound| leading_bytes_as_u32(&lower_bound[prefix_len..]))

@@ -124,7 +124,8 @@ impl StateError {
         matches!(self, Self::Lost { .. }) || self.is_corruption() || self.is_device_error()
     }
 
-    /// Whether a file could be read, but has the wrong content.
+    /// Whether a file could be read, but has the wrong content. This is narrower than
+    /// [`Self::is_damage`], which also includes `EIO` and a lost state.
     pub(super) fn is_corruption(&self) -> bool {
         match self {
             Self::Rows(RowsError::Disk(_)) => false,

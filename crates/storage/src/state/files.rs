@@ -1,4 +1,5 @@
-//! Names of the files in the state's directory.
+//! Names, lists and removes the files in the state's directory. `<index>` is the index of the last
+//! log entry that a file includes.
 //!
 //! ```text
 //!   base-<index>         a snapshot; the newest is used, and the previous one is the fallback
@@ -6,7 +7,7 @@
 //!   index-<index>.tmp    the frame index of the newest base, if the base is large
 //!   incoming-<index>     a base that is being received
 //!   other *.tmp          unfinished; removed at open
-//!   rows-000001/         sled, of releases up to format 2: see `import`
+//!   rows-000001/         the sled database of an early release: see `import`
 //!   rows-999999/         the database of `sled_engine`
 //! ```
 

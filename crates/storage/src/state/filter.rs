@@ -26,8 +26,8 @@ impl BloomFilter {
     pub(super) fn from_hashes(hashes: &[u64]) -> Self {
         let mut words = vec![0; hashes.len() * 16 / KEYS_PER_16_WORDS + 1];
         for hash in hashes {
-            let (word, bits) = word_and_mask(*hash, words.len());
-            words[word] |= bits;
+            let (word, mask) = word_and_mask(*hash, words.len());
+            words[word] |= mask;
         }
         Self::from_words(words.into())
     }
@@ -43,22 +43,22 @@ impl BloomFilter {
     /// Returns whether the key with this hash may be in the filter. `false` is always correct,
     /// while `true` may be a false positive.
     pub(super) fn may_contain(&self, hash: u64) -> bool {
-        let (word, bits) = word_and_mask(hash, self.words.len());
-        self.words.get(word).is_some_and(|word| word & bits == bits)
+        let (word, mask) = word_and_mask(hash, self.words.len());
+        self.words.get(word).is_some_and(|word| word & mask == mask)
     }
 }
 
 /// Returns the word index, from the upper half of `hash`, and the bit mask, from its lower half.
-fn word_and_mask(hash: u64, words: usize) -> (usize, u64) {
-    // Multiplying and shifting maps the hash to `0..words` without a division.
-    let word = ((hash >> 32) as usize * words) >> 32;
+fn word_and_mask(hash: u64, word_count: usize) -> (usize, u64) {
+    // Multiplying and shifting maps the hash to `0..word_count` without a division.
+    let word = ((hash >> 32) as usize * word_count) >> 32;
     // Each of four 6-bit groups selects one bit of the word.
-    let mut bits = 0_u64;
+    let mut mask = 0_u64;
     for group in 0..4 {
         let bit = (hash >> (6 * group)) & 63;
-        bits |= 1 << bit;
+        mask |= 1 << bit;
     }
-    (word, bits)
+    (word, mask)
 }
 
 #[cfg(test)]

@@ -14,9 +14,9 @@ use super::row_file::{BASE_FRAME_BYTES, FrameLocation};
 /// A frame with at most this many rows is never split, however large the rows are.
 const UNSPLIT_ROWS_MAX: u64 = 64;
 
-/// Returns whether the in-memory table should cache this row only while it is in use. Such rows are
-/// called *cold*. They include the rows that always stay in memory (pinned rows), because reads get
-/// those from a separate map.
+/// Returns whether a row is *cold*: rarely read from the in-memory table, and so cached only while
+/// in use. A key's first byte is its row kind. The kinds below `PINNED_END` count as cold, too,
+/// because reads get those rows from a separate map.
 pub(super) fn is_cold(key: &[u8]) -> bool {
     key.first().is_none_or(|kind| *kind < PINNED_END || COLD_KINDS.contains(kind))
 }
@@ -106,6 +106,7 @@ impl Frame {
     }
 
     pub(super) fn cache_state(&self) -> FrameCacheState {
+        // The order must match the enum's discriminants.
         let variants = [FrameCacheState::New, FrameCacheState::Loaded, FrameCacheState::Unloaded];
         variants[usize::from(self.cache_state.load(Ordering::Relaxed))]
     }

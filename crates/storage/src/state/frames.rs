@@ -1,4 +1,4 @@
-//! Reads the rows of a base file on demand, one *frame* (a compressed block of rows) at a time.
+//! Reads a snapshot (base) file on demand, one *frame* (a compressed block of rows) at a time.
 //!
 //! A base is immutable. Every read verifies its frame's checksum. The whole file is also verified
 //! when it is opened, or [soon after](super::base_index).
@@ -24,12 +24,15 @@ use crate::disk::{Disk, DiskFile};
 pub(super) struct Frames {
     file: Option<(Arc<dyn DiskFile>, BaseInfo)>,
     frames: Directory<Frame>,
+    /// The uncompressed size of all frames.
     raw_bytes: usize,
     /// The frame at which background verification continues. It is either the first frame that has
     /// not been verified since startup, or a frame whose read has failed. `None` if nothing is left
     /// to verify.
     verification_cursor: Mutex<Option<Slot>>,
+    /// The file that lists this base's frames, so that startup need not read all of them.
     index_file: OnceLock<(Arc<dyn Disk>, PathBuf)>,
+    /// Set once corruption is suspected. The base must not have an index file from then on.
     is_index_invalidated: AtomicBool,
 }
 

@@ -114,6 +114,7 @@ fn import_rows(
 ) -> Result<(), StateError> {
     let legacy_rows = open_legacy(legacy_dir)?;
     let stored_marker = legacy_rows.marker()?.as_deref().map(Marker::decode).transpose()?;
+    // The log index of the legacy rows. `None` is the empty state, and is less than any index.
     let mut index = stored_marker.as_ref().map(|marker| marker.index);
     let newest_base = state_files.base_indexes.last().copied();
 
@@ -123,12 +124,14 @@ fn import_rows(
     let mut marker = stored_marker;
     for redo in state_files.redo_indexes.iter().rev() {
         let head = match redo::read_head(disk, dir, *redo) {
+            // This checkpoint's range of log indexes includes that of the legacy rows.
             Ok(head) if head.previous_index <= index && index <= Some(head.marker.index) => head,
             Ok(_) => continue,
             Err(error) if error.is_corruption() => continue,
             Err(error) => return Err(error),
         };
 
+        // Read the whole file only to verify it. Its changes are merged in below.
         match redo::read(disk, dir, &[*redo]) {
             Ok(_) => {
                 interrupted_redo = Some(*redo);

@@ -42,7 +42,7 @@ impl State {
     /// [`StateError::Damaged`] or [`StateError::Digest`] if the file is corrupt; and I/O errors.
     pub fn receive(&self, file: &Path) -> Result<ReceivedBase, StateError> {
         let disk = self.inner.location.disk.as_ref();
-        self.refuse_older(base::read_info(disk, file)?.marker.index)?;
+        self.check_is_newer(base::read_info(disk, file)?.marker.index)?;
         let loaded_base = LoadedBase::read(disk, Some(file), &ReplayedChanges::default())?;
         Ok(ReceivedBase { file: file.to_owned(), loaded_base })
     }
@@ -93,7 +93,7 @@ impl State {
         let mut durable_marker = self.inner.durable_marker.lock();
         self.inner.backpressure_gate.check()?;
         let loaded_base = load()?;
-        self.refuse_older(loaded_base.marker.as_ref().map_or(0, |marker| marker.index))?;
+        self.check_is_newer(loaded_base.marker.as_ref().map_or(0, |marker| marker.index))?;
 
         let marker =
             self.switch_to_base(file, loaded_base).map_err(|error| self.stop_on_error(error))?;
@@ -107,7 +107,7 @@ impl State {
     }
 
     /// Fails with [`StateError::NotNewer`] unless the log index `base` is ahead of the state.
-    fn refuse_older(&self, base: u64) -> Result<(), StateError> {
+    fn check_is_newer(&self, base: u64) -> Result<(), StateError> {
         match self.marker() {
             Some(marker) if base <= marker.index => {
                 Err(StateError::NotNewer { base, current: marker.index })
@@ -156,10 +156,10 @@ impl State {
     fn remove_replaced_files(&self, index: u64) -> Result<(), StateError> {
         let disk = self.inner.location.disk.as_ref();
         let dir = &self.inner.location.dir;
-        let StateFiles { redo_indexes, base_indexes, indexes, incoming_base_indexes, .. } =
+        let StateFiles { redo_indexes, base_indexes, indexes: indexed_bases, incoming_base_indexes, .. } =
             list_state_files(disk, dir)?;
 
-        for base in indexes {
+        for base in indexed_bases {
             remove(disk, &index_path(dir, base))?;
         }
         for redo in redo_indexes {

@@ -45,6 +45,7 @@ pub(super) struct FrozenOverlay {
 /// The in-memory parts of the state. One lock protects all of them, so readers see each log entry
 /// atomically.
 pub(super) struct Layers {
+    /// The in-memory table, which loads missing rows from the snapshot (base) file.
     rows: Arc<Rows>,
     /// The database of the sled engine, if it serves reads. It has all writes up to
     /// `last_checkpointed_write`.
@@ -65,11 +66,13 @@ pub(super) struct Layers {
     marker: Option<Marker>,
     /// Key ranges that are known to contain no rows, so that scans can skip their tombstones.
     empty_ranges: Mutex<EmptyKeyRanges>,
+    /// The keys of recent writes, for a reader that tracks changes incrementally.
     key_collector: Mutex<TouchedKeyCollector>,
 }
 
 /// Returns whether the row with this key is pinned, which means that it always stays in memory.
 pub(super) fn is_pinned(key: &[u8]) -> bool {
+    // A key's first byte is its row kind, and the pinned kinds have the lowest numbers.
     key.first().is_none_or(|kind| *kind < PINNED_END)
 }
 

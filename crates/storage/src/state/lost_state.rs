@@ -1,5 +1,5 @@
-//! The files of a state that can't be opened. A starting node reads from them what it still can,
-//! and then replaces them by another node's base file.
+//! Salvages a state directory that can't be opened. A starting node reads the metadata that is
+//! still intact, and then replaces the files with another node's snapshot (base) file.
 //!
 //! The rename of that file is the commit point. Nothing is removed before the rename is durable,
 //! and from then on opening uses the new base, because no base is newer.
@@ -43,7 +43,7 @@ impl LostState {
         self.base_index().max(self.files.redo_indexes.last().copied())
     }
 
-    /// Returns the marker of the newest file whose header is intact.
+    /// Returns the log index and digest from the newest file whose header is intact.
     #[must_use]
     pub fn last_readable_marker(&self) -> Option<Marker> {
         let disk = self.disk.as_ref();

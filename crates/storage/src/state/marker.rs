@@ -80,7 +80,7 @@ impl Marker {
         }
 
         let (index, rest) = rest.split_first_chunk::<8>().ok_or(MarkerError::Damaged)?;
-        let (rows, rest) = rest.split_first_chunk::<16>().ok_or(MarkerError::Damaged)?;
+        let (rows_digest, rest) = rest.split_first_chunk::<16>().ok_or(MarkerError::Damaged)?;
         let (opaque_len, opaque) = rest.split_first_chunk::<4>().ok_or(MarkerError::Damaged)?;
         if usize::try_from(u32::from_be_bytes(*opaque_len)) != Ok(opaque.len()) {
             return Err(MarkerError::Damaged);
@@ -88,7 +88,7 @@ impl Marker {
 
         Ok(Self {
             index: u64::from_be_bytes(*index),
-            rows: u128::from_be_bytes(*rows),
+            rows: u128::from_be_bytes(*rows_digest),
             opaque: Bytes::copy_from_slice(opaque),
         })
     }

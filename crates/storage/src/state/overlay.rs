@@ -26,6 +26,7 @@ pub(super) struct Overlay {
     slots: Vec<RowLocation>,
     chunks: Vec<Vec<u8>>,
     spare_chunks: Vec<Vec<u8>>,
+    /// The bytes allocated to rows in `chunks`, including the space of replaced rows.
     bytes: usize,
 }
 
@@ -34,6 +35,7 @@ pub(super) struct Overlay {
 struct RowLocation {
     chunk: u32,
     offset: u32,
+    /// The space allocated to the row, which may exceed its length. 0 if the row was replaced.
     bytes: u32,
 }
 

@@ -4,7 +4,7 @@
 //! ```text
 //!   slots   for each row, in order of key: the first four bytes of its key suffix, and its offset
 //!   bytes   the prefix of all keys ‖ rows in any order, without gaps
-//!   row   = length of the key suffix u16 ‖ number u48 ‖ length of the value u32 ‖ suffix ‖ value
+//!   row   = key suffix length u16 ‖ write number u48 ‖ value length u32 ‖ suffix ‖ value
 //! ```
 //!
 //! A lookup is a binary search over the slots, which are contiguous in memory. The four key bytes
@@ -21,8 +21,11 @@ pub(super) const KEY_BYTES_MAX: usize = (1 << 15) - 1;
 pub(super) const PIECE_BYTES_MAX: usize = 7 << 10;
 /// The value length that marks a removal (tombstone).
 const TOMBSTONE_VALUE_LEN: u32 = u32::MAX;
+/// A row's first word has the write number in its high bits, and the suffix length in its low bits.
+const WRITE_NUMBER_BITS: u32 = 48;
+const SUFFIX_LEN_BITS: u32 = 16;
 /// Size of the row header, which precedes the key suffix.
-const HEAD_BYTES: usize = 8 + 4;
+const ROW_HEADER_BYTES: usize = 8 + 4;
 
 /// The sequence number of a write, counted since the state was opened. Rows loaded from the base
 /// file have the number 0. Only 48 bits are stored, which last eight years at a million writes a
@@ -81,7 +84,7 @@ impl<'r> Row<'r> {
     /// Returns the row's encoded size in bytes with its whole key, including the prefix that
     /// [`PackedRows`] stores only once.
     pub(super) fn encoded_len(&self) -> usize {
-        HEAD_BYTES + self.key_len() + self.value.map_or(0, <[u8]>::len)
+        ROW_HEADER_BYTES + self.key_len() + self.value.map_or(0, <[u8]>::len)
     }
 
     pub(super) fn as_replaced_row(&self) -> ReplacedRow {
@@ -111,7 +114,8 @@ struct RowPointer {
 #[derive(Debug)]
 pub(super) struct DoesNotFit;
 
-/// Rounds up to an allocator size class. There are four classes per power of two.
+/// Rounds up to an allocator size class. There are four classes per power of two: between 64 and
+/// 128, they are 80, 96, 112 and 128.
 fn size_class(len: usize) -> usize {
     len.next_multiple_of((len.next_power_of_two() / 8).clamp(1, PIECE_BYTES_MAX))
 }
@@ -157,12 +161,12 @@ impl PackedRows {
     /// If the key is longer than [`KEY_BYTES_MAX`]; the state machine has no such key.
     fn write(&mut self, offset: usize, row: &Row<'_>) -> RowPointer {
         assert!(row.key_len() <= KEY_BYTES_MAX, "a key of {} bytes", row.key_len());
-        assert!(row.write_number >> 48 == 0, "the write counter has overflowed: restart the node");
+        assert!(row.write_number >> WRITE_NUMBER_BITS == 0, "the write counter has overflowed: restart the node");
 
         let suffix_len = row.key_len() - self.prefix_len;
         let mut output = &mut self.bytes[offset..];
         // The first word packs the write number (48 bits) and the suffix length (16 bits).
-        output.put_u64_ne(row.write_number << 16 | suffix_len as u64);
+        output.put_u64_ne(row.write_number << SUFFIX_LEN_BITS | suffix_len as u64);
         output.put_u32_ne(row.value.map_or(TOMBSTONE_VALUE_LEN, |value| value.len() as u32));
 
         // Write the key without the common prefix, which may end in `head` or in `tail`.
@@ -170,7 +174,7 @@ impl PackedRows {
         output.put_slice(&row.tail[self.prefix_len.saturating_sub(row.head.len())..]);
         output.put_slice(row.value.unwrap_or_default());
 
-        let leading_bytes = leading_bytes_as_u32(&self.bytes[offset + HEAD_BYTES..][..suffix_len]);
+        let leading_bytes = leading_bytes_as_u32(&self.bytes[offset + ROW_HEADER_BYTES..][..suffix_len]);
         RowPointer {
             leading_bytes,
             offset: u32::try_from(offset).expect("a piece is far below 4 GiB"),
@@ -264,7 +268,7 @@ impl PackedRows {
             head: &self.bytes[..self.prefix_len],
             tail,
             value,
-            write_number: number_and_suffix_len >> 16,
+            write_number: number_and_suffix_len >> SUFFIX_LEN_BITS,
         }
     }
 

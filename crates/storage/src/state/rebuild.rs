@@ -1,4 +1,5 @@
-//! Writes a new base for an open state whose files are too damaged for [`super::repair`].
+//! Writes a new snapshot (base) file while the node runs, if the state's files are too damaged for
+//! [`super::repair`].
 //!
 //! Memory holds every row that was written since the newest base, so no existing redo file is
 //! needed. The other rows come from that base or, if it is damaged, from another node's base. The
@@ -73,7 +74,8 @@ impl State {
         let Location { disk, dir } = &self.inner.location;
         let disk = disk.as_ref();
 
-        // This also finishes a checkpoint that had failed, so the next one includes all writes.
+        // After a failed checkpoint, the next one stores only the writes that the failed one held.
+        // This call clears any such leftover, so that the second checkpoint includes all writes.
         let Some(before_copy) = self.checkpoint(wait_for_log)? else { return Ok(()) };
         self.copy_changed_rows(changes_path, &before_copy)?;
 

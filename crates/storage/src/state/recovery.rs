@@ -89,11 +89,11 @@ pub(super) struct RecoveredState {
 }
 
 /// Removes unfinished files, imports legacy rows, and opens the newest intact state. If
-/// `uses_index` is set, a base file with an index file is opened without reading all rows.
+/// `uses_index_file` is set, a base file with an index file is opened without reading all rows.
 pub(super) fn recover(
     location: &Location,
     open_legacy: OpenLegacyRows<'_>,
-    uses_index: bool,
+    uses_index_file: bool,
 ) -> Result<RecoveredState, StateError> {
     let disk = location.disk.as_ref();
     let dir = location.dir.as_path();
@@ -112,7 +112,7 @@ pub(super) fn recover(
     let state_files = files::list_state_files(disk, dir)?;
     let report = OpenReport { findings, ..OpenReport::default() };
     let recovered_state =
-        Recovery { location, uses_index, disk, dir, state_files, report, read_error: None }
+        Recovery { location, uses_index_file, disk, dir, state_files, report, device_error: None }
             .run()?;
 
     for finding in &recovered_state.report.findings {
@@ -123,19 +123,19 @@ pub(super) fn recover(
 
 struct Recovery<'p> {
     location: &'p Location,
-    uses_index: bool,
+    uses_index_file: bool,
     disk: &'p dyn Disk,
     dir: &'p Path,
     state_files: StateFiles,
     report: OpenReport,
     /// The first `EIO` because of which a file was treated as damaged.
-    read_error: Option<StateError>,
+    device_error: Option<StateError>,
 }
 
 impl Recovery<'_> {
     fn run(mut self) -> Result<RecoveredState, StateError> {
         // Try the base files from the newest to the oldest.
-        let mut first_error = None;
+        let mut corruption_error = None;
         for base in self.state_files.base_indexes.clone().into_iter().rev() {
             let error = match self.load_from_base(Some(base)) {
                 Ok((loaded, changes)) => return self.finish(loaded, changes),
@@ -146,9 +146,9 @@ impl Recovery<'_> {
             let reason = error_chain(&error);
             self.report.findings.push(Finding::BaseDamaged { index: base, reason });
             if error.is_device_error() {
-                self.read_error.get_or_insert(error);
+                self.device_error.get_or_insert(error);
             } else {
-                first_error.get_or_insert(error);
+                corruption_error.get_or_insert(error);
             }
         }
 
@@ -156,8 +156,8 @@ impl Recovery<'_> {
         // works if at most one base file was ever built, because the second one causes the oldest
         // redo files to be removed.
         let (loaded, changes) = self.load_from_base(None)?;
-        match first_error {
-            Some(base_error) if loaded.marker.is_none() && self.read_error.is_none() => {
+        match corruption_error {
+            Some(base_error) if loaded.marker.is_none() && self.device_error.is_none() => {
                 let rows = "the changes before it are missing".to_owned();
                 Err(StateError::Lost { rows, base: Box::new(base_error) })
             }
@@ -181,10 +181,10 @@ impl Recovery<'_> {
         // Without an index file, read all rows, and verify their digest against the marker of the
         // last redo file.
         let mut loaded_base = LoadedBase::read(self.disk, path.as_deref(), &changes)?;
-        let (Some(last_marker), Some(sums)) = (last_marker, loaded_base.count_and_digest) else {
+        let (Some(last_marker), Some(totals)) = (last_marker, loaded_base.count_and_digest) else {
             return Ok((loaded_base, changes));
         };
-        match last_marker.check(sums.digest) {
+        match last_marker.check(totals.digest) {
             Ok(()) => {
                 loaded_base.marker = Some(last_marker);
                 Ok((loaded_base, changes))
@@ -207,7 +207,7 @@ impl Recovery<'_> {
     /// missing or unusable. The caller then reads the whole base file, which also detects whether
     /// the base file itself is corrupt.
     fn open_with_index(&self, base: u64, changes: &ReplayedChanges) -> Option<LoadedBase> {
-        if !self.uses_index || !self.state_files.indexes.contains(&base) {
+        if !self.uses_index_file || !self.state_files.indexes.contains(&base) {
             return None;
         }
 
@@ -264,7 +264,7 @@ impl Recovery<'_> {
     fn record_damaged_redo(&mut self, index: u64, error: StateError) -> Result<(), StateError> {
         let finding = Finding::RedoDamaged { index, reason: error_chain(&error) };
         if error.is_device_error() {
-            self.read_error.get_or_insert(error);
+            self.device_error.get_or_insert(error);
         } else if !error.is_corruption() {
             return Err(error);
         }
@@ -321,11 +321,11 @@ impl Recovery<'_> {
         loaded_base: LoadedBase,
         changes: ReplayedChanges,
     ) -> Result<RecoveredState, StateError> {
-        // The log may begin only after the newest base. If the readable files don't reach that
-        // far, keep all files, because the disk may recover.
+        // The log may have been purged up to the newest base. If `EIO` kept recovery from reaching
+        // that log index, fail without removing any file, because the disk may recover.
         let applied_index = loaded_base.marker.as_ref().map(|marker| marker.index);
         if applied_index < self.state_files.base_indexes.last().copied()
-            && let Some(error) = self.read_error.take()
+            && let Some(error) = self.device_error.take()
         {
             return Err(error);
         }
@@ -336,7 +336,7 @@ impl Recovery<'_> {
         self.report.rebuilt = self.report.findings.iter().any(|finding| {
             matches!(finding, Finding::BaseDamaged { .. } | Finding::RowsDamaged { .. })
         });
-        self.report.rows = loaded_base.count_and_digest.map(|sums| sums.rows);
+        self.report.rows = loaded_base.count_and_digest.map(|totals| totals.rows);
         self.report.applied.clone_from(&loaded_base.marker);
         Ok(RecoveredState { loaded_base, changes, base_is_only_copy, report: self.report })
     }

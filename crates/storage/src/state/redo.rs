@@ -22,7 +22,8 @@ use super::row_file::{FileHeader, Kind, Reader, StoredRow, Writer, put_row, row_
 use super::sorted::SortedTable;
 use crate::disk::{Disk, tmp_path};
 
-/// The write number given to every write that is replayed from redo files at startup.
+/// The sequence number of every write that is replayed from redo files at startup. It ranks them
+/// after the base file's rows, which have 0, and before all new writes.
 pub(super) const REPLAYED_WRITE: WriteNumber = 1;
 /// Size of the batches in which replayed writes are added to the table.
 const BATCH_BYTES: usize = 128 << 10;
@@ -170,7 +171,7 @@ impl<'d> RedoFiles<'d> {
         let reader = Reader::open(self.disk, path, Kind::Redo);
         let reader = reader.map_err(|error| UnreadableRedo { index, error })?;
         let mut file =
-            RedoFile { index, reader, unread_bytes: Bytes::new(), start: KeyStart::default() };
+            RedoFile { index, reader, unread_bytes: Bytes::new(), key_prefix: KeyStart::default() };
         if file.load_next_row(self.disk)? {
             self.files.push(Box::new(file));
         }
@@ -214,7 +215,7 @@ struct RedoFile {
     /// The unread part of the current frame.
     unread_bytes: Bytes,
     /// The leading bytes of the first key in `unread_bytes`, which speed up comparisons.
-    start: KeyStart,
+    key_prefix: KeyStart,
 }
 
 impl RedoFile {
@@ -238,7 +239,7 @@ impl RedoFile {
             }
         }
 
-        self.start = key_start(self.key());
+        self.key_prefix = key_start(self.key());
         Ok(true)
     }
 }
@@ -246,7 +247,7 @@ impl RedoFile {
 impl Ord for RedoFile {
     fn cmp(&self, other: &Self) -> Ordering {
         // Keys are compared in reverse, because `BinaryHeap` puts its greatest element on top.
-        let key_order = other.start.cmp(&self.start).then_with(|| other.key().cmp(self.key()));
+        let key_order = other.key_prefix.cmp(&self.key_prefix).then_with(|| other.key().cmp(self.key()));
         key_order.then(self.index.cmp(&other.index))
     }
 }

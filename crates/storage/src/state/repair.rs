@@ -115,7 +115,8 @@ impl State {
         is_base_intact && self.verify_recent_redo_files().is_ok()
     }
 
-    /// Writes the newest base again. Returns `damage` if that fails.
+    /// Rewrites the newest base. If that fails, returns `damage`, the error that prompted the
+    /// repair.
     fn repair_base(&self, damage: StateError) -> Result<(), StateError> {
         if let Err(error) = self.rewrite_base() {
             tracing::debug!(error = error_chain(&error), "the base file can't be repaired");
@@ -160,6 +161,7 @@ impl State {
     /// Returns the indexes of the redo files between the newest base and the last checkpoint.
     fn redo_files_after_base(&self) -> Result<Vec<u64>, StateError> {
         let Location { disk, dir } = &self.inner.location;
+        // 0 means that there is no checkpoint yet.
         match self.checkpointed() {
             0 => Ok(Vec::new()),
             last => find_chain(disk.as_ref(), dir, self.base().map(|base| base.marker.index), last),
@@ -192,7 +194,8 @@ impl State {
         Ok(())
     }
 
-    /// Lets other threads run. Returns `false` if a received base is about to replace all files.
+    /// Yields the CPU, unless the next base is overdue. Returns `false` if the caller should abort,
+    /// because a snapshot from another node is about to replace all files.
     pub(super) fn may_continue(&self) -> bool {
         if !self.inner.is_overdue.load(Ordering::Relaxed) {
             background::maybe_yield();

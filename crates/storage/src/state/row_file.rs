@@ -1,8 +1,8 @@
 //! Files of sorted rows: the format of redo, base, index and backup files.
 //!
 //! ```text
-//!   magic 8 ‖ version u16 ‖ crc u32        the start
-//!   head                                   one frame: marker, and the index that it continues from
+//!   magic 8 ‖ version u16 ‖ crc u32        the file prefix
+//!   header                                 one frame: log index, digest, and previous log index
 //!   rows …                                 frames of rows in order of key: about 16 KiB each in a
 //!                                          base, 256 KiB in other files
 //!   end                                    one frame: number of rows, xxh3-128 of all before it
@@ -36,8 +36,8 @@ use super::packed::KEY_BYTES_MAX;
 use crate::disk::{self, Disk, DiskFile, tmp_path};
 
 const VERSION: u16 = 1;
-const START_BYTES: usize = 8 + 2 + 4;
-const FRAME_HEAD_BYTES: usize = 1 + 4 + 4 + 4;
+const FILE_PREFIX_BYTES: usize = 8 + 2 + 4;
+const FRAME_HEADER_BYTES: usize = 1 + 4 + 4 + 4;
 /// The uncompressed size at which the writer ends a frame of rows and starts the next one.
 const FRAME_BYTES: usize = 256 << 10;
 /// The size at which the writer of a base file ends a frame of rows and starts the next one. A
@@ -48,9 +48,10 @@ pub(super) const BASE_FRAME_BYTES: usize = 16 << 10;
 /// and a file header less than 2 MiB. The limit bounds the memory that reading a malicious backup
 /// can allocate.
 const FRAME_BYTES_MAX: usize = 4 << 20;
-const END_BYTES: usize = FRAME_HEAD_BYTES + 8 + 16;
+/// A frame header, the row count and the file's hash.
+const END_FRAME_BYTES: usize = FRAME_HEADER_BYTES + 8 + 16;
 
-const HEAD_FRAME: u8 = 1;
+const FILE_HEADER_FRAME: u8 = 1;
 const ROWS_FRAME: u8 = 2;
 const END_FRAME: u8 = 3;
 
@@ -157,6 +158,7 @@ pub(super) struct Writer<'d> {
     write_buffer: Vec<u8>,
     hash: Xxh3,
     compressor: Option<Compressor<'static>>,
+    /// The encoded rows of the frame that is being filled.
     frame: Vec<u8>,
     frame_rows: u64,
     rows: u64,
@@ -195,7 +197,7 @@ impl<'d> Writer<'d> {
         let mut file_prefix = [kind.magic().as_slice(), &VERSION.to_be_bytes()].concat();
         file_prefix.extend_from_slice(&crc32fast::hash(&file_prefix).to_be_bytes());
         writer.append(&file_prefix)?;
-        writer.write_frame(HEAD_FRAME, &head.encode())?;
+        writer.write_frame(FILE_HEADER_FRAME, &head.encode())?;
         Ok(writer)
     }
 
@@ -295,7 +297,7 @@ impl<'d> Writer<'d> {
         let uncompressed_len = if compressed.is_some() { payload.len() } else { 0 };
         let stored_payload = compressed.as_deref().unwrap_or(payload);
 
-        let mut frame = Vec::with_capacity(FRAME_HEAD_BYTES + stored_payload.len());
+        let mut frame = Vec::with_capacity(FRAME_HEADER_BYTES + stored_payload.len());
         frame.push(kind);
         frame.extend_from_slice(&len_u32(stored_payload.len()).to_be_bytes());
         frame.extend_from_slice(&len_u32(uncompressed_len).to_be_bytes());
@@ -386,7 +388,7 @@ impl Reader {
         reader.check_magic_and_version()?;
         let (frame_kind, payload) = reader.next_frame()?;
         reader.file_header = match FileHeader::decode(&payload) {
-            Some(file_header) if frame_kind == HEAD_FRAME => file_header,
+            Some(file_header) if frame_kind == FILE_HEADER_FRAME => file_header,
             _ => return Err(reader.corruption_error("its header is missing or invalid")),
         };
         Ok(reader)
@@ -419,8 +421,8 @@ impl Reader {
     /// verified.
     pub(super) fn last_frame(&self) -> Result<Bytes, StateError> {
         let location = FrameLocation {
-            offset: self.len - END_BYTES as u64,
-            stored_len: END_BYTES,
+            offset: self.len - END_FRAME_BYTES as u64,
+            stored_len: END_FRAME_BYTES,
             uncompressed_len: 0,
         };
         let frame = read_frame(self.file().as_ref(), location)?;
@@ -522,8 +524,8 @@ impl Reader {
     }
 
     fn check_magic_and_version(&mut self) -> Result<(), StateError> {
-        let file_prefix = self.read_bytes(START_BYTES)?;
-        let (body, crc) = file_prefix.split_at(START_BYTES - 4);
+        let file_prefix = self.read_bytes(FILE_PREFIX_BYTES)?;
+        let (body, crc) = file_prefix.split_at(FILE_PREFIX_BYTES - 4);
         let (magic, version) = body.split_at(8);
         if crc32fast::hash(body).to_be_bytes() != crc || magic != self.kind.magic() {
             return Err(self.corruption_error("its magic number or header checksum is invalid"));
@@ -538,7 +540,7 @@ impl Reader {
 
     fn next_frame(&mut self) -> Result<(u8, Bytes), StateError> {
         let offset = self.offset;
-        let header_bytes = self.read_bytes(FRAME_HEAD_BYTES)?;
+        let header_bytes = self.read_bytes(FRAME_HEADER_BYTES)?;
         let frame_header =
             FrameHeader::decode(&header_bytes).map_err(|reason| self.corruption_error(reason))?;
         let stored_payload = self.read_bytes(frame_header.stored_len)?;
@@ -548,7 +550,7 @@ impl Reader {
 
         self.location = FrameLocation {
             offset,
-            stored_len: FRAME_HEAD_BYTES + frame_header.stored_len,
+            stored_len: FRAME_HEADER_BYTES + frame_header.stored_len,
             uncompressed_len: payload.len(),
         };
         Ok((frame_header.kind, payload))
@@ -584,7 +586,7 @@ struct FrameHeader {
     uncompressed_len: usize,
     crc: u32,
     /// The header's bytes before the CRC. The CRC covers these bytes and the payload.
-    checksummed: [u8; FRAME_HEAD_BYTES - 4],
+    checksummed: [u8; FRAME_HEADER_BYTES - 4],
 }
 
 impl FrameHeader {
@@ -646,7 +648,7 @@ pub(super) fn read_frame(file: &dyn DiskFile, location: FrameLocation) -> Result
 /// Verifies the checksum of a frame.
 pub(super) fn check_frame(frame: &Bytes) -> Result<(), RowsError> {
     let frame_header = FrameHeader::decode(frame).map_err(RowsError::Damaged)?;
-    if frame_crc(&frame_header.checksummed, &frame[FRAME_HEAD_BYTES..]) == frame_header.crc {
+    if frame_crc(&frame_header.checksummed, &frame[FRAME_HEADER_BYTES..]) == frame_header.crc {
         return Ok(());
     }
     Err(RowsError::Damaged("a frame's checksum does not match"))
@@ -656,7 +658,7 @@ pub(super) fn check_frame(frame: &Bytes) -> Result<(), RowsError> {
 pub(super) fn rows_in_frame(frame: &Bytes) -> Result<Bytes, RowsError> {
     let frame_header = FrameHeader::decode(frame).map_err(RowsError::Damaged)?;
     let payload =
-        frame_header.decode_payload(frame.slice(FRAME_HEAD_BYTES..)).map_err(RowsError::Damaged)?;
+        frame_header.decode_payload(frame.slice(FRAME_HEADER_BYTES..)).map_err(RowsError::Damaged)?;
     if frame_header.kind == ROWS_FRAME {
         Ok(payload)
     } else {

@@ -94,6 +94,8 @@ impl Inner {
         self.loaded_frames.push_back(frame_index);
     }
 
+    /// Returns whether eviction is unnecessary: the table fits its budget, or the cache is already
+    /// at its minimum size.
     fn has_capacity(&self) -> bool {
         self.table.bytes() + self.reserved_bytes <= self.memory_bytes
             || self.loaded_bytes <= self.memory_bytes / MIN_CACHE_DIVISOR
@@ -291,6 +293,7 @@ impl Rows {
         while let Some(from) = next
             && let Some(mut inner) = self.lock_if_current(base)
         {
+            // Tombstones are always dropped; `rows` selects whether cached values are dropped, too.
             let filter = TrimFilter {
                 up_to: inner.last_base_write,
                 rows: !base.frames()[frame_index].is_loaded(),

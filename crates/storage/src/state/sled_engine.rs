@@ -84,8 +84,8 @@ enum DatabasePhase {
     Filling { next_key: Vec<u8> },
     /// The sled database is complete and serves reads. While it was filled, it may have received
     /// rows that were newer than the last checkpoint. Its digest can therefore only be compared
-    /// with checkpoints at the log index `exact_from` or later.
-    Serving { exact_from: u64 },
+    /// with checkpoints at the log index `digest_valid_from` or later.
+    Serving { digest_valid_from: u64 },
 }
 
 impl State {
@@ -174,10 +174,11 @@ impl State {
         }
 
         let mut engine = self.inner.sled.lock();
+        // Backoff and age are counted in calls of this function, which runs about once a second.
         engine.age_steps += 1;
-        let is_old = engine.age_steps >= AGE_STEPS_MAX;
+        let is_rebuild_due = engine.age_steps >= AGE_STEPS_MAX;
         let result = match &engine.database {
-            Some((database, _)) if !is_old => {
+            Some((database, _)) if !is_rebuild_due => {
                 database.check().and_then(|()| self.check_sled_space(0))
             }
             _ => self.create_database(&mut engine),
@@ -243,8 +244,8 @@ impl State {
 
     fn serve_from(&self, engine: &mut SledEngine, database: Arc<Database>) {
         self.inner.layers.write().set_sled(Some(Arc::clone(&database)));
-        let exact_from = self.marker().map_or(0, |marker| marker.index);
-        engine.database = Some((database, DatabasePhase::Serving { exact_from }));
+        let digest_valid_from = self.marker().map_or(0, |marker| marker.index);
+        engine.database = Some((database, DatabasePhase::Serving { digest_valid_from }));
         self.update_accounting();
         *self.inner.sled_error.lock() = None;
         tracing::info!("sled serves the rows");
@@ -329,8 +330,8 @@ impl SledEngine {
         }
         database.write(batch)?;
 
-        if let DatabasePhase::Serving { exact_from } = phase
-            && *exact_from <= frozen.marker.index
+        if let DatabasePhase::Serving { digest_valid_from } = phase
+            && *digest_valid_from <= frozen.marker.index
         {
             frozen.marker.check(database.digest()).map_err(io::Error::other)?;
             self.failure_count = 0;

@@ -25,7 +25,12 @@ const INLINE_TAG: u8 = 0;
 const CHUNKED_TAG: u8 = 1;
 /// The size of sled's cache. It can be small, because each row is read once, in key order.
 const CACHE_BYTES: u64 = 64 << 20;
+/// The key in the `meta` tree that holds the rows' log index and digest.
 const MARKER_KEY: &[u8] = b"marker";
+
+/// The errno values for running out of file descriptors, system-wide and in this process.
+const ENFILE: i32 = 23;
+const EMFILE: i32 = 24;
 
 /// One open sled database.
 pub(super) struct SledRows {
@@ -149,10 +154,10 @@ fn is_environment_error(error: &std::io::Error) -> bool {
         Kind::OutOfMemory,
     ];
 
-    // Two cases have no `ErrorKind`. Running out of file descriptors is recognised by its errno
-    // (ENFILE is 23, EMFILE is 24), and sled's failure to lock its file by the message.
+    // Two cases have no `ErrorKind`: running out of file descriptors, and sled's failure to lock
+    // its file.
     kinds.contains(&error.kind())
-        || matches!(error.raw_os_error(), Some(23 | 24))
+        || matches!(error.raw_os_error(), Some(ENFILE | EMFILE))
         || error.to_string().contains("could not acquire lock")
 }
 

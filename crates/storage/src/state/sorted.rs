@@ -1,27 +1,27 @@
 //! The in-memory table (memtable): rows and removals in key order, each with its write number.
 //!
-//! The table is divided into parts of a few kilobytes, like the leaves of a B-tree. Parts are
-//! updated in place, so a write copies at most a few parts, however large the table is. A full part
-//! redistributes rows to its neighbours before it is split, which keeps parts about five sixths
-//! full.
+//! The table is divided into leaf pages of a few kilobytes, as in a B-tree. They are the *parts* of
+//! a [`Directory`]. Pages are updated in place, so a write copies at most a few pages, however
+//! large the table is. A full page redistributes rows to its neighbours before it is split, which
+//! keeps pages about five sixths full.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::directory::{Directory, Slot};
 use super::packed::{PIECE_BYTES_MAX, PackedRows, ReplacedRow, Row, WriteNumber, common_prefix};
 
-/// The fixed memory overhead of each part (leaf page) of the in-memory table.
-const PART_OVERHEAD_BYTES: usize = 144;
+/// The fixed memory overhead of each leaf page of the in-memory table.
+const PAGE_OVERHEAD_BYTES: usize = 144;
 /// When a leaf page is full, its rows are redistributed among this many adjacent pages, including
 /// the full one.
-const REBALANCED_PARTS: usize = 3;
+const REBALANCED_PAGES: usize = 3;
 /// The target size of leaf pages when rows are redistributed. It is below the maximum, which leaves
 /// space for a few more writes in each page.
 const TARGET_FILL_BYTES: usize = PIECE_BYTES_MAX / 12 * 11;
 /// How many leaf pages one call of [`SortedTable::trim`] may scan.
-const SCANNED_PARTS_MAX: usize = if cfg!(test) { 3 } else { 256 };
+const SCANNED_PAGES_MAX: usize = if cfg!(test) { 3 } else { 256 };
 /// How many leaf pages one call of [`SortedTable::trim`] may rewrite.
-const REWRITTEN_PARTS_MAX: usize = if cfg!(test) { 2 } else { 8 };
+const REWRITTEN_PAGES_MAX: usize = if cfg!(test) { 2 } else { 8 };
 
 /// A key range: the inclusive start, and the exclusive end if it is bounded.
 pub(super) type Span<'k> = (&'k [u8], Option<&'k [u8]>);
@@ -30,12 +30,12 @@ pub(super) type Span<'k> = (&'k [u8], Option<&'k [u8]>);
 pub(super) struct SortedTable {
     /// The table's leaf pages. The first page's key range starts at the zero-length key. Every
     /// other page contains at least one row or tombstone.
-    parts: Directory<Part>,
+    parts: Directory<LeafPage>,
     bytes: usize,
 }
 
 #[derive(Default)]
-struct Part {
+struct LeafPage {
     rows: PackedRows,
     /// No row in this leaf page was written with a lower sequence number than this.
     oldest_write: WriteNumber,
@@ -54,7 +54,7 @@ pub(super) struct TrimFilter {
     pub(super) rows: bool,
 }
 
-impl Part {
+impl LeafPage {
     fn from_rows(rows: &[Row<'_>]) -> Self {
         Self {
             rows: PackedRows::from_rows(rows),
@@ -65,7 +65,7 @@ impl Part {
     }
 
     fn bytes(&self) -> usize {
-        PART_OVERHEAD_BYTES + self.rows.bytes()
+        PAGE_OVERHEAD_BYTES + self.rows.bytes()
     }
 
     fn mark_used(&self) {
@@ -88,8 +88,8 @@ impl Part {
 impl Default for SortedTable {
     fn default() -> Self {
         let mut parts = Directory::default();
-        parts.insert(Box::default(), Part::default());
-        Self { parts, bytes: PART_OVERHEAD_BYTES }
+        parts.insert(Box::default(), LeafPage::default());
+        Self { parts, bytes: PAGE_OVERHEAD_BYTES }
     }
 }
 
@@ -99,12 +99,12 @@ impl SortedTable {
         self.bytes
     }
 
-    fn find_part(&self, key: &[u8]) -> Slot {
+    fn find_page(&self, key: &[u8]) -> Slot {
         self.parts.find(key).expect("the first part is never removed")
     }
 
-    /// Returns the table's parts (leaf pages) whose key ranges overlap `from..end`.
-    fn overlapping_parts<'s>(&'s self, (from, end): Span<'s>) -> impl Iterator<Item = Slot> {
+    /// Returns the leaf pages whose key ranges overlap `from..end`.
+    fn overlapping_pages<'s>(&'s self, (from, end): Span<'s>) -> impl Iterator<Item = Slot> {
         self.parts
             .iter_from(from)
             .take_while(move |index| end.is_none_or(|end| self.parts.lower_bound(*index) < end))
@@ -113,18 +113,18 @@ impl SortedTable {
     /// Returns the row or tombstone with this key. If it exists, marks the leaf page that contains
     /// it as recently used.
     pub(super) fn get(&self, key: &[u8]) -> Option<Row<'_>> {
-        let part = &self.parts[self.find_part(key)];
-        part.rows.get(key).inspect(|_| part.mark_used())
+        let page = &self.parts[self.find_page(key)];
+        page.rows.get(key).inspect(|_| page.mark_used())
     }
 
     /// Returns the rows and tombstones in a key range, in key order.
     pub(super) fn range<'s>(&'s self, span: Span<'s>) -> impl Iterator<Item = Row<'s>> {
         let (start_key, end_key) = span;
         let rows =
-            self.overlapping_parts(span).enumerate().flat_map(move |(ordinal, part_index)| {
-                let part = &self.parts[part_index];
-                part.mark_used();
-                part.rows.rows_from(if ordinal == 0 { part.seek(start_key) } else { 0 })
+            self.overlapping_pages(span).enumerate().flat_map(move |(ordinal, page_slot)| {
+                let page = &self.parts[page_slot];
+                page.mark_used();
+                page.rows.rows_from(if ordinal == 0 { page.seek(start_key) } else { 0 })
             });
         rows.take_while(move |row| row.is_before(end_key))
     }
@@ -133,7 +133,7 @@ impl SortedTable {
     /// `was_recently_read` flags of the pages that it checks.
     pub(super) fn take_used_flag(&self, span: Span<'_>) -> bool {
         let mut was_read = false;
-        for index in self.overlapping_parts(span).take(SCANNED_PARTS_MAX) {
+        for index in self.overlapping_pages(span).take(SCANNED_PAGES_MAX) {
             was_read |= self.parts[index].was_recently_read.swap(false, Ordering::Relaxed);
         }
         was_read
@@ -147,20 +147,20 @@ impl SortedTable {
         value: Option<&[u8]>,
         number: WriteNumber,
     ) -> Option<ReplacedRow> {
-        let part_index = self.find_part(key);
+        let page_slot = self.find_page(key);
         let row = Row::new(key, value, number);
-        let part = &mut self.parts[part_index];
+        let page = &mut self.parts[page_slot];
 
-        let old_bytes = part.bytes();
-        if let Ok(replaced) = part.rows.put(key, &row) {
-            part.may_have_removals |= value.is_none();
-            self.bytes = self.bytes - old_bytes + part.bytes();
+        let old_bytes = page.bytes();
+        if let Ok(replaced) = page.rows.put(key, &row) {
+            page.may_have_removals |= value.is_none();
+            self.bytes = self.bytes - old_bytes + page.bytes();
             return replaced;
         }
 
         // The row doesn't fit into its leaf page, so redistribute the rows of that page and its
         // neighbours.
-        let replaced_row = part.rows.get(key).map(|old| old.as_replaced_row());
+        let replaced_row = page.rows.get(key).map(|old| old.as_replaced_row());
         self.merge(&[row]);
         replaced_row
     }
@@ -171,19 +171,19 @@ impl SortedTable {
             // Choose a few adjacent leaf pages to rewrite, starting with the page in which the
             // first new row belongs. Stop before a page with a very large row, which would be
             // expensive to copy.
-            let mut part_indexes = self.parts.iter_from(&first.key());
-            let mut run = Vec::from_iter(part_indexes.next());
+            let mut page_slots = self.parts.iter_from(&first.key());
+            let mut run = Vec::from_iter(page_slots.next());
             run.extend(
-                part_indexes
-                    .take(REBALANCED_PARTS - 1)
+                page_slots
+                    .take(REBALANCED_PAGES - 1)
                     .take_while(|index| !self.parts[*index].has_large_row()),
             );
 
             // Rewrite the chosen pages, merging in the new rows that fall into their key range.
             let end = self.parts.end(run[run.len() - 1]);
             let (inside, later) = rows.split_at(rows.partition_point(|row| row.is_before(end)));
-            let new_parts = split(&merge_rows(&self.collect_rows(&run), inside));
-            self.replace(&run, new_parts);
+            let new_pages = split(&merge_rows(&self.collect_rows(&run), inside));
+            self.replace(&run, new_pages);
             rows = later;
         }
     }
@@ -195,18 +195,18 @@ impl SortedTable {
         // Find the first sequence of adjacent leaf pages that may contain rows to drop.
         let mut run = Vec::new();
         let mut resume_key = None;
-        for (ordinal, part_index) in self.overlapping_parts(span).enumerate() {
-            let part = &self.parts[part_index];
+        for (ordinal, page_slot) in self.overlapping_pages(span).enumerate() {
+            let page = &self.parts[page_slot];
             let is_affected =
-                part.oldest_write <= filter.up_to && (filter.rows || part.may_have_removals);
-            let is_at_limit = ordinal == SCANNED_PARTS_MAX || run.len() == REWRITTEN_PARTS_MAX;
+                page.oldest_write <= filter.up_to && (filter.rows || page.may_have_removals);
+            let is_at_limit = ordinal == SCANNED_PAGES_MAX || run.len() == REWRITTEN_PAGES_MAX;
             let run_has_ended = !is_affected && !run.is_empty();
             if is_at_limit || run_has_ended {
-                resume_key = Some(self.parts.lower_bound(part_index).to_vec());
+                resume_key = Some(self.parts.lower_bound(page_slot).to_vec());
                 break;
             }
             if is_affected {
-                run.push(part_index);
+                run.push(page_slot);
             }
         }
 
@@ -221,8 +221,8 @@ impl SortedTable {
             row.write_number <= filter.up_to && (filter.rows || row.value.is_none())
         };
         if rows.extract_if(from.min(end)..end, should_drop).count() > 0 {
-            let new_parts = split(&rows);
-            self.replace(&run, new_parts);
+            let new_pages = split(&rows);
+            self.replace(&run, new_pages);
         }
 
         resume_key
@@ -237,28 +237,28 @@ impl SortedTable {
         rows
     }
 
-    /// Replaces the adjacent leaf pages in `run` with `new_parts`. The first new page starts at the
+    /// Replaces the adjacent leaf pages in `run` with `new_pages`. The first new page starts at the
     /// same key as the first old page.
-    fn replace(&mut self, run: &[Slot], mut new_parts: Vec<(Vec<u8>, Part)>) {
-        // The table's first part must always exist, even if it is empty.
-        if new_parts.is_empty() && run[0] == Slot::default() {
-            new_parts.push(Default::default());
+    fn replace(&mut self, run: &[Slot], mut new_pages: Vec<(Vec<u8>, LeafPage)>) {
+        // The table's first page must always exist, even if it is empty.
+        if new_pages.is_empty() && run[0] == Slot::default() {
+            new_pages.push(Default::default());
         }
 
         // Remove the old leaf pages in reverse order, so that the remaining indexes stay valid. If
         // there are new pages, keep the first old page: the loop below overwrites it.
-        let removed_parts = if new_parts.is_empty() { run } else { &run[1..] };
-        for part_index in removed_parts.iter().rev() {
-            self.bytes -= self.parts.remove(*part_index).bytes();
+        let removed_pages = if new_pages.is_empty() { run } else { &run[1..] };
+        for page_slot in removed_pages.iter().rev() {
+            self.bytes -= self.parts.remove(*page_slot).bytes();
         }
 
-        for (ordinal, (start_key, part)) in new_parts.into_iter().enumerate() {
-            self.bytes += part.bytes();
+        for (ordinal, (start_key, page)) in new_pages.into_iter().enumerate() {
+            self.bytes += page.bytes();
             if ordinal == 0 {
                 self.bytes -= self.parts[run[0]].bytes();
-                self.parts[run[0]] = part;
+                self.parts[run[0]] = page;
             } else {
-                self.parts.insert(start_key[..].into(), part);
+                self.parts.insert(start_key[..].into(), page);
             }
         }
     }
@@ -298,11 +298,11 @@ fn merge_rows<'r>(mut existing: &[Row<'r>], others: &[Row<'r>]) -> Vec<Row<'r>> 
 
 /// Distributes rows over leaf pages of similar size, and returns each page with its start key. A
 /// very large row gets a page to itself.
-fn split(rows: &[Row<'_>]) -> Vec<(Vec<u8>, Part)> {
+fn split(rows: &[Row<'_>]) -> Vec<(Vec<u8>, LeafPage)> {
     let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Vec::new() };
     let prefix_len = common_prefix(&first.key(), &last.key());
     let mut remaining_bytes: usize = rows.iter().map(|row| row.encoded_len() - prefix_len).sum();
-    // Spread the remaining bytes evenly over as few parts as possible.
+    // Spread the remaining bytes evenly over as few pages as possible.
     let target_size = |remaining: usize| remaining / remaining.div_ceil(TARGET_FILL_BYTES).max(1);
 
     let mut parts = Vec::new();
@@ -316,7 +316,7 @@ fn split(rows: &[Row<'_>]) -> Vec<(Vec<u8>, Part)> {
         let next = rows.get(index + 1);
         let next_row_fits = next.is_some_and(|next| bytes + next.encoded_len() <= PIECE_BYTES_MAX);
         if bytes >= target_bytes || !next_row_fits {
-            parts.push((start_key, Part::from_rows(&rows[from..=index])));
+            parts.push((start_key, LeafPage::from_rows(&rows[from..=index])));
             start_key = next.map(|next| separator_key(row, next)).unwrap_or_default();
             from = index + 1;
             remaining_bytes -= bytes;
@@ -423,8 +423,8 @@ mod tests {
                 }
 
                 let parts = || table.parts.parts();
-                prop_assert_eq!(table.bytes(), parts().map(Part::bytes).sum::<usize>());
-                prop_assert!(parts().skip(1).all(|part| part.rows.len() > 0));
+                prop_assert_eq!(table.bytes(), parts().map(LeafPage::bytes).sum::<usize>());
+                prop_assert!(parts().skip(1).all(|page| page.rows.len() > 0));
             }
         }
     }

@@ -33,8 +33,9 @@ impl View<'_> {
         self.layers.expiry_growth()
     }
 
-    /// Returns the keys written between the previous call and this view. Supports only one reader,
-    /// which must always pass the same filter.
+    /// Returns the keys written between the previous call and this view, and resets the collection.
+    /// Supports only one reader, which must always pass the same filter. The first call only starts
+    /// collecting, and returns an incomplete list.
     #[must_use]
     pub fn touched(&self, filter: WriteFilter) -> TouchedKeys {
         self.layers.key_collector().lock().take(filter)

@@ -75,6 +75,8 @@ impl TouchedKeyCollector {
         }
     }
 
+    /// Returns the collected keys, and starts a new list. The result is marked as incomplete on the
+    /// first call, and after the buffer has overflowed.
     pub(super) fn take(&mut self, filter: WriteFilter) -> TouchedKeys {
         self.filter = Some(filter);
         let next = TouchedKeys { bytes: Vec::new(), complete: true };

@@ -15,8 +15,9 @@ pub struct Validity {
     pub not_after: u64,
 }
 
-/// Returns the validity of each CA on the path from the first of `certificates` to its root, as far
-/// as the other `certificates` contain that path. Of a renewed CA, the latest certificate counts.
+/// Follows the chain from the leaf, `certificates[0]`, towards its root, and returns the validity
+/// of each CA. Stops at a self-signed certificate, or if an issuer is not in `certificates`. If a
+/// CA has several certificates, uses the one that expires last.
 pub(super) fn find_issuers(certificates: &[CertificateDer<'_>]) -> Vec<Validity> {
     let mut candidates = Vec::new();
     for der in certificates {

@@ -1,8 +1,9 @@
 //! The work budget of each operation, and the limits that bound its work.
 //!
-//! The comments below use *loading a login* as a unit of work. It means reading a family, session
-//! or record with all its roots. That is usually a handful of rows. The worst case is a chain of
-//! [`PARENTS_MAX`] families with their sessions and cutoffs, which is 9 MiB.
+//! The comments below use *loading a login* as a unit of work. It means reading a refresh token
+//! family, session or record, plus the rows that show whether its owners were revoked. That is
+//! usually a handful of rows. The worst case is 9 MiB: a chain of [`PARENTS_MAX`] families with
+//! their sessions and bulk revocations (cutoffs).
 //!
 //! The budgets of reads are listed in `docs/reference/limits.md`.
 //!

@@ -400,6 +400,8 @@ impl AttemptLimits {
         let misses_max = limits::ATTEMPTS_MISSES_MAX;
         let window_max = limits::ATTEMPTS_WINDOW_MAX;
 
+        // This error names `misses_per_guesser` even if `misses_per_tenant` is too high. It must
+        // stay that way, because replicas store it: see the module documentation.
         if self.misses_per_guesser == 0 || self.misses_per_tenant > misses_max {
             return Err(Violation::new("misses_per_guesser", format!("give 1 to {misses_max}")));
         }

@@ -6,8 +6,8 @@
 //! | this class and stronger ones | consequence |
 //! |---|---|
 //! | [`Ending::Use`] | an operator who skips the command is warned |
-//! | [`Ending::Removal`] | applied, but not confirmed, while a rival older cluster is detected |
-//! | [`Ending::Revocation`] | the command comes first in every queue, also on a full disk |
+//! | [`Ending::Removal`] | applied, but not acknowledged, while an older cluster is detected |
+//! | [`Ending::Revocation`] | the command has priority in every queue, even on a full disk |
 //!
 //! If a command invalidates something that nodes check locally, its reply is delayed until no local
 //! check can miss the change.
@@ -83,6 +83,7 @@ impl Operation {
             | Self::RequireReauthentication(_)
             | Self::EndSession(_)
             | Self::Suspend(_) => (Revocation, Always),
+            // A batch of Redis commands that only deletes keys, as a logout does.
             Self::RunKeys(run) if run.only_deletes() => (Revocation, Never),
 
             Self::EraseSubject(_)

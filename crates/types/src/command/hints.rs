@@ -1,6 +1,7 @@
-//! Hints: fields that client libraries send regardless of the cluster's level.
+//! Hints are optional request fields that client libraries send even if the cluster's feature level
+//! is too low to support them.
 //!
-//! The *level* is the feature version that all members of the cluster support.
+//! The feature level is the version that all members of the cluster support.
 //!
 //! Nodes of release 0.3.0 ignore these fields. Newer nodes drop them below
 //! [`Level::OF_HINTS`](super::level::Level::OF_HINTS), so requests keep working during an upgrade.

@@ -1,4 +1,4 @@
-//! Defines the cluster levels, and the lowest level that each operation needs.
+//! Defines the cluster's feature levels, and the lowest level that each operation needs.
 //!
 //! A *level* is a cluster-wide feature version. It rises only when every member supports the new
 //! level, so during a rolling upgrade, old and new releases apply the log in the same way. A
@@ -314,7 +314,8 @@ fn level_for_grace(grace: Option<Grace>) -> Level {
 /// Returns the level that a record value of this size needs. Releases before [`Level::OF_GRANTS`]
 /// refuse values above 64 KiB.
 fn level_for_value(value: &[u8]) -> Level {
-    if value.len() > 64 * 1024 { Level::OF_GRANTS } else { Level::FIRST }
+    const OLD_VALUE_BYTES_MAX: usize = 64 * 1024;
+    if value.len() > OLD_VALUE_BYTES_MAX { Level::OF_GRANTS } else { Level::FIRST }
 }
 
 impl fmt::Display for Level {

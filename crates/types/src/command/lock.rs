@@ -66,9 +66,8 @@ pub struct Withdraw {
     pub lock: LockName,
     /// The request id of the [`Operation::Acquire`] to cancel.
     pub acquire: RequestId,
-    /// If set, the `Acquire` is cancelled only if it has not been retried since this position. A
-    /// node sets this field when it cancels the `Acquire` of a disconnected caller, who may have
-    /// retried through another node. The field is `None` if the caller itself cancels the
-    /// `Acquire`.
+    /// A log position: the `Acquire` is cancelled only if it has not been retried since then. A
+    /// node sets this when it cancels on behalf of a disconnected caller, who may have retried
+    /// through another node. `None` if the caller itself cancels.
     pub asked: Option<Position>,
 }

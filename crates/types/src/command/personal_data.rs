@@ -8,11 +8,9 @@ use crate::ids::{SubjectId, TenantId};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "Place")]
 pub struct SubjectCursor {
-    /// The index of the group of rows that is being scanned. The scan of a subject's data visits
-    /// several such groups (sources) in a fixed order.
+    /// The current phase of the scan. Each phase reads one group of rows, in a fixed order.
     pub source: u8,
-    /// The key of the last row that the scan visited in the group of rows `source`, or `None` if
-    /// the scan is at the start of that group.
+    /// The key of the last row visited in this phase, or `None` at its start.
     pub after: Option<Vec<u8>>,
     /// The scan also visits the records that belong to each family or session. If it stopped
     /// partway through the records of the family or session that follows `after`, this field holds
@@ -35,7 +33,7 @@ pub struct EraseSubject {
 }
 
 impl SubjectCursor {
-    /// Returns a cursor at the start of the group of rows whose index is `source`.
+    /// Returns a cursor at the start of the phase `source`.
     pub fn from_source(source: u8) -> Self {
         Self { source, ..Self::default() }
     }

@@ -101,7 +101,7 @@ pub struct PutRecord {
     /// Values that a caller must provide to consume the record, at most
     /// [`crate::limits::PRECONDITIONS_MAX`]. Sorted by name, names unique.
     pub preconditions: Vec<Precondition>,
-    /// The cluster's position at the time when the caller checked the user's credentials.
+    /// The log position at which the caller checked the user's credentials.
     pub authenticated_at: Option<Position>,
     /// The absolute expiry time, as an alternative to `lifetime`.
     pub ends_at: Option<UnixMs>,
@@ -247,7 +247,7 @@ pub struct DeleteRecord {
     /// If set, the record is deleted only if it was created at this position. This protects a newer
     /// record that reuses the same key.
     pub created: Option<Position>,
-    /// Reports a theft that the caller has detected: where a spent token was presented again from.
+    /// Set if the caller has detected token reuse itself: the origin of the replaying request.
     pub reused_from: Option<Box<Origin>>,
 }
 

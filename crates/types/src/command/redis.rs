@@ -56,9 +56,8 @@ pub struct RunKeys {
     /// command then takes effect. If false, only the commands before the limit is reached take
     /// effect.
     pub whole: bool,
-    /// Redis key names, each with the subject that owns the key after the commands have run. Nodes
-    /// use this field instead of `owner_rules` while the cluster's level is too low for
-    /// `owner_rules`.
+    /// Redis keys, each with the subject that owns it after the commands have run. Used only while
+    /// the cluster's feature level is too low for `owner_rules`.
     pub owners: Vec<(Bytes, SubjectId)>,
     /// The `redis_subjects` rules, which find the owning user in the value of each Redis key that
     /// the batch changes.
@@ -99,7 +98,7 @@ impl RunKeys {
 pub struct RedisKeyGuard {
     /// The key's name.
     pub name: Bytes,
-    /// Position of the key's last change. `None` means that the key must not exist.
+    /// The log position of the key's last change. `None` means that the key must not exist.
     pub changed: Option<Position>,
 }
 
@@ -260,7 +259,8 @@ impl RedisCommandSpec {
         if self.arity < 0 { argc >= required_arg_count } else { argc == required_arg_count }
     }
 
-    /// Returns the keys among a command's arguments. `argv` includes the command's name.
+    /// Returns the keys among a command's arguments. `argv` includes the command's name. For
+    /// example, `MSET a 1 b 2` has the key indexes `[1, -1, 2]`, which select `a` and `b`.
     pub fn names<'a>(&self, argv: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
         let [first, last, step] = self.keys;
         let last_key_index = if last < 0 { last + argv.len() as i64 } else { last };

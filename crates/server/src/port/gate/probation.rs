@@ -31,7 +31,7 @@ const SLOT_WAIT_TIMEOUT: Duration = Duration::from_millis(400);
 /// The bytes that each open HTTP/2 stream counts towards the memory limit of an unidentified
 /// connection. Counting only the received bytes is not enough, because a few compressed bytes can
 /// expand into large headers.
-const STREAM_BYTES: usize = 16 * 1024;
+const MEMORY_CHARGE_PER_STREAM_BYTES: usize = 16 * 1024;
 /// Once an unidentified HTTP/1 connection is this old, the next response carries `Connection:
 /// close`. A health checker then reconnects in time, and loses no request when the node closes the
 /// connection for never having authenticated.
@@ -49,7 +49,7 @@ pub(super) async fn handle(
     request: Request<Body>,
 ) -> Result<Response<Body>, Infallible> {
     let probation = slot.probation();
-    let is_open_to_all = !gate.access.is_enabled();
+    let is_access_control_off = !gate.access.is_enabled();
 
     let request = identify_caller(&gate, &slot, request);
 
@@ -70,7 +70,7 @@ pub(super) async fn handle(
     // the body of a streaming request may never end. The HTTP status alone doesn't show success: a
     // gRPC refusal has status 200, and `grpc-status` in its headers.
     let is_refused = response.headers().contains_key(Status::GRPC_STATUS);
-    if is_open_to_all && response.status().is_success() && !is_refused {
+    if is_access_control_off && response.status().is_success() && !is_refused {
         slot.remote.mark_identified();
     }
 
@@ -87,6 +87,7 @@ pub(super) async fn handle(
         return Ok(response.map(|body| BodyWithEndCallback::wrap(body, hold_stream)));
     }
 
+    // Only HTTP/1 requests get here.
     if probation.age() >= KEEP_ALIVE_AGE_MAX || probation.received() >= KEEP_ALIVE_BYTES_MAX {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
@@ -122,14 +123,14 @@ struct StreamMemoryGuard(Arc<Probation>);
 
 impl StreamMemoryGuard {
     fn new(probation: &Arc<Probation>) -> Self {
-        probation.charge_memory(STREAM_BYTES);
+        probation.charge_memory(MEMORY_CHARGE_PER_STREAM_BYTES);
         Self(Arc::clone(probation))
     }
 }
 
 impl Drop for StreamMemoryGuard {
     fn drop(&mut self) {
-        self.0.release_memory(STREAM_BYTES);
+        self.0.release_memory(MEMORY_CHARGE_PER_STREAM_BYTES);
     }
 }
 

@@ -41,7 +41,8 @@ pub(super) fn start() -> io::Result<()> {
     background::thread("jeton-stderr", || QUEUE.wait().run_writer())?;
     let queue = QUEUE.get_or_init(LogQueue::default);
 
-    // The default hook prints to standard error, which would keep a failed thread from ending.
+    // The default panic hook prints to standard error. If the reader has stalled, that would block
+    // the panicking thread forever, so queue the message instead.
     let print_panic = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         if queue.flush() {

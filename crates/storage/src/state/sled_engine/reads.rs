@@ -18,20 +18,20 @@ const SCAN_PAGE_ROWS: usize = 16;
 
 impl Database {
     /// Returns the value of the row `key`. The sled database must contain all writes up to the
-    /// sequence number `checkpointed`.
+    /// sequence number `last_checkpointed_write`.
     pub(in crate::state) fn get(
         &self,
         rows: &Rows,
-        checkpointed: WriteNumber,
+        last_checkpointed_write: WriteNumber,
         key: &[u8],
         mode: ReadMode,
     ) -> Result<Option<Bytes>, RowsError> {
-        if let Some(row) = rows.read_table().get(key).filter(|row| row.write_number > checkpointed)
+        if let Some(row) = rows.read_table().get(key).filter(|row| row.write_number > last_checkpointed_write)
         {
             return Ok(row.value.map(Bytes::copy_from_slice));
         }
 
-        require_disk(mode)?;
+        check_may_block(mode)?;
         match self.read(|db| db.get(key)) {
             Some(value) => Ok(value.as_deref().map(Bytes::copy_from_slice)),
             // sled has failed, so fall back to the native engine.
@@ -44,14 +44,14 @@ impl Database {
     pub(in crate::state) fn visit(
         &self,
         rows: &Rows,
-        checkpointed: WriteNumber,
+        last_checkpointed_write: WriteNumber,
         (from, to): (&[u8], &[u8]),
         mode: ReadMode,
         mut visitor: impl FnMut(Row<'_>) -> ControlFlow<()>,
     ) -> Result<(), RowsError> {
         let mut from = from.to_vec();
         while *from < *to {
-            require_disk(mode)?;
+            check_may_block(mode)?;
             let page: Option<Vec<_>> =
                 self.read(|db| db.range(&from[..]..to).take(SCAN_PAGE_ROWS).collect());
             let Some(page) = page else { return rows.visit((&from, to), mode, visitor) };
@@ -67,7 +67,7 @@ impl Database {
             // skip it.
             let changes = table
                 .range((&from, Some(&end)))
-                .filter(|row| row.write_number > checkpointed || row.value.is_none());
+                .filter(|row| row.write_number > last_checkpointed_write || row.value.is_none());
             if merge(&page, changes, &mut visitor).is_break() {
                 break;
             }
@@ -97,6 +97,6 @@ fn merge<'r>(
 }
 
 /// Fails if `mode` forbids disk I/O, because sled can't restrict a read to its cache.
-fn require_disk(mode: ReadMode) -> Result<(), RowsError> {
+fn check_may_block(mode: ReadMode) -> Result<(), RowsError> {
     if mode == ReadMode::Disk { Ok(()) } else { Err(RowsError::WouldBlock) }
 }

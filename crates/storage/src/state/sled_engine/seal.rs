@@ -29,7 +29,7 @@ pub(super) fn write(dir: &Path, digest: u128) -> io::Result<()> {
             return disk::replace(
                 &RealDisk,
                 &dir.join(SEAL_FILE),
-                &compute_checksum_file(dir, digest)?,
+                &sync_and_compute_seal(dir, digest)?,
             );
         }
         std::thread::sleep(LOCK_RETRY_INTERVAL);
@@ -47,19 +47,19 @@ pub(super) fn take(dir: &Path) -> io::Result<Option<u128>> {
         return Ok(None);
     }
 
-    let stored_checksum = RealDisk.open_to_read(&path)?.read_all()?;
+    let stored_seal = RealDisk.open_to_read(&path)?.read_all()?;
     RealDisk.remove(&path)?;
     RealDisk.sync_dir(dir)?;
 
-    match stored_checksum.first_chunk().copied().map(u128::from_be_bytes) {
-        Some(digest) if compute_checksum_file(dir, digest)? == stored_checksum => Ok(Some(digest)),
+    match stored_seal.first_chunk().copied().map(u128::from_be_bytes) {
+        Some(digest) if sync_and_compute_seal(dir, digest)? == stored_seal => Ok(Some(digest)),
         _ => Err(io::Error::other("the files have changed since the node stopped")),
     }
 }
 
 /// Fsyncs and hashes the sled database's files. Returns the content of the checksum file (the seal)
 /// with which the next start verifies them.
-fn compute_checksum_file(dir: &Path, digest: u128) -> io::Result<Vec<u8>> {
+fn sync_and_compute_seal(dir: &Path, digest: u128) -> io::Result<Vec<u8>> {
     let mut hasher = Xxh3::new();
     hasher.update(&digest.to_be_bytes());
 

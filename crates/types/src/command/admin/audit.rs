@@ -1,5 +1,5 @@
-//! The command with which a node stores the latest line of its audit log in the cluster. The lines
-//! of an audit log are linked by a chain of MACs.
+//! The command with which a node anchors its audit log in the replicated state. The log's lines
+//! form a chain of MACs, and the cluster stores the latest line's number and MAC.
 
 use std::fmt;
 

@@ -25,11 +25,11 @@ pub enum AnyCommand {
     SetEnd { name: Bytes, end: NewEnd, when: EndWhen },
     /// `PERSIST`.
     Persist { name: Bytes },
-    /// `RENAME`, `RENAMENX`.
+    /// `RENAME`, or `RENAMENX` if `only_new` is set.
     Rename { from: Bytes, to: Bytes, only_new: bool },
     /// `COPY`.
     Copy { from: Bytes, to: Bytes, replace: bool },
-    /// `FLUSHDB`, `FLUSHALL`.
+    /// `FLUSHDB`, or `FLUSHALL` if `all` is set.
     Flush { all: bool },
     /// The Redis commands `PUBLISH` and `SPUBLISH`. The node that proposes the command sets
     /// `receivers` to the number of subscribers.
@@ -68,6 +68,10 @@ pub enum EndWhen {
     PresentAndEarlier,
 }
 
+// Values for the `in_seconds` parameter of the parsers.
+pub(super) const SECONDS: bool = true;
+pub(super) const MILLISECONDS: bool = false;
+
 // Columns: name, arity, reads or writes, [first key, last key, key step], parser.
 // As in Redis' `COMMAND INFO`, the arity includes the name, and `-n` means at least `n`.
 commands! {
@@ -77,10 +81,10 @@ commands! {
     "unlink" -2 writes [1 -1 1]
         |args| Ok(AnyCommand::Delete { names: args.take_remaining() }.into());
     "type" 2 reads [1 1 1] |args| Ok(AnyCommand::Type { name: args.text()? }.into());
-    "ttl" 2 reads [1 1 1] |args| parse_ttl(args, true);
-    "pttl" 2 reads [1 1 1] |args| parse_ttl(args, false);
-    "expiretime" 2 reads [1 1 1] |args| parse_expire_time(args, true);
-    "pexpiretime" 2 reads [1 1 1] |args| parse_expire_time(args, false);
+    "ttl" 2 reads [1 1 1] |args| parse_ttl(args, SECONDS);
+    "pttl" 2 reads [1 1 1] |args| parse_ttl(args, MILLISECONDS);
+    "expiretime" 2 reads [1 1 1] |args| parse_expire_time(args, SECONDS);
+    "pexpiretime" 2 reads [1 1 1] |args| parse_expire_time(args, MILLISECONDS);
     "expire" -3 writes [1 1 1] |args| parse_expire(args, "EX");
     "pexpire" -3 writes [1 1 1] |args| parse_expire(args, "PX");
     "expireat" -3 writes [1 1 1] |args| parse_expire(args, "EXAT");

@@ -33,6 +33,7 @@ impl<'a> Args<'a> {
         Ok(next)
     }
 
+    /// Takes the next argument as a byte string. It need not be UTF-8.
     pub(super) fn text(&mut self) -> Result<Bytes, RedisError> {
         self.next().cloned()
     }
@@ -158,7 +159,7 @@ impl<'a> Args<'a> {
 
     /// Parses an expiry of at least `min_ms` milliseconds. `unit` is `EX`, `PX`, `EXAT` or `PXAT`.
     pub(super) fn expiry(&mut self, unit: &str, min_ms: i64) -> Result<NewEnd, RedisError> {
-        let (is_absolute, scale) = match unit {
+        let (is_absolute, ms_per_unit) = match unit {
             "EX" => (false, 1_000),
             "PX" => (false, 1),
             "EXAT" => (true, 1_000),
@@ -167,7 +168,7 @@ impl<'a> Args<'a> {
         };
 
         let max = if is_absolute { i64::MAX } else { TTL_MS_MAX };
-        let ms = self.int()?.checked_mul(scale).filter(|ms| (min_ms..=max).contains(ms));
+        let ms = self.int()?.checked_mul(ms_per_unit).filter(|ms| (min_ms..=max).contains(ms));
         let command = self.command;
         let ms = ms.ok_or_else(|| {
             RedisError::new(&format!("ERR invalid expire time in '{command}' command"))

@@ -110,7 +110,7 @@ pub enum RedisError {
          changed: use another name, or see `redis_subjects` if the key is no session"
     )]
     OwnerRevoked,
-    /// The Redis command needs a higher level than the cluster currently has. This variant is never
+    /// The Redis command needs a higher feature level than the cluster has. This variant is never
     /// stored as a cached reply.
     #[error("ERR this command is new, and not every member knows it yet: upgrade all of them")]
     BeyondLevel,

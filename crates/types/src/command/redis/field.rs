@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::any::{MILLISECONDS, SECONDS};
 use super::{
     Args, EndChange, EndWhen, NewEnd, Parsed, RedisCommandSpec, RedisError, SetWhen, commands,
 };
@@ -27,14 +28,17 @@ pub enum FieldCommand {
     Set { name: Bytes, pairs: Vec<(Bytes, Bytes)>, when: SetWhen, end: EndChange },
 }
 
+// Values for the `is_left` parameter of `parse_ttl`.
+const TIME_LEFT: bool = true;
+const EXPIRY_TIME: bool = false;
+
 // Columns: name, arity, reads or writes, [first key, last key, key step], parser.
 // As in Redis' `COMMAND INFO`, the arity includes the name, and `-n` means at least `n`.
-// The flags of `parse_ttl` are `is_left` (return a TTL, not a timestamp) and `in_seconds`.
 commands! {
-    "httl" -5 reads [1 1 1] |args| parse_ttl(args, true, true);
-    "hpttl" -5 reads [1 1 1] |args| parse_ttl(args, true, false);
-    "hexpiretime" -5 reads [1 1 1] |args| parse_ttl(args, false, true);
-    "hpexpiretime" -5 reads [1 1 1] |args| parse_ttl(args, false, false);
+    "httl" -5 reads [1 1 1] |args| parse_ttl(args, TIME_LEFT, SECONDS);
+    "hpttl" -5 reads [1 1 1] |args| parse_ttl(args, TIME_LEFT, MILLISECONDS);
+    "hexpiretime" -5 reads [1 1 1] |args| parse_ttl(args, EXPIRY_TIME, SECONDS);
+    "hpexpiretime" -5 reads [1 1 1] |args| parse_ttl(args, EXPIRY_TIME, MILLISECONDS);
     "hexpire" -6 writes [1 1 1] |args| parse_expire(args, "EX");
     "hpexpire" -6 writes [1 1 1] |args| parse_expire(args, "PX");
     "hexpireat" -6 writes [1 1 1] |args| parse_expire(args, "EXAT");
