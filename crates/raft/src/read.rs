@@ -49,8 +49,8 @@ const READINESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub enum Consistency {
     /// Sees everything that was acknowledged before the read began.
     Linearizable,
-    /// The read sees at least all writes up to this position. A caller passes the position of its
-    /// own write to be sure that it reads that write.
+    /// The read sees at least all writes up to this log position. A caller passes the position of
+    /// its own write to be sure that it reads that write.
     AtLeast(Position),
     /// The read may be stale by at most this duration: it sees every write that was acknowledged
     /// longer ago.
@@ -171,7 +171,7 @@ impl Reads {
 
     async fn confirm_and_wait_applied(
         &self,
-        counter: VoteCounter,
+        vote_counter: VoteCounter,
         deadline: Instant,
     ) -> Result<ConfirmedRound, ReadError> {
         // A deliberate bug that tests can enable: serve the read without confirming the leader.
@@ -186,7 +186,7 @@ impl Reads {
             });
         }
 
-        let confirmed_round = self.new_round(counter, deadline).await?;
+        let confirmed_round = self.new_round(vote_counter, deadline).await?;
         self.wait_applied(confirmed_round.index, deadline).await?;
         self.record_applied_round(confirmed_round);
         Ok(confirmed_round)
@@ -325,6 +325,8 @@ impl Reads {
         }
     }
 
+    /// Describes the state as applied now. `stamp` is the cluster's time as far as the caller knows
+    /// it. The state machine's clock is used instead if it is later.
     fn current_read_point(&self, stamp: UnixMs, age: Option<Duration>) -> ReadPoint {
         let position = self.replica.progress().position.load(Ordering::Acquire);
         let now = stamp.max(self.replica.machine_clock());

@@ -94,6 +94,8 @@ pub(crate) struct Replica {
     packet_test_failures: PacketTestFailures,
     /// The newest vote that another leader's heartbeat has carried.
     heartbeat_vote: watch::Sender<Option<Vote>>,
+    /// Whether this cluster has stopped serving in favour of an older one, beside which it was
+    /// formed by accident.
     yield_state: OlderClusterState,
     stage_latencies: StageLatencies,
     /// Caches the state machine's counters, so that reads need not decode them again. Holds the
@@ -103,7 +105,8 @@ pub(crate) struct Replica {
 
 impl Replica {
     /// Starts the state machine and openraft on the opened log and state. Returns once all
-    /// committed entries are applied.
+    /// committed entries are applied. `seams` holds what a simulation replaces, such as the clock,
+    /// disk and network.
     pub(crate) async fn start(
         config: NodeConfig,
         seams: &Seams,
@@ -140,12 +143,12 @@ impl Replica {
 
         // Events of the entries that are already in the log count as reported, so the replay
         // doesn't repeat them.
-        let reported_up_to = log_store.last_log_id().map_err(boxed(StartError::Log))?;
+        let events_reported_up_to = log_store.last_log_id().map_err(boxed(StartError::Log))?;
         let machine = Applier::new(
             state.clone(),
             Arc::clone(&progress),
             seams.events.clone(),
-            reported_up_to,
+            events_reported_up_to,
         )
         .and_then(|applier| {
             let applier = applier.with_watchdog(watchdog);
@@ -256,6 +259,7 @@ impl Replica {
     /// Returns the source of the cluster's timestamps. If an applied entry has set the state
     /// machine's clock back since the last call, adjusts the source first.
     pub(crate) fn timestamp_source(&self) -> &TimestampSource {
+        // This holds the clock's value before it was set back, or 0 if no adjustment is due.
         let set_back_from = &self.progress.clock_set_back_from;
         if set_back_from.load(Ordering::Acquire) != 0 {
             self.timestamp_source.follow_set_back(
@@ -324,7 +328,7 @@ impl Replica {
 
     /// Returns the leader's current timestamp, or `None` while it doesn't know the cluster time.
     pub(crate) fn leader_timestamp(&self, now: Instant) -> Option<UnixMs> {
-        let (configs, term) = {
+        let (voter_sets, term) = {
             let leadership = self.leadership.borrow();
             (Arc::clone(&leadership.voter_sets), leadership.term)
         };
@@ -341,7 +345,7 @@ impl Replica {
         };
 
         self.timestamp_source.next_timestamp(
-            &configs,
+            &voter_sets,
             trusted_time.unwrap_or_else(|| self.machine_clock()),
             now,
         )
@@ -373,6 +377,7 @@ impl Replica {
     /// Returns the state machine's counters, such as its clock and position, as stored in `view`.
     /// The counters are decoded once, and cached until the next entry is applied.
     fn cached_meta(&self, view: &View<'_>) -> Result<Arc<Meta>, TablesError> {
+        // The marker records the last applied entry. Its `opaque` bytes include the counters.
         let Some(marker) = view.marker() else { return Ok(Arc::default()) };
         let mut cache = self.meta_cache.lock();
         let (bytes, meta) = &*cache;

@@ -22,6 +22,7 @@ use crate::types::{LeaderId, RaftMembership, TypeConfig};
 /// The openraft instance, with Jeton's types and state machine.
 pub type Raft = openraft::Raft<TypeConfig, state_machine::StateMachine>;
 
-/// A Raft snapshot: a base file, with the last log id and the membership that it contains.
+/// A Raft snapshot: a base file, which holds the whole state, with the last log id and the
+/// membership that it contains.
 pub type Snapshot = openraft::Snapshot<LeaderId, RaftMembership, snapshot::SnapshotFile>;
 pub(crate) mod older_cluster;

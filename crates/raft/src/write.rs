@@ -2,7 +2,9 @@
 //! queued ([`command_queue`]). From the queue a leader proposes it ([`batcher`]), and a follower
 //! sends it to the leader ([`forwarding`]).
 //!
-//! A *confirmed read* is a linearizable read of this node's state. It needs no log entry.
+//! A *confirmed read* is a linearizable read of this node's state. It needs no log entry. A
+//! *rotation* exchanges a refresh token for its successor. *Local checks* are token checks that a
+//! node serves without a quorum.
 
 pub(crate) mod apply_speed;
 pub(crate) mod batcher;
@@ -42,7 +44,7 @@ const INTERNAL_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a stopping node waits for the commands that it has proposed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Accepts commands, and replies to each exactly once.
+/// The entry point of the write path. Accepts commands, and replies to each exactly once.
 pub(crate) struct Writes {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
@@ -143,18 +145,20 @@ impl Writes {
         // once: a stale state can underestimate a rate, but never overestimate it.
         let now = self.replica.timestamp_source().estimate_cluster_time().unwrap_or_default();
         match self.check_rotation(&pending.command, now) {
+            // The command is not a rotation.
             Ok(None) => self.enqueue(pending),
             Ok(Some(RotationDryRun::Settled(reply)))
                 if matches!(reply.outcome, Err(Refusal::RateLimited { .. })) =>
             {
                 self.reply(pending, Ok(reply));
             }
-            Ok(Some(read)) => {
+            Ok(Some(dry_run)) => {
                 // If this process has just stalled, a delayed rotation could be mistaken for reuse.
                 // So evaluate it in a linearizable read before proposing it. See the module
                 // `rotations`.
                 pending.stall_delay = self.replica.stall_detector().poll();
-                if matches!(read, RotationDryRun::Settled(_)) || pending.stall_delay.0 > 0 {
+                // `Settled` means that the rotation has a reply without changing the state.
+                if matches!(dry_run, RotationDryRun::Settled(_)) || pending.stall_delay.0 > 0 {
                     self.queue_for_read([pending])
                 } else {
                     self.enqueue(pending)
@@ -297,8 +301,10 @@ impl Writes {
         command: Command,
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
-        let (sink, reply) = ReplyWaiter::new(0);
-        self.submit(command, None, deadline, 0, sink);
+        let unknown_caller = 0;
+        let unused_tag = 0;
+        let (sink, reply) = ReplyWaiter::new(unknown_caller);
+        self.submit(command, None, deadline, unused_tag, sink);
         reply.await.unwrap_or(Err(ProposeError::Unknown { why: "the node stopped" }))
     }
 

@@ -57,7 +57,7 @@ pub(crate) struct Channels {
     /// They are also counted in `backlog`.
     queued_bytes: Backlog,
     /// The sequence number of the most recently queued message.
-    last_message: AtomicU64,
+    last_sequence_number_used: AtomicU64,
 }
 
 /// A tenant's subscriptions and message queue. They are dropped with the tenant's last subscriber.
@@ -72,7 +72,8 @@ pub(crate) struct TenantChannels {
     pub(crate) subscriptions: Mutex<Subscriptions>,
 }
 
-/// The subscriptions of one connection. Dropping this unsubscribes from all topics.
+/// The subscriptions of one connection to topics, which are channels or patterns. Dropping this
+/// unsubscribes from all topics.
 pub(crate) struct Subscriber {
     channels: Arc<Channels>,
     tenant_channels: Arc<TenantChannels>,
@@ -83,6 +84,7 @@ pub(crate) struct Subscriber {
 }
 
 impl Channels {
+    /// Returns the tenant's Pub/Sub state, or `None` if it has no subscribers on this node.
     pub(crate) fn for_tenant(&self, tenant: &TenantId) -> Option<Arc<TenantChannels>> {
         self.tenants.lock().get(tenant)?.upgrade()
     }
@@ -181,7 +183,7 @@ impl Channels {
     /// the tenant's subscribers. `is_event` marks a keyspace event.
     fn enqueue(&self, tenant: &TenantId, message: ChannelMessage, is_event: bool) {
         let Some(tenant_channels) = self.for_tenant(tenant) else { return };
-        let sequence_number = self.last_message.fetch_add(1, Ordering::SeqCst) + 1;
+        let sequence_number = self.last_sequence_number_used.fetch_add(1, Ordering::SeqCst) + 1;
         let message = QueuedMessage::new(message, sequence_number, is_event, &self.backlog);
         let backlog_guards = [&tenant_channels.queued_bytes, &self.queued_bytes]
             .map(|backlog| backlog.add(message.bytes()));
@@ -228,6 +230,7 @@ impl EventSink for Channels {
         }
     }
 
+    /// Disconnects all subscribers: a snapshot replaces log entries, whose messages they miss.
     fn snapshot_installed(&self) {
         for mailbox in self.mailboxes.lock().values() {
             mailbox.close("this node has skipped entries");
@@ -263,7 +266,7 @@ impl Subscriber {
         self.memory.add(SUBSCRIPTION_BYTES + name.len())?;
 
         let name = Bytes::copy_from_slice(name);
-        let last_sequence_number = self.channels.last_message.load(Ordering::SeqCst);
+        let last_sequence_number = self.channels.last_sequence_number_used.load(Ordering::SeqCst);
         subscriptions.add(kind, name.clone(), &self.mailbox, last_sequence_number);
         self.topics[kind as usize].insert(name);
         Ok(())

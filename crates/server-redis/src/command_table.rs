@@ -7,7 +7,8 @@ pub(crate) const REDIS_VERSION: &str = "7.2.0";
 pub(crate) const REDIS_VERSION_NUMBER: u32 = 0x07_02_00;
 
 /// The supported non-key commands: name, arity as in [`jeton_core::command::RedisCommandSpec`], and
-/// a `COMMAND` flag.
+/// the flag that `COMMAND` reports. The arity counts the command's name, and `-n` means at least
+/// `n`.
 pub(crate) const SERVER_COMMANDS: [(&str, i64, &str); 43] = [
     ("asking", 1, "fast"),
     ("auth", -2, "noscript"),
@@ -61,7 +62,7 @@ const NO_EXTENDED_TYPES: &str = "Jeton has no bit fields, HyperLogLogs, geodata 
 const NO_ADMIN_COMMANDS: &str = "operators of Jeton use its own commands, see `jeton --help`";
 const NO_COMBINING: &str = "Jeton doesn't have this way to combine or sort values";
 
-const MODULES: [&str; 8] = ["bf", "cf", "cms", "ft", "json", "tdigest", "topk", "ts"];
+const MODULE_PREFIXES: [&str; 8] = ["bf", "cf", "cms", "ft", "json", "tdigest", "topk", "ts"];
 
 /// Unsupported Redis commands, separated by spaces and grouped by reason.
 const UNSUPPORTED_COMMANDS: [(&str, &str); 4] = [
@@ -120,7 +121,7 @@ pub(crate) fn not_allowed_in_script(name: &str) -> RedisError {
 /// table, and the explanation for the client.
 pub(crate) fn unsupported_reason(name: &str) -> Option<(&'static str, &'static str)> {
     // The commands of modules have names like `json.set`.
-    let is_module = name.split_once('.').is_some_and(|(prefix, _)| MODULES.contains(&prefix));
+    let is_module = name.split_once('.').is_some_and(|(prefix, _)| MODULE_PREFIXES.contains(&prefix));
     let name = if is_module { "module" } else { name };
     UNSUPPORTED_COMMANDS.iter().find_map(|(explanation, names)| {
         names.split(' ').find(|known| *known == name).map(|known| (known, *explanation))

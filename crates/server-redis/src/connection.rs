@@ -74,11 +74,13 @@ type CommandResult = Result<RedisAnswer, RedisError>;
 /// The state of one client connection.
 pub(super) struct RedisConnectionState {
     pub(super) server: Arc<RedisServer>,
+    /// This connection's share of the node's connection limit, with the client's address.
     pub(super) slot: Arc<ConnectionSlot>,
     pub(super) caller: Arc<Caller>,
     /// The tenant, once the client has logged in.
     tenant: Option<TenantId>,
     pub(super) db: u8,
+    /// The RESP protocol version, as selected by `HELLO`.
     pub(super) version: Version,
     pub(super) connection_id: u64,
     /// The name from `CLIENT SETNAME`.
@@ -229,8 +231,8 @@ impl RedisConnectionState {
     }
 
     /// Returns whether this connection is within the node's connection limit, so that `requests`
-    /// may run. The limit favours callers that have identified themselves. Without access control,
-    /// sending any complete request counts as identification.
+    /// may run. The limit favours authenticated clients. Without access control, a client counts as
+    /// authenticated once it has sent a complete request.
     fn is_within_limit(&self, requests: &[Request]) -> bool {
         if !self.server.access.is_enabled() && !requests.is_empty() {
             self.slot.remote.mark_identified();
@@ -248,6 +250,8 @@ impl RedisConnectionState {
         let mut group = CommandGroup::default();
         let mut requests = requests.into_iter().peekable();
         while let Some(request) = requests.next() {
+            // `words` is the command's name, followed by its arguments. `ManyKeys` is a command
+            // like `MGET` that exceeds the request limit, but can be split into parts.
             let (words, is_oversized) = match request {
                 Request::Command(words) => (words, false),
                 Request::ManyKeys(words) => (words, true),

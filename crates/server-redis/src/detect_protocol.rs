@@ -33,13 +33,13 @@ pub fn detect_protocol(
     incoming: impl Stream<Item = io::Result<Connection>> + Send + 'static,
     server: Arc<RedisServer>,
 ) -> impl Stream<Item = io::Result<Connection>> + Send {
-    let (sender, others) = mpsc::channel(HANDOFF_QUEUE_MAX);
-    let state = (Box::pin(incoming), others, sender, server);
-    futures::stream::unfold(state, |(mut incoming, mut others, sender, server)| async move {
+    let (sender, non_redis) = mpsc::channel(HANDOFF_QUEUE_MAX);
+    let state = (Box::pin(incoming), non_redis, sender, server);
+    futures::stream::unfold(state, |(mut incoming, mut non_redis, sender, server)| async move {
         loop {
             tokio::select! {
-                Some(other) = others.recv() => {
-                    return Some((Ok(other), (incoming, others, sender, server)));
+                Some(other) = non_redis.recv() => {
+                    return Some((Ok(other), (incoming, non_redis, sender, server)));
                 }
                 Some(Ok(connection)) = incoming.next() => {
                     spawn_detection(connection, Arc::clone(&server), sender.clone());
@@ -73,6 +73,7 @@ async fn detect_and_serve(
         // A client certificate identifies the caller even before its first request.
         server.access.recognize(&Caller::with_key(b"", &slot.remote));
 
+        // A connection is on probation, and may be timed out, until its client is identified.
         // Without access control, don't time out a connection that has sent nothing yet. A Redis
         // client then needs no `AUTH`, so a connection in its pool may stay silent for a long time.
         slot.probation().set_idle(!server.access.is_enabled());

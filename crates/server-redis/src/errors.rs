@@ -1,4 +1,5 @@
-//! Converts failures and refusals into errors with the codes that Redis clients recognize.
+//! Converts Jeton's errors into errors with the codes that Redis clients recognize. A `Failure`
+//! comes from the node that handles a request, and a `Refusal` from the state machine.
 
 use jeton_core::command::RedisError;
 use jeton_core::ids::TenantId;

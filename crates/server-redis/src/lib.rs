@@ -9,8 +9,9 @@
 //!                   └─ else ─▶ gRPC and HTTP
 //! ```
 //!
-//! An HTTP request from a browser is never mistaken for a Redis command. This crate never changes a
-//! key itself: the state machine defines the keys and the effects of commands.
+//! `RunKeys` is the Raft log operation that carries a batch of Redis commands. An HTTP request from
+//! a browser is never mistaken for a Redis command. This crate never changes a key itself: the
+//! state machine defines the keys and the effects of commands.
 
 // Building blocks that don't depend on connections.
 mod command_table;

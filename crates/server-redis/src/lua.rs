@@ -79,7 +79,7 @@ pub(crate) struct Interpreter {
 }
 
 impl Interpreter {
-    pub(crate) fn new(budget: &Rc<ScriptBudget>, commands: &CommandCallback) -> mlua::Result<Self> {
+    pub(crate) fn new(budget: &Rc<ScriptBudget>, execute_command: &CommandCallback) -> mlua::Result<Self> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
         let globals = lua.globals();
@@ -87,7 +87,7 @@ impl Interpreter {
 
         globals.set(
             "redis",
-            globals::read_only(&lua, &create_redis_library(&lua, budget, commands)?)?,
+            globals::read_only(&lua, &create_redis_library(&lua, budget, execute_command)?)?,
         )?;
         let environment = globals::create_environment(&lua, &globals, budget)?;
         let compiled_scripts = lua.create_table()?;
@@ -182,7 +182,7 @@ fn error_reply(text: &str) -> RedisAnswer {
 /// Runs the Redis command in the arguments of `redis.call` or `redis.pcall`.
 fn run_command(
     budget: &ScriptBudget,
-    commands: &CommandCallback,
+    execute_command: &CommandCallback,
     parts: MultiValue,
 ) -> mlua::Result<RedisAnswer> {
     budget.spend(COMMAND_STEPS)?;
@@ -193,7 +193,7 @@ fn run_command(
     let reply = match words.as_deref() {
         None => error_reply("Lua redis lib command arguments must be strings or integers"),
         Some([]) => error_reply("Please specify at least one argument for this redis.call() call"),
-        Some(words) => commands(words)?,
+        Some(words) => execute_command(words)?,
     };
     Ok(reply)
 }
@@ -212,14 +212,14 @@ fn to_error_line(text: &str) -> String {
 fn create_redis_library(
     lua: &Lua,
     budget: &Rc<ScriptBudget>,
-    commands: &CommandCallback,
+    execute_command: &CommandCallback,
 ) -> mlua::Result<Table> {
     let redis = lua.create_table()?;
     // `redis.call` raises a command's error, whereas `redis.pcall` returns it.
     for (name, raises) in [("call", true), ("pcall", false)] {
         let budget = Rc::clone(budget);
-        let commands = Rc::clone(commands);
-        let call = move |lua: &Lua, parts: MultiValue| match run_command(&budget, &commands, parts)?
+        let execute_command = Rc::clone(execute_command);
+        let call = move |lua: &Lua, parts: MultiValue| match run_command(&budget, &execute_command, parts)?
         {
             RedisAnswer::Error(error) if raises => Err(mlua::Error::external(error)),
             reply => values::to_lua(lua, &budget, &reply),

@@ -60,6 +60,8 @@ impl PinnedMemory {
 }
 
 impl MemoryUsage {
+    /// Counts a reservation of `bytes`, unless it is small. So `charge` and `release` must be given
+    /// a reservation's whole size, never a difference.
     fn charge(&mut self, tenant: &Option<TenantId>, bytes: usize) {
         if bytes > SMALL_RESERVATION_BYTES {
             *self.by_tenant.entry(tenant.clone()).or_default() += bytes;
@@ -85,14 +87,14 @@ impl PinnedMemoryReservation {
         self.bytes
     }
 
-    pub(crate) fn add(&mut self, more: usize) -> Result<(), RedisError> {
-        self.resize(self.tenant.clone().as_ref(), self.bytes + more)
+    pub(crate) fn add(&mut self, added_bytes: usize) -> Result<(), RedisError> {
+        self.resize(self.tenant.clone().as_ref(), self.bytes + added_bytes)
     }
 
-    pub(crate) fn release(&mut self, less: usize) {
+    pub(crate) fn release(&mut self, released_bytes: usize) {
         let mut usage = self.memory_pool.usage.lock();
         usage.release(&self.tenant, self.bytes);
-        self.bytes -= less;
+        self.bytes -= released_bytes;
         usage.charge(&self.tenant, self.bytes);
     }
 

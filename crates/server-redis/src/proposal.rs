@@ -102,13 +102,15 @@ fn into_replies(services: &Services, tenant: &TenantId, reply: Reply) -> Guarded
 /// that this node supports. Proposing a command then waits for the cluster's level to rise, or
 /// fails.
 pub(crate) fn cluster_level(node: &Node) -> Level {
-    let in_force = node.view(|rows, _| level::in_force(rows)).ok();
-    in_force.filter(|level| *level >= Level::OF_KEYS).unwrap_or(Level::KNOWN)
+    let active_level = node.view(|rows, _| level::in_force(rows)).ok();
+    active_level.filter(|level| *level >= Level::OF_KEYS).unwrap_or(Level::KNOWN)
 }
 
 /// Refuses a command that needs a higher level than the cluster's, because an older member could
 /// not apply it.
 pub(crate) fn check_level(node: &Node, step: &RedisCommand) -> Result<(), RedisError> {
+    // `OF_KEYS`, the level that introduced Redis keys, is the lowest that `cluster_level` returns.
+    // Testing for it first saves reading the state.
     let is_supported_by_cluster =
         step.level() == Level::OF_KEYS || step.level() <= cluster_level(node);
     if is_supported_by_cluster { Ok(()) } else { Err(RedisError::BeyondLevel) }

@@ -78,6 +78,7 @@ impl Item {
 /// One client's script or transaction, which runs atomically within one budget.
 pub(crate) struct ScriptJob {
     items: Vec<Item>,
+    /// The conditions that the keys under the client's `WATCH` are unchanged.
     guards: Vec<RedisKeyGuard>,
     disconnect: DisconnectFlag,
     permit: Permit,
@@ -169,8 +170,8 @@ impl Scripts {
 
     /// Runs a connection's pipelined scripts or transactions (`jobs`). The first job waits for
     /// earlier jobs on the same Redis key, and then runs with as many following jobs as can share
-    /// its log entry. Returns one result for each job that ran, and always at least one. `Ok(None)`
-    /// means that a key that the job watched had changed.
+    /// its log entry. Returns one result for each job that ran, and at least one unless `jobs` is
+    /// empty. `Ok(None)` means that a key that the job watched had changed.
     pub(crate) async fn run(
         self: &Arc<Self>,
         services: &Arc<Services>,
@@ -178,6 +179,7 @@ impl Scripts {
         db: u8,
         jobs: Vec<ScriptJob>,
     ) -> Vec<GuardedResult> {
+        // To relay is to forward to the leader. It pays only if commits are slow (`is_far`).
         let may_relay = services.node.is_far() && !jobs.iter().any(|job| job.permit.is_audited());
         self.run_or_relay(services, tenant, db, jobs, may_relay).await
     }

@@ -1,5 +1,5 @@
-//! Implements the setting `redis_subjects`, whose rules determine which subject owns a Redis key.
-//! The node attaches these rules to each command.
+//! Implements the setting `redis_subjects`, whose rules determine which subject (user) owns a Redis
+//! key. The node attaches these rules to each command.
 
 use bytes::Bytes;
 use jeton_core::budget::{Budget, Work};
@@ -37,7 +37,7 @@ impl SessionSubjects {
     }
 
     /// Adds the tenant's `redis_subjects` rules to `run`, so that the written keys are linked to
-    /// their users. Uses only the features that the cluster's level supports.
+    /// their users. Uses only what the cluster's feature level supports.
     pub(crate) fn attach_rules(&self, run: &mut RunKeys, node: &Node, tenant: &TenantId) {
         let mut rules = self.rules_for(tenant);
         if rules.is_empty() {
@@ -49,6 +49,7 @@ impl SessionSubjects {
         // carries `redis_subjects` rules.
         let level = node.view(|rows, _| level::in_force(rows)).unwrap_or(Level::KNOWN);
         for rule in &mut rules {
+            // `closes_names` is the option `names=unique`. Turn it off until all members have it.
             rule.closes_names &= level >= Level::OF_CLOSED_NAMES;
         }
 

@@ -8,8 +8,8 @@
 //! then *runs* until it is asked to stop, or until the node fails.
 //!
 //! When asked to stop, the server *drains*. It reports `NOT_SERVING` to health checks, refuses new
-//! requests, and waits for the outstanding operations. Then it ends the pipelines and closes the
-//! connections. Finally, the node hands its leadership over and shuts down.
+//! requests, and waits for the outstanding operations. Then it ends the gRPC pipeline streams and
+//! closes the connections. Finally, the node hands its leadership over and shuts down.
 //!
 //! This module stores nothing. What a crash leaves behind is described in the node's own modules.
 

@@ -56,7 +56,7 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(60);
 const TRIAL_RESTORE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// The delay after a failed trial restore, and the maximum backoff after damaged uploads.
 const FAILURE_BACKOFF_MAX: Duration = Duration::from_secs(3600);
-/// Deleting or reading a series of backups stops once this many of the backups have failed.
+/// Deleting or reading a series of backups stops after this many failures.
 const FAILURES_MAX: usize = 3;
 /// The maximum number of stored backups for which one pass checks that this node has the decryption
 /// key. A check is expensive, because it may have to derive a key from the passphrase.
@@ -71,7 +71,7 @@ fn to_backup_error(error: impl std::error::Error) -> BackupError {
 
 /// Schedules and runs this node's automatic backups.
 pub(crate) struct Backups {
-    archive: BackupStorage,
+    storage: BackupStorage,
     step_runner: StepRunner,
     metrics: Arc<Metrics>,
     interval: DurationMs,
@@ -100,7 +100,7 @@ impl Backups {
     ) -> Result<Option<Self>, (&'static str, String)> {
         let step_runner = StepRunner::new(Arc::clone(metrics));
         Ok(Destination::from_settings(settings)?.map(|destination| Self {
-            archive: BackupStorage::new(destination, data_dir, step_runner.clone()),
+            storage: BackupStorage::new(destination, data_dir, step_runner.clone()),
             step_runner,
             metrics: Arc::clone(metrics),
             interval: DurationMs::from_secs(settings.every_s),
@@ -150,7 +150,7 @@ impl Backups {
 
     /// Runs one round, and returns the name of the newest backup.
     async fn run_round(&mut self, node: &Node) -> Result<BackupName, BackupError> {
-        let list_result = self.archive.list(node.cluster()).await;
+        let list_result = self.storage.list(node.cluster()).await;
         // If the bucket no longer exists, the backups that were known are gone, too.
         if list_result.as_ref().is_err_and(|error| bucket::is_missing_bucket_error(error)) {
             self.inventory = Inventory::default();
@@ -206,7 +206,7 @@ impl Backups {
             }
 
             match self.read_back(node, name).await? {
-                finding if finding.opens_with_current_key() => return Ok(name),
+                check_result if check_result.opens_with_current_key() => return Ok(name),
                 // This backup is corrupt. Create a new backup even if an older one is intact,
                 // because an operator would pick the newest backup for a restore.
                 BackupCheckResult::Damaged { .. } => break,
@@ -227,11 +227,11 @@ impl Backups {
             name = BackupName::new(node.cluster(), SystemClock.wall());
         }
 
-        let check_result = self.archive.add(node, name, &self.keys).await?;
+        let check_result = self.storage.add(node, name, &self.keys).await?;
         // List the backups again to record the new backup's version, which includes its size and
         // modification time. Otherwise the next listing would make the backup look overwritten, and
         // it would be verified again.
-        if let Ok(listed) = self.archive.list(name.cluster).await {
+        if let Ok(listed) = self.storage.list(name.cluster).await {
             self.inventory.update(listed);
         }
         self.inventory.record(name, check_result.clone());
@@ -243,7 +243,7 @@ impl Backups {
         self.round_delay = (2 * self.round_delay).min(FAILURE_BACKOFF_MAX);
         // Delete the damaged backup, or the next leader would count it towards `backup_keep`.
         if self.backups_to_keep > 0
-            && let Err(reason) = self.archive.remove(name).await
+            && let Err(reason) = self.storage.remove(name).await
         {
             warn!(why = reason, "a damaged backup can't be deleted");
         }
@@ -263,7 +263,7 @@ impl Backups {
             return Ok(cached.clone());
         }
 
-        let check_result = self.archive.read_back(node, name, &self.keys).await?;
+        let check_result = self.storage.read_back(node, name, &self.keys).await?;
         if !matches!(check_result, BackupCheckResult::Intact { .. }) {
             warn!("the backup {name} {check_result}");
         }
@@ -292,7 +292,7 @@ impl Backups {
     async fn delete_old(&mut self, verified: BackupName) {
         let mut failures = Vec::new();
         for name in self.inventory.superseded_backups(verified, self.backups_to_keep) {
-            match self.archive.remove(name).await {
+            match self.storage.remove(name).await {
                 Ok(()) => self.inventory.remove(name),
                 Err(reason) => failures.push(reason),
             }
@@ -313,7 +313,7 @@ impl Backups {
             return;
         }
 
-        match self.archive.run_trial_restore(node, name, &self.keys).await {
+        match self.storage.run_trial_restore(node, name, &self.keys).await {
             Ok(()) => {
                 self.metrics.backup_trial_ms.store(SystemClock.wall().0, Ordering::Relaxed);
                 self.next_trial_at = Instant::now() + TRIAL_RESTORE_INTERVAL;
@@ -330,7 +330,7 @@ impl Backups {
     /// decrypt them.
     async fn check_keys(&mut self) {
         for name in self.inventory.unchecked_backups().into_iter().take(KEY_CHECKS_MAX) {
-            match self.archive.check_key(name, &self.keys).await {
+            match self.storage.check_key(name, &self.keys).await {
                 Ok(check_result) => {
                     if matches!(check_result, BackupCheckResult::Damaged { .. }) {
                         warn!("the backup {name} {check_result}");

@@ -49,8 +49,11 @@ pub fn peer_message(bytes: &[u8]) -> bool {
 /// machine entry.
 #[must_use]
 pub fn peer_messages(entry: &[u8]) -> Vec<Vec<u8>> {
-    let vote = vote(3, 1, true);
-    let id_at = |index| log_id(3, 1, index);
+    let term = 3;
+    let leader = 1;
+    let is_committed = true;
+    let vote = vote(term, leader, is_committed);
+    let id_at = |index| log_id(term, leader, index);
     let member_with_id =
         |id| (id, Member { peer_addr: format!("node{id}:7402"), ..Member::default() });
     let members = BTreeMap::from([1, 2, 3].map(member_with_id));

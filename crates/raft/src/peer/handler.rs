@@ -71,11 +71,11 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// began. Concurrent calls share one confirmation.
     ///
     /// A calling node that obtains the confirmation itself passes the leadership that it is
-    /// confirming as `counted`. If that is this node's current leadership, this node skips its own
-    /// confirmation.
+    /// confirming as `confirmed_by_caller`. If that is this node's current leadership, this node
+    /// skips its own confirmation.
     async fn read_index(
         &self,
-        counted: Option<LeadershipId>,
+        confirmed_by_caller: Option<LeadershipId>,
         deadline: Instant,
     ) -> Result<ConfirmedIndex, ReadIndexError>;
 
@@ -104,7 +104,7 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// resumed.
     fn incoming_dir(&self) -> std::path::PathBuf;
 
-    /// This node's disk: base files are read and written through it.
+    /// This node's disk: snapshot (base) files are read and written through it.
     fn disk(&self) -> Arc<dyn jeton_storage::disk::Disk>;
 
     /// Verifies the checksums, the digest and the position of a received base file, before the file
@@ -184,14 +184,14 @@ pub struct ClusterView {
     pub members: Vec<(NodeId, Member)>,
     /// The leader.
     pub leader: Option<NodeId>,
-    /// The offset from which the cluster counts its positions. It helps to decide which of two
+    /// The offset from which the cluster counts its log positions. It helps to decide which of two
     /// clusters is older: see [`crate::health::other_clusters`]. `None` if the node runs an older
     /// release or is still starting.
     pub begins_at: Option<u64>,
     /// Whether the node's cluster has at least one tenant and the node is serving calls. A node can
     /// serve only while its cluster has a quorum.
     pub serves: bool,
-    /// Whether the cluster has a family, a session, a record or a Redis key.
+    /// Whether the cluster stores any refresh token family, session, record or Redis key.
     pub has_logins: bool,
     /// Set if this node's cluster was formed by accident while an older cluster already existed.
     /// Contains the older cluster's id. The node then refuses all calls.
@@ -232,7 +232,7 @@ pub struct HealthReport {
     pub applied: u64,
     /// The member's latest digests of its whole state, oldest first. There are at most 16.
     pub digests: Vec<(Position, StateDigest)>,
-    /// The highest level that the member's release supports.
+    /// The highest feature level that the member's release supports.
     pub level: Level,
     /// Whether the member's disk is full.
     pub disk_full: bool,
@@ -254,7 +254,8 @@ pub struct HealthReport {
     /// The Raft term in which the leader is a node that an operator has chosen by a leadership
     /// transfer. It is 0 if the member knows of no such transfer.
     pub chosen_term: u64,
-    /// Whether the member wants to write a large base file, or is writing one.
+    /// Whether the member wants to write a large snapshot (base) file, or is writing one. Members
+    /// take turns at that.
     pub wants_base_turn: bool,
 }
 

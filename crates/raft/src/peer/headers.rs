@@ -9,7 +9,8 @@ use crate::types::NodeId;
 const CLUSTER_HEADER: &str = "jeton-cluster";
 const SENDER_HEADER: &str = "jeton-from";
 const RECEIVER_HEADER: &str = "jeton-to";
-/// Present if the caller of `Append` accepts receipts. Releases up to 0.3.0 don't.
+/// Present if the caller of `Append` accepts receipts, the empty responses that keep a slow
+/// connection alive. Releases up to 0.3.0 don't.
 pub(super) const RECEIPTS_HEADER: &str = "jeton-receipts";
 
 /// Wraps a message in a request whose headers identify the cluster, the sender and the receiver.

@@ -33,7 +33,7 @@ pub struct ProbeResponse {
     pub view: ClusterView,
     /// A random id that changes at each process start.
     pub boot_id: u64,
-    /// The highest level that the node's release knows.
+    /// The highest feature level that the node's release knows.
     pub level: Level,
 }
 
@@ -177,7 +177,7 @@ impl JoinHandler {
         }
     }
 
-    /// Sets the highest level that this release knows.
+    /// Sets the highest feature level that this release knows.
     pub fn with_level(self, level: Level) -> Self {
         Self { level, ..self }
     }
@@ -223,8 +223,8 @@ impl JoinHandler {
     }
 
     /// Sets the number and the addresses of the initial members, as given by the bootstrap flags.
-    pub(crate) fn set_expected_members(&self, count: usize, first_members: Vec<String>) {
-        *self.expected_members.lock() = Some((count, first_members));
+    pub(crate) fn set_expected_members(&self, count: usize, initial_members: Vec<String>) {
+        *self.expected_members.lock() = Some((count, initial_members));
     }
 
     /// Reads the cluster id and the member list that a `cluster init` on this node has saved.
@@ -241,7 +241,7 @@ impl JoinHandler {
 
     #[cfg(test)]
     pub(crate) fn expected_members(&self) -> Option<Vec<String>> {
-        self.expected_members.lock().as_ref().map(|(_, first_members)| first_members.clone())
+        self.expected_members.lock().as_ref().map(|(_, initial_members)| initial_members.clone())
     }
 
     /// Records that the node at `address` belongs to an existing cluster. Returns whether that
@@ -336,7 +336,8 @@ impl JoinHandler {
     /// Checks that an offer to form a new cluster is consistent, and matches this node's flags.
     fn check_bootstrap(&self, offer: &Offer, expected: &[String]) -> Result<(), OfferRefused> {
         let (count, own) = self.expected_members.lock().clone().ok_or(OfferRefused::Starting)?;
-        if count > 0 {
+        let has_bootstrap_flags = count > 0;
+        if has_bootstrap_flags {
             if own != expected {
                 return Err(OfferRefused::OtherFlags { own, offered: expected.to_vec() });
             }

@@ -210,6 +210,8 @@ fn choose_name(stored: &StoredNames, names: &Names, member: &Member) -> Option<A
 }
 
 /// Checks that a certificate with `names` may act as `node`. The error describes the mismatch.
+///
+/// `Names::covers` also matches through a wildcard, whereas `Names::has` doesn't.
 fn check_identity(
     stored: &StoredNames,
     find_member: impl Fn(NodeId) -> Option<Member>,

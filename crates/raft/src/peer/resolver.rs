@@ -52,11 +52,11 @@ impl Resolver for SystemResolver {
 /// Returns whether the nodes are discovered through DNS: `join` contains an SRV name, or is a
 /// single host name for all nodes.
 #[must_use]
-pub fn uses_dns_discovery(expect: usize, join: &[String]) -> bool {
+pub fn uses_dns_discovery(expected_node_count: usize, join: &[String]) -> bool {
     let is_host_name =
         |entry: &String| split_host_port(entry).is_some_and(|(host, _)| !is_ip_address(host));
     match join {
-        [single] if expect > 1 => single.starts_with(SRV_PREFIX) || is_host_name(single),
+        [single] if expected_node_count > 1 => single.starts_with(SRV_PREFIX) || is_host_name(single),
         _ => join.iter().any(|entry| entry.starts_with(SRV_PREFIX)),
     }
 }
@@ -66,6 +66,7 @@ fn split_host_port(entry: &str) -> Option<(&str, u16)> {
     Some((host, port.parse().ok()?))
 }
 
+/// Returns whether `host` is an IPv4 address, or an IPv6 address in brackets.
 fn is_ip_address(host: &str) -> bool {
     host.starts_with('[') || host.parse::<std::net::Ipv4Addr>().is_ok()
 }
@@ -144,8 +145,8 @@ async fn with_timeout<T>(
 mod tests {
     use super::*;
 
-    fn uses_discovery(expect: usize, join: &[&str]) -> bool {
-        uses_dns_discovery(expect, &join.iter().map(ToString::to_string).collect::<Vec<_>>())
+    fn uses_discovery(expected_node_count: usize, join: &[&str]) -> bool {
+        uses_dns_discovery(expected_node_count, &join.iter().map(ToString::to_string).collect::<Vec<_>>())
     }
 
     /// A resolver that hangs on names that begin with `stuck`.

@@ -53,7 +53,7 @@ use receipts::Receipts;
 use receive_snapshot::receive;
 use routes::Routes;
 
-/// Capacity of the queue of progress messages to the sender of a base file.
+/// Capacity of the queue of progress messages to the sender of a snapshot (base) file.
 const PROGRESS_QUEUE_CAPACITY: usize = 4;
 
 /// Upper bound for the timeout that a peer may request.
@@ -236,7 +236,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         let (node, _) = self.authorize_request(&request)?;
         let handler = node.handler.clone();
         let receipts = Receipts::from_request(&request);
-        let (requests, fault) = decode_stream(request.into_inner(), move |request| {
+        let (requests, request_error) = decode_stream(request.into_inner(), move |request| {
             let bytes = request.entries.iter().map(|entry| entry.payload.len()).sum();
             if !request.entries.is_empty() && !handler.has_log_space(bytes) {
                 return Err(Status::resource_exhausted("the disk is full: the log can't grow"));
@@ -250,7 +250,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         });
 
         // If an error ended the request stream, send it after the last response.
-        let final_error = stream::once(async move { fault.lock().take() })
+        let final_error = stream::once(async move { request_error.lock().take() })
             .filter_map(|status| async move { status.map(Err) });
         let receipt = pb::AppendResponse { receipt: true, ..Default::default() };
         let responses = receipts.insert_into(responses.chain(final_error), receipt);
@@ -271,6 +271,8 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         let response = responses.next().await;
         let response = response.ok_or_else(|| Status::unavailable("consensus did not respond"))?;
         let result = response.map_err(unavailable_status)?;
+        // This node once acknowledged the entry that the heartbeat refers to. A conflict therefore
+        // means that it has lost log entries.
         if previous_acknowledged && matches!(result, Err(AppendError::Conflict { .. })) {
             node.handler.handle_lost_entries();
         }
@@ -319,6 +321,8 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         Ok(Response::new(transfer_result_to_pb(&response)))
     }
 
+    /// Responds to each query with this node's persisted vote, so that the caller can confirm the
+    /// leader. The padding is echoed to test whether the link carries large packets.
     async fn held_vote(
         &self,
         request: Request<Streaming<pb::HeldVoteRequest>>,
@@ -397,10 +401,10 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
         let (node, _) = self.authorize_request(&request)?;
         let timeout = Duration::from_millis(request.get_ref().timeout_ms).min(RPC_TIMEOUT_MAX);
         let deadline = Instant::now() + timeout;
-        let counted_leadership =
+        let confirmed_by_caller =
             request.into_inner().counted.map(leadership_from_pb).transpose()?;
 
-        let result = match node.handler.read_index(counted_leadership, deadline).await {
+        let result = match node.handler.read_index(confirmed_by_caller, deadline).await {
             Ok(confirmed) => Case::Confirmed(pb::ReadIndexConfirmed {
                 index: confirmed.index,
                 stamp_unix_ms: confirmed.stamp.0,
@@ -488,6 +492,8 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
     }
 }
 
+/// The RPCs for discovering and joining a cluster. They skip the check of the cluster and node
+/// headers, because the caller may not know these ids yet.
 #[tonic::async_trait]
 impl<H: PeerHandler> DoorService for PeerServer<H> {
     async fn probe(&self, request: Request<pb::ProbeRequest>) -> RpcResult<pb::ProbeResponse> {

@@ -99,25 +99,26 @@ impl Reads {
     pub(super) async fn confirm_by_votes(&self, leader_state: &LeaderState) -> VoteCheck {
         let local_id = self.replica.id();
         let leader = leader_state.vote.leader_id().node_id;
-        let is_known = |node: &NodeId| [local_id, leader].contains(node);
-        if leader_state.is_quorum(is_known)
+        let is_already_counted = |node: &NodeId| [local_id, leader].contains(node);
+        // `UncountedVotes` is a deliberate bug that tests can enable.
+        if leader_state.is_quorum(is_already_counted)
             || local_id != leader && Fault::UncountedVotes.is_planted()
         {
             return VoteCheck::Confirmed;
         }
 
         // Query the fastest voters that complete a quorum, and keep the others in reserve.
-        let (others, needed) = self.voters_to_query(leader_state, is_known);
-        let (first, mut reserves) = others.split_at(needed);
+        let (others, fastest_count) = self.voters_to_query(leader_state, is_already_counted);
+        let (fastest, mut reserves) = others.split_at(fastest_count);
         let start = Instant::now();
-        let longest_response_time = first.last().map(|voter| voter.response_time);
+        let longest_response_time = fastest.last().map(|voter| voter.response_time);
         let hedge_timer =
             sleep_until(start + longest_response_time.unwrap_or_default() * 2 + HEDGE_DELAY_MARGIN);
         tokio::pin!(hedge_timer);
 
         let mut confirmed_by = Vec::new();
         let query = |voter| self.query_vote(&leader_state.vote, voter);
-        let mut responses: FuturesUnordered<_> = first.iter().map(query).collect();
+        let mut responses: FuturesUnordered<_> = fastest.iter().map(query).collect();
         loop {
             let response = tokio::select! {
                 biased;
@@ -125,7 +126,7 @@ impl Reads {
                 () = &mut hedge_timer, if !reserves.is_empty() => {
                     // The fastest voters have not responded in time, so query the remaining voters,
                     // too.
-                    for voter in first.iter().filter(|voter| !confirmed_by.contains(&voter.node)) {
+                    for voter in fastest.iter().filter(|voter| !confirmed_by.contains(&voter.node)) {
                         self.replica.response_times().record_timeout(voter.node, start.elapsed());
                     }
                     responses.extend(std::mem::take(&mut reserves).iter().map(query));
@@ -136,7 +137,7 @@ impl Reads {
             match response {
                 Some((node, VoteCheck::Confirmed)) => {
                     if leader_state
-                        .is_quorum(|id| *id == node || is_known(id) || confirmed_by.contains(id))
+                        .is_quorum(|id| *id == node || is_already_counted(id) || confirmed_by.contains(id))
                     {
                         return VoteCheck::Confirmed;
                     }
@@ -162,19 +163,19 @@ impl Reads {
     fn voters_to_query<'a>(
         &self,
         leader_state: &'a LeaderState,
-        is_known: impl Fn(&NodeId) -> bool,
+        is_already_counted: impl Fn(&NodeId) -> bool,
     ) -> (Vec<Voter<'a>>, usize) {
         let times = self.replica.response_times();
         let members = leader_state.membership.membership().nodes();
         let mut others: Vec<_> = members
-            .filter(|(node, _)| !is_known(node) && leader_state.is_voter(**node))
+            .filter(|(node, _)| !is_already_counted(node) && leader_state.is_voter(**node))
             .map(|(&node, member)| Voter { node, member, response_time: times.get(node) })
             .collect();
         others.sort_by_key(|voter| voter.response_time);
 
         let are_enough = |count: &usize| {
             leader_state.is_quorum(|node| {
-                is_known(node) || others[..*count].iter().any(|voter| voter.node == *node)
+                is_already_counted(node) || others[..*count].iter().any(|voter| voter.node == *node)
             })
         };
         let needed_count = (1..others.len()).find(are_enough).unwrap_or(others.len());

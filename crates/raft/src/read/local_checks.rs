@@ -45,7 +45,7 @@ pub struct LocalChecks {
     /// The newest read-index round whose index this node has applied: the host's uptime when the
     /// round was sent, and the cluster's time that it returned.
     latest_round: Mutex<Option<(Duration, UnixMs)>>,
-    /// The highest position for which a revocation has had to wait until all members apply it.
+    /// The highest log position for which a revocation has had to wait until all members apply it.
     awaited_position: watch::Sender<Position>,
     /// All writes up to this position are visible on every node that still checks tokens locally,
     /// without a quorum.
@@ -115,7 +115,7 @@ impl LocalChecks {
     pub fn local_read_point(&self, kind: Option<&RecordKind>) -> Option<ReadPoint> {
         // Load `latest_round` before the setting and the membership. Both then reflect at least the
         // entries up to that round's read index.
-        let (sent_at, stamp) = (*self.latest_round.lock())?;
+        let (sent_at, cluster_time) = (*self.latest_round.lock())?;
         let age = self.replica.uptime().saturating_sub(sent_at);
 
         let may_serve = age < LOCAL_CHECK_WINDOW
@@ -125,7 +125,7 @@ impl LocalChecks {
         if !may_serve {
             return None;
         }
-        Some(self.reads.current_read_point(stamp, Some(age)))
+        Some(self.reads.current_read_point(cluster_time, Some(age)))
     }
 
     fn is_member(&self) -> bool {

@@ -51,27 +51,27 @@ impl Reads {
     /// index to be applied.
     pub(super) async fn new_round(
         &self,
-        counter: VoteCounter,
+        vote_counter: VoteCounter,
         deadline: Instant,
     ) -> Result<ConfirmedRound, ReadError> {
         match self.confirm_as_sole_voter() {
             Some(confirmed) => Ok(confirmed),
-            None => self.wait_for_round(counter, deadline).await,
+            None => self.wait_for_round(vote_counter, deadline).await,
         }
     }
 
-    /// Returns a read index that a follower has requested. The follower sets `counted` if it asks a
-    /// quorum itself to confirm the leader. If `counted` matches this leader's current vote and
-    /// membership, the leader doesn't ask a quorum as well.
+    /// Returns a read index that a follower has requested. The follower sets `follower_confirms` if
+    /// it asks a quorum itself to confirm the leader. If `follower_confirms` matches this leader's
+    /// current vote and membership, the leader doesn't ask a quorum as well.
     pub(crate) async fn index_for_follower(
         &self,
-        counted: Option<LeadershipId>,
+        follower_confirms: Option<LeadershipId>,
         deadline: Instant,
     ) -> Result<ConfirmedIndex, ReadError> {
-        if let Some(counted) = counted
+        if let Some(follower_confirms) = follower_confirms
             && self.replica.health() != Health::Stopping
             && let Some(leader_state) = self.leader_state().await
-            && leader_state.id() == counted
+            && leader_state.id() == follower_confirms
             && let Some(index) = self.leader_read_index(&leader_state)
         {
             return Ok(index);
@@ -113,16 +113,16 @@ impl Reads {
     /// Queues a read for the next read-index round, and waits for that round's result.
     async fn wait_for_round(
         &self,
-        counter: VoteCounter,
+        vote_counter: VoteCounter,
         deadline: Instant,
     ) -> Result<ConfirmedRound, ReadError> {
-        // `counter` selects whether the reading node or the leader queries the voters. On the
+        // `vote_counter` selects whether the reading node or the leader queries the voters. On the
         // leader that makes no difference, so all reads share one queue.
-        let is_shared = counter == VoteCounter::Reader || self.replica.leads();
-        let counter = if is_shared { VoteCounter::Reader } else { counter };
+        let is_shared = vote_counter == VoteCounter::Reader || self.replica.leads();
+        let vote_counter = if is_shared { VoteCounter::Reader } else { vote_counter };
 
         let (sender, receiver) = oneshot::channel();
-        self.waiting_reads.lock()[counter as usize].push(sender);
+        self.waiting_reads.lock()[vote_counter as usize].push(sender);
         self.read_queued.notify_one();
 
         match tokio::time::timeout_at(deadline, receiver).await {
@@ -148,10 +148,10 @@ impl Reads {
                     let readers = std::mem::take(&mut *self.waiting_reads.lock());
                     let readers_by_counter =
                         [VoteCounter::Reader, VoteCounter::Leader].into_iter().zip(readers);
-                    for (counter, readers) in
+                    for (vote_counter, readers) in
                         readers_by_counter.filter(|(_, readers)| !readers.is_empty())
                     {
-                        rounds.push(self.run_round(counter, readers));
+                        rounds.push(self.run_round(vote_counter, readers));
                         last_sent_at = Instant::now();
                     }
                 }
@@ -164,7 +164,7 @@ impl Reads {
     /// as any reader is still waiting.
     async fn run_round(
         &self,
-        mut counter: VoteCounter,
+        mut vote_counter: VoteCounter,
         mut readers: Vec<oneshot::Sender<ConfirmedRound>>,
     ) {
         let start = Instant::now();
@@ -174,7 +174,7 @@ impl Reads {
             let current = leadership.borrow_and_update().clone();
             let deadline = sent_at + ROUND_TIMEOUT.max(self.replica.config().timers.election_max);
             let attempt =
-                tokio::time::timeout_at(deadline, self.try_read_index(&current, counter, deadline));
+                tokio::time::timeout_at(deadline, self.try_read_index(&current, vote_counter, deadline));
             let result = tokio::select! {
                 biased;
                 result = attempt => result,
@@ -183,7 +183,7 @@ impl Reads {
             };
 
             if let Ok(Some(index)) = result {
-                let leader_reached_quorum = current.is_leader() || counter == VoteCounter::Leader;
+                let leader_reached_quorum = current.is_leader() || vote_counter == VoteCounter::Leader;
                 self.rounds.fetch_add(1, Ordering::Relaxed);
                 self.replica.stage_latencies().read.add(start.elapsed());
                 if leader_reached_quorum {
@@ -199,7 +199,7 @@ impl Reads {
 
             // Let the leader query the voters in the next attempt: it may reach voters that this
             // node can't.
-            counter = VoteCounter::Leader;
+            vote_counter = VoteCounter::Leader;
             readers.retain(|reader| !reader.is_closed());
             if readers.is_empty() || self.replica.health() == Health::Stopping {
                 return;
@@ -217,7 +217,7 @@ impl Reads {
     async fn try_read_index(
         &self,
         current: &Leadership,
-        counter: VoteCounter,
+        vote_counter: VoteCounter,
         deadline: Instant,
     ) -> Option<ConfirmedIndex> {
         match &current.role {
@@ -230,13 +230,13 @@ impl Reads {
             Role::Follower { leader, member } => {
                 // This node's own vote counts towards the quorum, and may have changed since the
                 // previous attempt. So read the vote again. This node queries the voters itself
-                // only if `counter` selects it, and no such query has failed recently.
+                // only if `vote_counter` selects it, and no such query has failed recently.
                 let followed_leader = self.replica.followed_leader_state(*leader);
-                let can_count = self
+                let may_query_voters = self
                     .vote_count_failed_at
                     .lock()
                     .is_none_or(|at| at.elapsed() > VOTE_COUNT_BACKOFF);
-                let leadership_to_confirm = if counter == VoteCounter::Reader && can_count {
+                let leadership_to_confirm = if vote_counter == VoteCounter::Reader && may_query_voters {
                     followed_leader
                 } else {
                     None
@@ -250,24 +250,24 @@ impl Reads {
         }
     }
 
-    /// Requests a read index from the leader. If `counted` is set, this node meanwhile asks a
-    /// quorum to confirm that the leader described by `counted` still leads. Both steps must then
-    /// succeed.
+    /// Requests a read index from the leader. If `follower_confirms` is set, this node meanwhile
+    /// asks a quorum to confirm that the leader described by `follower_confirms` still leads. Both
+    /// steps must then succeed.
     async fn request_read_index(
         &self,
         leader: NodeId,
         member: &Member,
-        counted: Option<LeaderState>,
+        follower_confirms: Option<LeaderState>,
         deadline: Instant,
     ) -> Option<ConfirmedIndex> {
-        let id = counted.as_ref().map(LeaderState::id);
+        let id = follower_confirms.as_ref().map(LeaderState::id);
         let index = async {
             let result = self.replica.peers().read_index(leader, member, id, deadline).await;
             result.map_err(|error| tracing::debug!(%error, "no read index"))
         };
 
         let votes = async {
-            let Some(leader_state) = &counted else { return Ok(()) };
+            let Some(leader_state) = &follower_confirms else { return Ok(()) };
             // Use a short timeout. If this follower can't reach a quorum, enough time must remain
             // for a second attempt, in which the leader queries the voters.
             let deadline =

@@ -1,10 +1,10 @@
 //! Relays requests to other members: the reads of a lagging member to the leader, and operators'
 //! requests for reports to all members.
 //!
-//! A lagging member is still connected but lacks rows, because its disk is full or it was down. It
-//! knows the leader, so it forwards linearizable reads instead of letting them time out. The
-//! relayed requests are opaque to this crate: `jeton_server` encodes and decodes them, and the
-//! receiving node passes them to its [`RelayHandler`](crate::RelayHandler).
+//! A lagging member is still connected but has not applied the latest entries, because its disk is
+//! full or it was down. It knows the leader, so it forwards linearizable reads instead of letting
+//! them time out. The relayed requests are opaque to this crate: `jeton_server` encodes and decodes
+//! them, and the receiving node passes them to its [`RelayHandler`](crate::RelayHandler).
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -37,6 +37,7 @@ pub(crate) async fn run_at_leader(
 ) -> Result<Option<Bytes>, ProposeError> {
     let Role::Follower { leader, member } = replica.leadership().role else { return Ok(None) };
     match replica.peers().relay_read(leader, &member, encoded_request, deadline).await {
+        // The leader sends an empty response if it did not run the call.
         Ok(response) if response.is_empty() => Ok(None),
         Ok(response) => Ok(Some(response)),
         Err(CallError::Closed { .. } | CallError::Refused { .. }) => Ok(None),

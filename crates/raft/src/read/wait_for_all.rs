@@ -1,5 +1,5 @@
-//! Waits until every member has applied a position, for callers that must know that a revocation is
-//! in force on all nodes.
+//! Waits until every member has applied a log position, for callers that must know that a
+//! revocation is in force on all nodes.
 
 use std::time::Duration;
 

@@ -1,8 +1,9 @@
 //! Ranks voters as leaders: first by the number of voters that they reach now, then by recent
 //! stalls, then by priority, and last by network latency.
 //!
-//! The *centre* is the leader under which calls at all voters take the least time. It doesn't
-//! depend on where the callers are, so the leadership has no reason to flap.
+//! A candidate's latency is the mean time that a call would take if it led, over all reachable
+//! voters. That doesn't depend on where the clients are, so shifting traffic doesn't make the
+//! leadership flap.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,7 +72,8 @@ impl LeaderCandidates {
         self.report(node).is_some_and(|report| report.ready && !report.sync_stalled)
     }
 
-    /// Whether the disk of `node` hangs, or its log has lately stood still while it led.
+    /// Whether the disk of `node` hangs, or it recently gave up the leadership because its log made
+    /// no progress.
     fn has_stalled(&self, node: NodeId) -> bool {
         self.report(node).is_some_and(|report| report.sync_stalled || report.backing_off)
     }
@@ -145,6 +147,7 @@ impl Replica {
         } else {
             let members =
                 self.liveness.leader_report().into_iter().flat_map(|(_, cluster)| cluster.members);
+            // `silent_ms` is set only for members that the leader can't reach.
             let reachable = members.filter(|member| member.silent_ms.is_none());
             reachable.map(|member| (member.node_id, member.candidacy)).collect()
         };

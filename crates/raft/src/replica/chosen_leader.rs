@@ -11,8 +11,8 @@ use tokio::time::Instant;
 use crate::types::NodeId;
 use crate::types::leadership::Leadership;
 
-/// How long automatic leader placement leaves a leader in place that an operator has chosen. The
-/// choice also expires when that leader's term ends.
+/// How long an operator's choice overrides automatic leader placement. The choice also expires when
+/// that leader's term ends.
 const LEADER_CHOICE_TTL: Duration = Duration::from_secs(3_600);
 
 /// The leader that an operator last chose, if any.

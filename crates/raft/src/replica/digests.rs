@@ -1,4 +1,4 @@
-//! On the leader, compares the replicas' digests of the whole state, position by position.
+//! On the leader, compares the replicas' digests of the whole state, at equal log positions.
 //!
 //! A digest is *agreed* if a majority of the voters report it. A node with a different digest at
 //! that position has diverged, and stops serving (it *fences* itself). If all voters have reported
@@ -36,16 +36,17 @@ impl ReportedDigests {
     }
 
     /// Returns each position at which a majority has reported the same state digest, with that
-    /// digest, oldest first. A majority is required in every voter set in `configs`.
+    /// digest, oldest first. A majority is required in each of the `voter_sets`, of which there are
+    /// two during joint consensus.
     pub(crate) fn agreed_digests(
         &self,
-        configs: &[BTreeSet<NodeId>],
+        voter_sets: &[BTreeSet<NodeId>],
     ) -> Vec<(Position, StateDigest)> {
         let majority_digest = |reported: &BTreeMap<NodeId, StateDigest>| {
             reported.values().copied().find(|digest| {
                 let has_same_digest = |node: &NodeId| reported.get(node) == Some(digest);
-                !configs.is_empty()
-                    && configs.iter().all(|config| is_majority(config, has_same_digest))
+                !voter_sets.is_empty()
+                    && voter_sets.iter().all(|config| is_majority(config, has_same_digest))
             })
         };
 
@@ -57,14 +58,14 @@ impl ReportedDigests {
 
     /// Returns the newest position at which every voter has reported a digest of its state, but no
     /// majority has reported the same digest.
-    pub(crate) fn disputed_position(&self, configs: &[BTreeSet<NodeId>]) -> Option<Position> {
+    pub(crate) fn disputed_position(&self, voter_sets: &[BTreeSet<NodeId>]) -> Option<Position> {
         let agreed_positions: BTreeSet<Position> =
-            self.agreed_digests(configs).into_iter().map(|(position, _)| position).collect();
+            self.agreed_digests(voter_sets).into_iter().map(|(position, _)| position).collect();
         self.by_position
             .iter()
             .filter(|(position, reported)| {
                 !agreed_positions.contains(position)
-                    && configs.iter().flatten().all(|node| reported.contains_key(node))
+                    && voter_sets.iter().flatten().all(|node| reported.contains_key(node))
             })
             .map(|(position, _)| *position)
             .next_back()
@@ -78,11 +79,11 @@ impl Replica {
     pub(crate) fn record_digests(
         &self,
         report: &HealthReport,
-        configs: &[BTreeSet<NodeId>],
+        voter_sets: &[BTreeSet<NodeId>],
     ) -> (Vec<(Position, StateDigest)>, Option<Position>) {
         let mut digests = self.digests.lock();
         digests.record(report.node, &report.digests);
-        (digests.agreed_digests(configs), digests.disputed_position(configs))
+        (digests.agreed_digests(voter_sets), digests.disputed_position(voter_sets))
     }
 
     /// Discards all state digests that the members have reported, so that reports from an earlier

@@ -47,7 +47,8 @@ pub(crate) struct RoundTripTimes {
     call_latency_micros: AtomicU32,
 }
 
-/// Limits and paces the requests in flight.
+/// Limits and paces the requests in flight. For example, a round trip of 40 ms allows 21 requests
+/// in flight, sent 2 ms apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PipelineWindow {
     /// While fewer than this many requests are in flight, the next request is sent without waiting
@@ -102,6 +103,7 @@ impl RoundTripTimes {
         let nodes: Vec<NodeId> = self.samples.lock().keys().copied().collect();
         let mut round_trips = Vec::new();
         for node_id in nodes {
+            // `StaleLinks` is a deliberate bug that tests can enable.
             let is_reached = self.responds(node_id) || Fault::StaleLinks.is_planted();
             if is_reached && let Some(round_trip) = self.round_trip_to(node_id) {
                 round_trips.push(RoundTrip { node_id, micros: micros(round_trip) });
@@ -110,7 +112,7 @@ impl RoundTripTimes {
         round_trips
     }
 
-    /// Whether `node` has lately responded to a small request.
+    /// Whether `node` has responded to a round-trip measurement within [`LINK_TIMEOUT`].
     pub(super) fn responds(&self, node: NodeId) -> bool {
         self.responded_at.lock().get(&node).is_some_and(|at| at.elapsed() < LINK_TIMEOUT)
     }

@@ -34,8 +34,9 @@ impl LeaderFitness {
         self.is_sync_stalled.store(is_stalled, Ordering::Relaxed);
     }
 
-    /// Records that this node gives up the leadership because its log stands still.
+    /// Records that this node gives up the leadership because its log makes no progress.
     pub(crate) fn record_stalled_leadership(&self) {
+        // `HastyReturn` is a deliberate bug that tests can enable.
         if !Fault::HastyReturn.is_planted() {
             self.stall_backoff.start();
         }

@@ -117,6 +117,8 @@ impl Liveness {
         // Adopt the leader's view of when each member was last seen.
         let Some(cluster) = cluster else { return };
         for member in &cluster.members {
+            // `silent_ms` is the time since the leader's last contact with an unreachable member. A
+            // reachable member has none, and counts as seen now.
             let silent_for = Duration::from_millis(member.silent_ms.unwrap_or_default());
             let seen_at = now.checked_sub(silent_for);
             inner.last_seen.insert(member.node_id, seen_at.unwrap_or(self.started_at));

@@ -1,8 +1,9 @@
 //! Finds the links that lose large packets, as a tunnel with a wrong MTU does.
 //!
-//! Heartbeats are small, so they pass such a link. Each node therefore sends the other members a
-//! padded request, and they echo the padding. That tests both directions, so a leader finds the
-//! fault without its followers' reports, which may be too large to arrive.
+//! Heartbeats are small, so they get through such a link, although log entries may not. Each node
+//! therefore sends the other members a padded request, and they echo the padding. That tests both
+//! directions, so a leader finds the fault without its followers' reports, which may be too large
+//! to arrive.
 //!
 //! A small request accompanies each test. If that request is slow too, the member is overloaded or
 //! down, and the test doesn't count.
@@ -22,7 +23,7 @@ use crate::types::{Member, NodeId};
 const URGENT_TEST_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval of the tests at a follower whose links work.
 const ROUTINE_TEST_INTERVAL: Duration = Duration::from_secs(3);
-/// A link counts as cut after this many failed tests without a successful one.
+/// A link counts as cut after this many consecutive failed tests.
 const FAILED_TESTS_MAX: u32 = 3;
 
 /// For each member, the number of failed tests since the last successful one.

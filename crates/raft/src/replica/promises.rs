@@ -38,8 +38,8 @@ use crate::types::{AppendRequest, LogId, Member, NodeId, TypeConfig, Vote};
 /// A voter that lags by more than this many entries may not commit entries ahead of the leader,
 /// because reads might then have to wait for that voter.
 const PROMISE_LAG_MAX: u64 = 256;
-/// Interval at which a follower without a subscription to early commit notifications (promises)
-/// checks whether it needs one, and subscribes.
+/// Interval at which a follower without a subscription to promises checks whether it needs one, and
+/// subscribes.
 const RESUBSCRIBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Tracks this leader's commit promises. A promise allows a follower to treat an entry as committed
@@ -47,8 +47,8 @@ const RESUBSCRIBE_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(crate) struct CommitPromises {
     newest_promised_entry: Mutex<Option<LogId>>,
-    /// Counts the followers that have subscribed to early commit notifications. The stream to each
-    /// such follower holds a clone of this `Arc`.
+    /// Counts the followers that have subscribed to promises. The stream to each such follower
+    /// holds a clone of this `Arc`.
     subscriptions: Arc<()>,
 }
 
@@ -64,8 +64,8 @@ impl CommitPromises {
         Some(newest.index())
     }
 
-    /// Returns whether any follower has subscribed to early commit notifications. Such a follower
-    /// may apply an entry before this leader does.
+    /// Returns whether any follower has subscribed to promises. Such a follower may apply an entry
+    /// before this leader does.
     pub(crate) fn has_subscribers(&self) -> bool {
         Arc::strong_count(&self.subscriptions) > 1
     }
@@ -133,9 +133,9 @@ impl Replica {
                             .filter(|next| Some(*next) > last_promised)
                     };
 
-                    // Don't let a voter commit early if it is unresponsive or out of disk space.
-                    // The read index would include the promised entry, so reads would have to wait
-                    // for that voter.
+                    // Don't let a voter commit early if it is out of disk space, or has sent no
+                    // recent health report (`None`). The read index would include the promised
+                    // entry, so reads would have to wait for that voter.
                     if let Some(next) = next_promise
                         && replica.liveness.disk_full(node) == Some(false)
                     {
@@ -149,8 +149,8 @@ impl Replica {
         promises.boxed()
     }
 
-    /// While this node follows a distant leader, subscribes to its early commit notifications
-    /// (promises), and commits those entries locally.
+    /// While this node follows a distant leader, subscribes to its promises, and commits those
+    /// entries locally.
     pub(crate) async fn run_promise_subscriber(&self) {
         let mut leadership = self.watch_leadership();
         loop {
@@ -188,7 +188,7 @@ impl Replica {
 
     /// Commits entries on this follower ahead of the leader. `promises` yields the entries that
     /// lack only this node for a quorum, so each is committed as soon as this node has fsynced it.
-    /// Runs until the stream ends or Raft stops.
+    /// Runs until the stream ends or Raft stops, and then returns `None`.
     async fn commit_promised(&self, mut promises: impl Stream<Item = LogId> + Unpin) -> Option<()> {
         let mut log = self.raft.watch_log_progress();
         let mut promised_log_id = promises.next().await?;
@@ -199,6 +199,7 @@ impl Replica {
 
         loop {
             let vote = Vote { leader_id: *promised_log_id.committed_leader_id(), committed: true };
+            // Rule 3. `UnsyncedPromise` is a deliberate bug with which tests break it.
             let synced_log_id = if Fault::UnsyncedPromise.is_planted() {
                 Some(promised_log_id)
             } else {

@@ -1,13 +1,13 @@
-//! Determines which members currently follow the leader, and whether they form a quorum for an
-//! irreversible step.
+//! Determines which members currently follow the leader, and whether they form a quorum before an
+//! irreversible step, such as a membership change.
 //!
 //! Earlier responses prove nothing: a leader that was paused during an election would read stale
 //! data. So this module queries the members each time.
 //!
 //! A query is a heartbeat, so the queried member refuses to vote for other nodes for a while. A
 //! leader that has lost its quorum must therefore send no queries, or it could block an election.
-//! It relies on openraft's own heartbeats to learn that it has regained the quorum, because those
-//! pause long enough for an election.
+//! It relies on openraft's own heartbeats to learn that it has regained the quorum, because
+//! openraft pauses its heartbeats long enough for an election.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -152,7 +152,8 @@ impl Replica {
         follows_leader.then_some(LeaderState { vote, membership, index: 0, since_election: None })
     }
 
-    /// Returns whether a quorum of `voters` has acknowledged this leader within `max_age`.
+    /// Returns whether a quorum of `voters` has acknowledged this leader within `max_age`. A sole
+    /// voter always has a quorum.
     pub(crate) fn has_quorum(&self, voters: &[BTreeSet<NodeId>], max_age: Duration) -> bool {
         let last_quorum_ack = self.raft.metrics().borrow_watched().last_quorum_acked;
         voters.iter().flatten().all(|voter| *voter == self.id())

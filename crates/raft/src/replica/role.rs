@@ -67,8 +67,8 @@ impl Replica {
         });
     }
 
-    /// Waits for a heartbeat with a vote above `known_vote`, and for as long as openraft normally
-    /// needs to accept that vote. Returns the newest vote of a heartbeat.
+    /// Waits for a heartbeat whose vote is newer than `known_vote`, and then gives openraft time to
+    /// accept that vote itself. Returns the newest vote that any heartbeat has carried.
     async fn wait_for_newer_leader(&self, known_vote: Vote) -> Option<Vote> {
         let mut votes = self.heartbeat_vote.subscribe();
         votes.wait_for(|vote| *vote > Some(known_vote)).await.ok()?;
@@ -80,8 +80,8 @@ impl Replica {
     /// failed, unless it is shutting down or was removed from the cluster.
     pub(crate) async fn follow_consensus(&self, join_handler: &JoinHandler) {
         let reason = self.follow_metrics(join_handler).await;
-        // If openraft has stopped because this release doesn't support the cluster's level, report
-        // that cause instead of openraft's less specific error.
+        // If openraft has stopped because this release doesn't support the cluster's feature level,
+        // report that cause instead of openraft's less specific error.
         let reason = self.progress.levels.unsupported().map_or(reason, |error| error.to_string());
 
         if matches!(self.health(), Health::Removed(_)) {
@@ -100,7 +100,7 @@ impl Replica {
         let addresses = self.peers.addresses();
         let recipients = self.peers.recipients();
         let current_address =
-            |id, in_log: &Member| addresses.get(id).unwrap_or_else(|| in_log.clone());
+            |id, logged_member: &Member| addresses.get(id).unwrap_or_else(|| logged_member.clone());
 
         let mut metrics = raft.server_metrics();
         // openraft reports a new leader only once its vote is on disk. If the disk hangs, this node
@@ -120,7 +120,7 @@ impl Replica {
                 // This node's own address may have changed since it was written to the log.
                 addresses.record_move(id, join_handler.member());
                 let members =
-                    membership.nodes().map(|(id, in_log)| (*id, current_address(*id, in_log)));
+                    membership.nodes().map(|(id, logged_member)| (*id, current_address(*id, logged_member)));
 
                 let unsaved_vote = heartbeat_vote.filter(|vote| *vote > latest_metrics.vote);
                 known_vote = unsaved_vote.unwrap_or(latest_metrics.vote);

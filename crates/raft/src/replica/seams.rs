@@ -34,10 +34,11 @@ pub struct Seams {
     pub tls: Option<Arc<Port>>,
     /// Resolves the names in `join`.
     pub resolver: Arc<dyn Resolver>,
-    /// The highest level that this release can read and apply. Tests simulate older and newer
-    /// releases.
+    /// The highest feature level that this release can read and apply. Tests simulate older and
+    /// newer releases.
     pub level: Level,
-    /// A base file of at least this size gets an index file. The simulation lowers the size.
+    /// A snapshot (base) file of at least this size gets an index file. The simulation lowers the
+    /// size.
     pub index_bytes_min: u64,
     /// Members take turns to write base files of at least this size. The simulation lowers the
     /// size.

@@ -38,8 +38,9 @@ impl Replica {
         self.health.send_replace(Health::Failed(reason.into()));
     }
 
-    /// Records that this node has lost acknowledged entries. Returns `true` to the first caller,
-    /// which must call [`Self::fail`], because the end of consensus no longer fails the node.
+    /// Marks this node as outdated: it has lost log entries that it had acknowledged. Returns
+    /// `true` to the first caller, which must then call [`Self::fail`]. An outdated node isn't
+    /// marked as failed automatically when openraft stops.
     pub(crate) fn record_outdated(&self) -> bool {
         !self.is_outdated.swap(true, Ordering::AcqRel)
     }

@@ -111,6 +111,7 @@ impl AppliedFile {
         let stored = AppliedIndex::read(dir);
         let path = dir.path().join(APPLIED_FILE_NAME);
         let existed = dir.disk().exists(&path).unwrap_or(true);
+        // A missing file doesn't count here: an older release may have used the directory.
         let was_inexact = !stored.is_exact && existed;
         let is_exact = is_replaying && !was_inexact;
 

@@ -60,7 +60,8 @@ pub(crate) struct Applier {
     last_applied: Option<LogId>,
     membership: StoredMembership,
     membership_bytes: Bytes,
-    /// The term of the last entry with commands. Lease time only advances within a term.
+    /// The term of the last entry with commands. The clock for lock leases only advances within a
+    /// term.
     lease_term: Option<u64>,
     state: State,
     progress: Arc<ApplyProgress>,
@@ -68,7 +69,7 @@ pub(crate) struct Applier {
     /// The id of the last log entry at startup. The events of entries up to this id are not
     /// reported again. If a new leader overwrites those entries, the new entries have higher ids,
     /// so their events are reported.
-    reported_up_to: Option<LogId>,
+    last_log_id_at_startup: Option<LogId>,
     /// Whether the Raft task began to apply an entry itself, and aborted. This applier's fields
     /// then include effects of that entry, so they must be reloaded from the stored state.
     needs_reload: bool,
@@ -98,7 +99,7 @@ impl Applier {
         state: State,
         progress: Arc<ApplyProgress>,
         events: Option<Arc<dyn EventSink>>,
-        reported_up_to: Option<LogId>,
+        last_log_id_at_startup: Option<LogId>,
     ) -> io::Result<Self> {
         let mut applier = Self {
             machine: Machine::new(),
@@ -109,7 +110,7 @@ impl Applier {
             state,
             progress,
             events,
-            reported_up_to,
+            last_log_id_at_startup,
             needs_reload: false,
             inline_backoff: 0,
             watchdog: None,
@@ -123,7 +124,7 @@ impl Applier {
     pub(crate) fn with_watchdog(self, watchdog: Option<Arc<ApplyWatchdog>>) -> Self {
         let next_index = |id: Option<LogId>| id.map_or(0, |id| id.index() + 1);
         let entries_to_replay =
-            next_index(self.reported_up_to).saturating_sub(next_index(self.last_applied));
+            next_index(self.last_log_id_at_startup).saturating_sub(next_index(self.last_applied));
         let inline_backoff = if watchdog.is_some() {
             u32::try_from(entries_to_replay).unwrap_or(u32::MAX)
         } else {
@@ -176,6 +177,8 @@ impl Applier {
         Ok(())
     }
 
+    /// Publishes the membership. Also records the time of a removal, because a removed member may
+    /// briefly go on checking tokens from its own state, and revocations must wait that out.
     fn publish_members(&self, may_have_removed_member: bool) {
         if may_have_removed_member {
             self.progress.checks.send_modify(|checks| checks.removed_at = Some(Instant::now()));
@@ -279,6 +282,8 @@ impl Applier {
         let mut output = EntryOutput::new(self.events.clone(), wants_replies);
         output.is_inline = true;
         let marker = self.evaluate(&mut changes, entry, &mut output);
+        // Check `would_block` before `marker?`: an evaluation that was aborted to avoid blocking
+        // also returns an error, which must not stop the node.
         if !changes.would_block() && !output.has_events && changes.try_commit(marker?) {
             return Ok(Some(self.publish_entry(entry.log_id, output)));
         }
@@ -299,7 +304,7 @@ impl Applier {
         output: &mut EntryOutput,
     ) -> io::Result<Marker> {
         let id = entry.log_id;
-        output.is_already_reported = Some(id) <= self.reported_up_to;
+        output.is_already_reported = Some(id) <= self.last_log_id_at_startup;
         output.start = self.progress.timeline.is_some().then(Instant::now);
 
         match &mut entry.payload {

@@ -61,7 +61,7 @@ pub(crate) struct ApplyWatchdog {
     /// Whether the node is still replaying its log at startup. Equals `replay.is_some()`, but can
     /// be read without a lock.
     is_replaying: AtomicBool,
-    replay: Mutex<Option<ReplayCursor>>,
+    replay: Mutex<Option<ApplyingFile>>,
     applied_file: AppliedFile,
 }
 
@@ -87,7 +87,7 @@ impl ApplyWatchdog {
     }
 
     fn new(dir: &DataDir, cluster: ClusterId, replay_upto: Option<u64>) -> Self {
-        let replay = ReplayCursor::open(dir, replay_upto);
+        let replay = ApplyingFile::open(dir, replay_upto);
         Self {
             cluster,
             entry: Mutex::default(),
@@ -127,14 +127,14 @@ impl ApplyWatchdog {
         // and remove it if this was the last entry to replay.
         if self.is_replaying.load(Ordering::Relaxed) {
             let mut replay = self.replay.lock();
-            if let Some(cursor) = replay.as_mut() {
-                cursor.write(None);
+            if let Some(applying_file) = replay.as_mut() {
+                applying_file.write(None);
             }
-            if let Some(cursor) = replay.take_if(|cursor| index >= cursor.last_index) {
+            if let Some(applying_file) = replay.take_if(|applying_file| index >= applying_file.last_index) {
                 self.is_replaying.store(false, Ordering::Relaxed);
-                // A leftover file is harmless: it only makes the next start record cheap commands
+                // A leftover file is harmless: it only makes the next start record short commands
                 // in the file, too.
-                let _ = cursor.disk.remove(&cursor.path);
+                let _ = applying_file.disk.remove(&applying_file.path);
             }
         }
     }
@@ -144,8 +144,8 @@ impl ApplyWatchdog {
     pub(crate) fn abandon_entry(&self) {
         *self.entry.lock() = None;
         let mut replay = self.replay.lock();
-        if let Some(cursor) = replay.as_mut() {
-            cursor.write(None);
+        if let Some(applying_file) = replay.as_mut() {
+            applying_file.write(None);
         }
     }
 
@@ -165,18 +165,19 @@ impl ApplyWatchdog {
     fn record_command(&self, offset: usize) {
         let mut replay = self.replay.lock();
         let entry = self.entry.lock();
-        let (Some(cursor), Some(watched)) = (&mut *replay, &*entry) else { return };
+        let (Some(applying_file), Some(watched)) = (&mut *replay, &*entry) else { return };
         let Some(command) = watched.batch.commands.get(offset) else { return };
 
         let id = watched.id;
         let location = (watched.id.index(), offset as u64);
-        if cursor.records_short_commands || !command.operation.is_short() {
-            cursor.write(Some(location));
+        if applying_file.records_short_commands || !command.operation.is_short() {
+            applying_file.write(Some(location));
         } else {
-            cursor.write(None);
+            applying_file.write(None);
         }
 
-        if cursor.previous_stop == Some(location) && !is_placeholder(command) {
+        // A placeholder is the no-op that replaces a command that is already skipped.
+        if applying_file.previous_stop == Some(location) && !is_placeholder(command) {
             // Release the lock on `self.entry`, because `log_if_running` would otherwise deadlock
             // on it.
             drop(entry);
@@ -218,7 +219,7 @@ impl ApplyWatchdog {
 }
 
 /// The `APPLYING` file, which holds the current command's log index and offset, or zeros.
-struct ReplayCursor {
+struct ApplyingFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     file: Option<Arc<dyn DiskFile>>,
@@ -234,7 +235,7 @@ struct ReplayCursor {
     records_short_commands: bool,
 }
 
-impl ReplayCursor {
+impl ApplyingFile {
     fn open(dir: &DataDir, last_index: Option<u64>) -> Option<Self> {
         let disk = Arc::clone(dir.disk());
         let path = dir.path().join(APPLYING_FILE_NAME);
@@ -245,7 +246,7 @@ impl ReplayCursor {
         };
 
         // If the `APPLYING` file exists, the previous start did not finish its log replay. Record
-        // even cheap commands this time, to find the command that stopped the node.
+        // even short commands this time, to find the command that stopped the node.
         let records_short_commands = disk.exists(&path).unwrap_or(false);
         let file = disk.open_or_create(&path).ok();
         let bytes = file.as_ref().and_then(|file| file.read_all().ok()).unwrap_or_default();

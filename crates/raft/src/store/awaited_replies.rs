@@ -58,13 +58,13 @@ impl AwaitedReplies {
     /// Delivers the replies of an applied entry to the waiting callers, and drops the callbacks for
     /// all earlier entries.
     pub(crate) fn deliver(&self, id: LogId, entry: &Entry, replies: &[Reply]) {
-        let callers = {
+        let waiters = {
             let mut awaited_replies = self.0.lock();
             *awaited_replies = awaited_replies.split_off(&id);
             awaited_replies.remove(&id).unwrap_or_default()
         };
 
-        for ReplyWaiter { offset, request, deliver } in callers {
+        for ReplyWaiter { offset, request, deliver } in waiters {
             // Compare the request ids, because an operator may have made this node skip a command
             // that the leader applies.
             let applied_request =

@@ -39,13 +39,13 @@ impl FollowerWaiters {
     }
 
     /// Returns whether any request is waiting for the followers to apply an entry. If none is,
-    /// registers the waker `stream` to be woken when a request starts waiting.
-    pub(crate) fn has_waiters(&self, stream: &Waker) -> bool {
+    /// registers a replication stream's waker to be woken when a request starts waiting.
+    pub(crate) fn has_waiters(&self, stream_waker: &Waker) -> bool {
         let mut state = self.0.lock();
         let is_active =
             state.active_until.is_some_and(|active_until| Instant::now() < active_until);
-        if !is_active && !state.wakers.iter().any(|waker| waker.will_wake(stream)) {
-            state.wakers.push(stream.clone());
+        if !is_active && !state.wakers.iter().any(|waker| waker.will_wake(stream_waker)) {
+            state.wakers.push(stream_waker.clone());
         }
         is_active
     }

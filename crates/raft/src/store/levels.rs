@@ -1,5 +1,5 @@
-//! Tracks the highest [`Level`] that this release supports, and the cluster's level as of the last
-//! applied entry.
+//! Tracks the highest feature [`Level`] that this release supports, and the cluster's level as of
+//! the last applied entry.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 

@@ -166,8 +166,8 @@ impl LogStore {
         }
     }
 
-    /// Prepares the log of node `own_id` for another member's base file, whose last entry is the
-    /// committed entry `base_id`. Consensus must not be running.
+    /// Prepares the log of node `own_id` for another member's snapshot (base) file, whose last
+    /// entry is the committed entry `base_id`. Consensus must not be running.
     ///
     /// Does what an append from that entry's leader would do: raises an older vote to that leader,
     /// and removes entries that contradict `base_id` and so can never be committed.
@@ -197,8 +197,8 @@ impl LogStore {
         write_finished.await
     }
 
-    /// Returns the index of the first entry that can't be in one log with the entry `committed`:
-    /// another entry at its index, or an earlier entry from a later leader.
+    /// Returns the index of the first entry that contradicts the entry `committed`: a different
+    /// entry at its index, or an earlier entry from a later leader.
     fn first_conflict_with(&self, committed: LogId) -> io::Result<Option<u64>> {
         let state = self.log.state();
         let Some((first, last)) = state.first.zip(state.last) else { return Ok(None) };
@@ -207,6 +207,7 @@ impl LogStore {
         for index in (first..=last.min(committed.index())).rev() {
             let entries = self.read_entries(index, index + 1, READ_BYTES_MAX)?;
             let Some(id) = entries.first().map(|entry| entry.log_id) else { break };
+            // Log ids are ordered by term and leader first, and only then by index.
             let may_precede = index < committed.index() && id < committed;
             if may_precede || id == committed {
                 break;
@@ -276,6 +277,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        // `ImpatientLink` is a deliberate bug that tests can enable.
         let bytes_max =
             if Fault::ImpatientLink.is_planted() { READ_BYTES_MAX } else { APPEND_BYTES_MAX };
         if start < end { self.read_entries(start, end, bytes_max) } else { Ok(Vec::new()) }

@@ -11,8 +11,9 @@
 //! | before the file is in place | no file: a member or the older cluster informs the node again |
 //! | before its removal is synced | the file, which the next start with the setting removes |
 //!
-//! A cluster that may have the better data yields only while it sees the older cluster.
-//! `<data>/DOUBLES` lists such older clusters, so that a restarted node still recognises them.
+//! If this cluster may hold the more valuable data, it doesn't yield permanently, but only while it
+//! can reach the older cluster. `<data>/DOUBLES` lists such older clusters, so that a restarted
+//! node still recognises them.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,6 +32,7 @@ use crate::types::trouble::{Trouble, TroubleKind};
 pub(crate) struct OlderClusterState {
     dir: Arc<DataDir>,
     older_cluster: OnceLock<ClusterId>,
+    /// Whether `older_cluster` has been written to the `YIELDED` file.
     is_stored: AtomicBool,
     /// The content of the `DOUBLES` file. A *double* is an older cluster of the same deployment.
     doubles: Mutex<Vec<ClusterId>>,

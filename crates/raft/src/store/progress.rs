@@ -24,8 +24,8 @@ pub(crate) struct ApplyProgress {
     pub(crate) applied: watch::Sender<u64>,
     /// Term of the last applied entry.
     pub(crate) term: AtomicU64,
-    /// The number that is added to log indexes to form positions: a command's position is (base +
-    /// index) × 2¹¹ + its offset in the entry.
+    /// The number that is added to log indexes to form log positions, which identify single
+    /// commands. A command's position is (base + index) × 2¹¹ + its offset in the entry.
     pub(crate) position_base: AtomicU64,
     /// The state machine's time as of the last applied entry, in Unix milliseconds.
     pub(crate) clock: AtomicU64,
@@ -46,7 +46,7 @@ pub(crate) struct ApplyProgress {
     pub(crate) lease_due: AtomicU64,
     /// Notified when `lease_due` has become earlier.
     pub(crate) lease_due_earlier: Notify,
-    /// The highest level that this release supports, and the cluster's current level.
+    /// The highest feature level that this release supports, and the cluster's current level.
     pub(crate) levels: Levels,
     /// The members as of the last applied entry.
     pub(crate) membership: Mutex<Arc<StoredMembership>>,
@@ -69,6 +69,7 @@ impl ApplyProgress {
     /// write that was acknowledged before. This rule is needed because a new leader uses its last
     /// entry as the read index, and the next leader may discard that entry.
     pub(crate) fn has_reached(&self, target: ConfirmedIndex, applied: u64) -> bool {
+        // A `target.term` of 0 means that the term is unknown.
         let has_applied_later_term =
             || target.term > 0 && self.term.load(Ordering::Acquire) > target.term;
         applied >= target.index || has_applied_later_term()

@@ -1,8 +1,8 @@
 //! Commands that an operator has chosen to skip, because applying them stops every node.
 //!
 //! The log on disk is never changed. Whenever a node reads the entry of a skipped command, it puts
-//! a command that does nothing in its place. So the other commands keep their positions, and a
-//! leader sends the harmless entry to members that lack it. Release 0.2.0 can apply it, too.
+//! a command that does nothing in its place. So the other commands keep their log positions, and a
+//! leader sends the harmless entry to members that lack it. Even release 0.2.0 can apply the no-op.
 //!
 //! At startup, before it applies anything, the node adds the ids from the setting `skip_commands`
 //! to `<data>/SKIPPED`, one per line. Later starts and offline tools read that file, so they don't
@@ -40,7 +40,7 @@ use crate::types::{Entry, Payload, Proposal};
 
 const SKIPPED_FILE_NAME: &str = "SKIPPED";
 
-/// The no-op that replaces a skipped command. Raising the level to the lowest level changes
+/// The no-op that replaces a skipped command. Raising the feature level to the lowest level changes
 /// nothing. No leader ever proposes this command, so it can be recognized as a placeholder.
 const PLACEHOLDER: Command = Command {
     tenant: None,
@@ -62,6 +62,7 @@ impl SkippedCommands {
     /// Reads the skipped commands from a data directory.
     pub(crate) fn read(dir: &DataDir) -> io::Result<Self> {
         let file = dir.path().join(SKIPPED_FILE_NAME);
+        // The stamp holds the directory's cluster id. Without it, the node has joined no cluster.
         let Some(stamp) = dir.current_stamp() else { return Ok(Self::default()) };
         if !dir.disk().exists(&file)? {
             return Ok(Self::default());
@@ -168,6 +169,8 @@ impl SkippedCommands {
 /// Checks that the command `id` can be skipped without undoing an acknowledged write. Fails if this
 /// node may already have applied the command and replied to its caller.
 fn check_unacknowledged(id: &CommandId, applied: AppliedIndex) -> Result<(), StartError> {
+    // An inexact index is only a lower bound. Skipping is then allowed only in the entry at which
+    // the node stopped while it replayed its log.
     let problem = if applied.index >= id.index {
         "has already applied it, and its caller may have been told so. Check the id"
     } else if !applied.is_exact && applied.stopped_at != id.index {

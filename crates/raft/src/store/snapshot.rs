@@ -1,9 +1,10 @@
-//! Snapshots for openraft. A snapshot is a base file, which the storage layer builds, verifies and
-//! installs, and which peers send to each other as it is. openraft only sees its metadata.
+//! Snapshots for openraft. A snapshot is a *base file*: a copy of the whole state, which the
+//! storage layer builds, verifies and installs, and which peers send to each other as it is.
+//! openraft only sees its metadata.
 //!
 //! openraft never starts a build (policy `Never`). The node builds a base file first, and then
-//! reports it to openraft. So a build that aborts because too much changed is not an error, and
-//! openraft never receives an `Err`, which it would treat as fatal.
+//! reports it to openraft. So a build that aborts because too many rows changed meanwhile is not an
+//! error, and openraft never receives an `Err`, which it would treat as fatal.
 //!
 //! A build makes the base file durable, then reports it to openraft, and then purges the log. A
 //! crash between these steps is harmless: the base file is just newer than the log's start.

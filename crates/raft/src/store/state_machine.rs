@@ -1,5 +1,6 @@
 //! Implements openraft's state machine with [`jeton_core::machine::Machine`] and the state of
-//! [`jeton_storage`]. Entries are applied on a separate thread, except short ones.
+//! [`jeton_storage`]. Entries are applied on a separate thread, except small entries that the Raft
+//! task can apply without blocking.
 //!
 //! Each log entry is one commit of the state. The changed rows become visible together with a
 //! *marker*, which holds the log id, the membership and the machine's counters. Only then are the
@@ -80,9 +81,9 @@ pub trait EventSink: Send + Sync {
     fn snapshot_installed(&self) {}
 }
 
-/// The first byte of an encoded [`MarkerForm`] once the cluster has raised its level. The level
-/// follows this byte. Releases from before the introduction of levels reject the byte, so they
-/// can't misread the state.
+/// The first byte of an encoded [`MarkerForm`] once the cluster has raised its feature level. The
+/// level follows this byte. Releases from before the introduction of levels reject the byte, so
+/// they can't misread the state.
 const LEVEL_MARKER_TAG: u8 = 2;
 
 /// The metadata that is stored with every checkpoint and base file, in the opaque bytes of its
@@ -147,7 +148,7 @@ impl MarkerForm {
         applied_id: LogId,
         membership: &RaftMembership,
     ) -> (u128, Self) {
-        let rows = meta.rows;
+        let rows_digest = meta.rows;
         let applied_id = Some(log_id_to_parts(&applied_id));
         let membership = encode_membership(membership);
         let marker = Self {
@@ -158,7 +159,7 @@ impl MarkerForm {
             leased_in: None,
             level,
         };
-        (rows, marker)
+        (rows_digest, marker)
     }
 
     /// Encodes this metadata as the opaque bytes of a [`Marker`].
@@ -314,8 +315,8 @@ impl StateMachine {
         .await?
     }
 
-    /// Builds a base file of everything applied so far. Returns `false` if the build was aborted
-    /// and should be retried.
+    /// Builds a snapshot (base) file of everything applied so far. Returns `false` if the build was
+    /// aborted and should be retried.
     pub(crate) async fn build_base(&self) -> io::Result<bool> {
         self.checkpoint().await?;
         self.build_base_from_checkpoint().await

@@ -1,5 +1,6 @@
 //! Opens a node's log and state, and checks that they match each other and the directory's `STAMP`
-//! file. Records this node as their owner before Raft uses them.
+//! file, which holds the cluster id and node id. Records this node as their owner before Raft uses
+//! them.
 //!
 //! [`jeton_storage::ownership`] describes what a crash leaves at each step.
 
@@ -57,7 +58,7 @@ pub(crate) async fn open_log(
             disk.create_dir_all(dir).map_err(boxed(StartError::State))?;
         }
 
-        // Remove the directory in which releases of level 0 stored incoming snapshots.
+        // Remove the directory in which releases of feature level 0 stored incoming snapshots.
         let incoming_dir = config.data_dir.join("incoming");
         if disk.exists(&incoming_dir).is_ok_and(|exists| exists) {
             disk.remove_dir_all(&incoming_dir).map_err(boxed(StartError::State))?;
@@ -137,8 +138,9 @@ fn checkpoint_stagger_percent(dir: &DataDir) -> usize {
     (node % DISTINCT_VALUES * STEP_PERCENT) as usize
 }
 
-/// Marks the directory of a state that doesn't open as this node's, so that it can take another
-/// member's base file. Fails if the log has lost entries, too, or if a part is another node's.
+/// Prepares the repair of a state that can't be opened: records this node as the owner of its
+/// directory, so that another member's snapshot (base) file can replace it. Fails if the log has
+/// lost entries, too, or if the log or the state belongs to another node.
 pub(crate) async fn claim_lost_state(
     config: &NodeConfig,
     disk: &Arc<dyn Disk>,
@@ -177,6 +179,7 @@ impl Stores {
         dir: &Arc<DataDir>,
         cluster: ClusterId,
     ) -> Result<ClaimedStores, StartError> {
+        // An incarnation is the random id of a data directory.
         let incarnation = random().map_err(StartError::Thread)?;
         let dir = Arc::clone(dir);
         let to_skip = config.skip_commands.clone();

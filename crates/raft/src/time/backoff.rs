@@ -5,8 +5,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A pause that doubles each time that it is started. It returns to its minimum once it has been
-/// over for as long as its maximum.
+/// A pause whose length doubles with each `start`, up to `duration_max`. The length resets to
+/// `duration_min` if the previous pause ended at least `duration_max` ago.
 pub(crate) struct Backoff {
     duration_min: Duration,
     duration_max: Duration,

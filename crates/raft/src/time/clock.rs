@@ -130,14 +130,14 @@ impl TimestampState {
     }
 
     /// Computes and stores the median of the voters' wall clocks. Returns `None` unless a majority
-    /// of each voter set in `configs` has reported recently.
-    fn update_median(&mut self, configs: &[BTreeSet<NodeId>], uptime: Duration) -> Option<UnixMs> {
+    /// of each voter set in `voter_sets` has reported recently.
+    fn update_median(&mut self, voter_sets: &[BTreeSet<NodeId>], uptime: Duration) -> Option<UnixMs> {
         let is_fresh = |node: &NodeId| self.fresh_report(*node, uptime).is_some();
-        if configs.is_empty() || !configs.iter().all(|config| is_majority(config, is_fresh)) {
+        if voter_sets.is_empty() || !voter_sets.iter().all(|config| is_majority(config, is_fresh)) {
             return None;
         }
 
-        let voters: BTreeSet<NodeId> = configs.iter().flatten().copied().collect();
+        let voters: BTreeSet<NodeId> = voter_sets.iter().flatten().copied().collect();
         let reports = voters.iter().filter_map(|node| self.fresh_report(*node, uptime));
         let median = lower_median(reports.map(|report| report.wall_time.extrapolate(uptime)))?;
         self.median_wall_time = Some(ClockReading { time: median, uptime });
@@ -149,8 +149,8 @@ impl TimestampState {
     /// once all voters have reported or the wait has `timed_out`.
     fn initial_cluster_clock(
         &self,
-        configs: &[BTreeSet<NodeId>],
-        applied: UnixMs,
+        voter_sets: &[BTreeSet<NodeId>],
+        last_applied_time: UnixMs,
         uptime: Duration,
         timed_out: bool,
     ) -> Option<ClusterClock> {
@@ -167,11 +167,11 @@ impl TimestampState {
         // No report so far contains the cluster's clock, but a missing voter may know it. So fall
         // back to the wall clocks only after all voters have reported, or after the timeout.
         let all_voters_reported =
-            configs.iter().flatten().all(|node| self.fresh_report(*node, uptime).is_some());
+            voter_sets.iter().flatten().all(|node| self.fresh_report(*node, uptime).is_some());
         if !all_voters_reported && !timed_out {
             return None;
         }
-        Some(ClusterClock::from_wall_time(voter_time, applied, uptime))
+        Some(ClusterClock::from_wall_time(voter_time, last_applied_time, uptime))
     }
 }
 
@@ -230,21 +230,21 @@ impl TimestampSource {
     }
 
     /// Returns the median of the voters' wall clocks, or `None` unless a majority of each voter set
-    /// in `configs` has reported recently.
-    pub(crate) fn median_wall_time(&self, configs: &[BTreeSet<NodeId>]) -> Option<UnixMs> {
-        self.inner.lock().update_median(configs, self.clock.uptime())
+    /// in `voter_sets` has reported recently.
+    pub(crate) fn median_wall_time(&self, voter_sets: &[BTreeSet<NodeId>]) -> Option<UnixMs> {
+        self.inner.lock().update_median(voter_sets, self.clock.uptime())
     }
 
-    /// Returns the leader's timestamp for a new entry or read index. `applied` is the timestamp of
-    /// the last applied entry.
+    /// Returns the leader's timestamp for a new entry or read index. `last_applied_time` is the
+    /// timestamp of the last applied entry.
     ///
     /// A new leader returns `None` until a majority has reported its clocks and the cluster's clock
     /// is known. After [`CLOCK_REPORTS_TIMEOUT`], it continues from the last timestamp instead. If
     /// there is no such timestamp, because no majority has ever reported, it still returns `None`.
     pub(crate) fn next_timestamp(
         &self,
-        configs: &[BTreeSet<NodeId>],
-        applied: UnixMs,
+        voter_sets: &[BTreeSet<NodeId>],
+        last_applied_time: UnixMs,
         now: Instant,
     ) -> Option<UnixMs> {
         let uptime = self.clock.uptime();
@@ -254,11 +254,11 @@ impl TimestampSource {
         let timed_out = inner.leader_since.is_some_and(has_waited_too_long);
 
         // Initialize the cluster's clock if necessary, and steer it towards the voters' time.
-        let voter_time = inner.update_median(configs, uptime);
+        let voter_time = inner.update_median(voter_sets, uptime);
         if let Some(voter_time) = voter_time {
             let cluster = inner
                 .cluster
-                .or_else(|| inner.initial_cluster_clock(configs, applied, uptime, timed_out));
+                .or_else(|| inner.initial_cluster_clock(voter_sets, last_applied_time, uptime, timed_out));
             inner.cluster = cluster.map(|cluster| cluster.corrected(voter_time, uptime));
         }
         if !timed_out && (voter_time.is_none() || inner.cluster.is_none()) {
@@ -267,7 +267,7 @@ impl TimestampSource {
 
         // A new timestamp must not be earlier than that of the last applied entry. Drop this lower
         // bound while the leader is deliberately setting the cluster's clock back.
-        let lower_bound = if inner.is_setting_back { UnixMs(0) } else { applied };
+        let lower_bound = if inner.is_setting_back { UnixMs(0) } else { last_applied_time };
         inner.cluster = inner.cluster.map(|cluster| cluster.advanced_to(lower_bound, uptime));
         let time = inner.cluster.map_or(UnixMs(0), |cluster| cluster.now(uptime));
         let timestamp = time.max(inner.last_stamp).max(lower_bound);
@@ -300,9 +300,10 @@ impl TimestampSource {
         let mut inner = self.inner.lock();
 
         let halfway = to.plus(DurationMs(from.since(to).0 / 2));
-        // A time of this node includes the reverted jump only if it is near `from`, the time before
-        // the clock was set back. Leave other times alone: a node that applies the entry much later
-        // already has the correct time.
+        // Correct only times that are near `from`, the time before the clock was set back. For
+        // example, if the clock is set back from 14:00 to 12:00, those are the times from 13:00 to
+        // 14:00:30. An earlier time was already corrected, and a later one means that this node
+        // applies the entry long after the event.
         let is_affected_by_jump = |time: UnixMs| halfway < time && time <= from.plus(APPLY_LAG_MAX);
         if inner.cluster.is_some_and(|cluster| is_affected_by_jump(cluster.now(uptime))) {
             let voter_time = inner.median_wall_time.map_or(to, |median| median.extrapolate(uptime));
@@ -320,9 +321,9 @@ impl TimestampSource {
         self.inner.lock().is_setting_back = false;
     }
 
-    /// Returns how far the next entry advances the lease clock: the monotonic time since this
-    /// leader's previous entry, or 0 for its first entry. A fraction of a millisecond carries over
-    /// to the following entry.
+    /// Returns how far the next entry advances the clock for lock leases: the monotonic time since
+    /// this leader's previous entry, or 0 for its first entry. A fraction of a millisecond carries
+    /// over to the following entry.
     pub(crate) fn lease_advance(&self, now: Instant) -> DurationMs {
         let mut inner = self.inner.lock();
         let Some(last_entry_at) = inner.last_entry_at else {
@@ -330,6 +331,7 @@ impl TimestampSource {
             return DurationMs(0);
         };
 
+        // `WallTimeLease` is a deliberate bug that tests can enable.
         let elapsed = if Fault::WallTimeLease.is_planted() {
             self.clock.wall().since(inner.last_stamp).0
         } else {
@@ -430,7 +432,7 @@ mod tests {
         skew_ms: BTreeMap<NodeId, i64>,
         leader: NodeId,
         /// The timestamp of the latest entry, which all nodes have applied.
-        applied: UnixMs,
+        last_applied_time: UnixMs,
     }
 
     impl TestCluster {
@@ -442,7 +444,7 @@ mod tests {
                 elapsed: test_clock,
                 started_at: Instant::now(),
                 leader: 1,
-                applied: UnixMs(0),
+                last_applied_time: UnixMs(0),
             };
 
             for node in 1..=nodes {
@@ -486,7 +488,7 @@ mod tests {
                 leader.record_clocks(*node, wall, stamps.certain_cluster_time(), self.now());
             }
 
-            leader.next_timestamp(&voter_sets, self.applied, self.now());
+            leader.next_timestamp(&voter_sets, self.last_applied_time, self.now());
             let median = leader.median_wall_time(&voter_sets).expect("a majority runs");
             for stamps in self.nodes.values() {
                 stamps.update_from_leader(median, leader.certain_cluster_time());
@@ -496,9 +498,9 @@ mod tests {
         /// Simulates a new entry that all nodes apply, and returns its timestamp.
         fn stamp_entry(&mut self) -> UnixMs {
             let leader = &self.nodes[&self.leader];
-            let stamp = leader.next_timestamp(&self.voter_sets(), self.applied, self.now());
-            self.applied = stamp.expect("the leader knows the time");
-            self.applied
+            let stamp = leader.next_timestamp(&self.voter_sets(), self.last_applied_time, self.now());
+            self.last_applied_time = stamp.expect("the leader knows the time");
+            self.last_applied_time
         }
 
         fn advance(&self, seconds: u64) {
@@ -585,7 +587,7 @@ mod tests {
             let from = cluster.stamp_entry();
             let correct_time = cluster.true_time();
             assert!(cluster.nodes[&2].set_back(correct_time));
-            cluster.applied = correct_time;
+            cluster.last_applied_time = correct_time;
             cluster.nodes.values().for_each(|stamps| stamps.follow_set_back(from, correct_time));
             cluster.nodes[&2].finish_set_back();
 
@@ -611,11 +613,11 @@ mod tests {
         let now = cluster.now();
         leader.record_wall_clock(1, one_hour_ahead, now);
         leader.record_wall_clock(2, one_hour_ahead, now);
-        assert_eq!(leader.next_timestamp(&voter_sets, cluster.applied, now), None);
+        assert_eq!(leader.next_timestamp(&voter_sets, cluster.last_applied_time, now), None);
 
         leader.record_clocks(3, one_hour_ahead, third_node.certain_cluster_time(), now);
         assert_eq!(
-            leader.next_timestamp(&voter_sets, cluster.applied, now),
+            leader.next_timestamp(&voter_sets, cluster.last_applied_time, now),
             Some(previous_timestamp)
         );
     }

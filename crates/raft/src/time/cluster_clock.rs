@@ -62,7 +62,8 @@ impl ClusterClock {
         Self { time: wall_time.max(last_timestamp), wall_time, uptime, correction_deadline }
     }
 
-    /// Returns the cluster time at the given uptime of this node.
+    /// Returns the cluster time at the given uptime of this node. Without a correction, the clock
+    /// stops after [`CORRECTION_GAP_MAX`].
     pub(crate) fn now(&self, uptime: Duration) -> UnixMs {
         self.time.plus(self.elapsed(uptime).min(CORRECTION_GAP_MAX))
     }

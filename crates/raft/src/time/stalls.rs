@@ -1,11 +1,13 @@
 //! Detects stalls of this process: it was stopped, swapped out, or its machine was suspended.
 //! Requests that arrive during a stall wait in the sockets, and their measured age doesn't include
-//! that wait. A stall's length is only an upper bound for the wait, so it must never extend a
-//! token's grace.
+//! that wait. A stall's length is only an upper bound for the wait, so it must never extend the
+//! grace period in which a rotated refresh token may be presented again.
 //!
 //! After a stall, the node needs some time to read the waiting requests from its sockets. This
 //! period is the *drain window*. A write that is read within the window may have waited, so the
 //! stall's length is subtracted from its deadline. A write that is read later keeps its deadline.
+//! For example, right after a stall of 3 s, a write with a timeout of 5 s has 2 s left, and one
+//! with a timeout of 2 s is declined.
 //!
 //! A further stall extends the window, because no socket is read meanwhile. Of several stalls, only
 //! the long ones are added up. Otherwise the many short stalls of a busy machine would make it
@@ -103,6 +105,7 @@ impl StallDetector {
         let start = std::mem::replace(&mut history.last_sample, end);
         let gap = Stall { start, end, drain_start: end.instant };
 
+        // `UnnoticedStandstill` is a deliberate bug that tests can enable.
         if gap.length() > STALL_THRESHOLD && !Fault::UnnoticedStandstill.is_planted() {
             // The node may still have been reading requests that piled up during earlier stalls.
             // This stall has interrupted the reading, so postpone the time at which it counts as

@@ -15,12 +15,13 @@ const TIME_SHARE_DIVISOR: u128 = 6;
 /// delays other callers.
 const HEAVY_TIME_SHARE_DIVISOR: u128 = 16;
 
-/// Returns the work to count against a tenant's rate limit: `counted`, or the work that corresponds
-/// to the running time `elapsed` if that is more. `counted` is based on fixed costs, so it doesn't
-/// reflect reads from disk or a busy machine.
+/// Returns the work to count against a tenant's rate limit: `static_cost`, or the work that
+/// corresponds to the running time `elapsed` if that is more. `static_cost` is based on fixed
+/// costs, so it doesn't reflect reads from disk or a busy machine.
 #[must_use]
-pub fn timed_work(counted: Work, elapsed: Duration) -> Work {
-    let divisor = if counted > Work::HEAVY { HEAVY_TIME_SHARE_DIVISOR } else { TIME_SHARE_DIVISOR };
+pub fn timed_work(static_cost: Work, elapsed: Duration) -> Work {
+    let divisor = if static_cost > Work::HEAVY { HEAVY_TIME_SHARE_DIVISOR } else { TIME_SHARE_DIVISOR };
+    // With a divisor of 6, running for 1/6 s uses up one second of the tenant's rate limit.
     let work = elapsed.as_nanos() * divisor * u128::from(WORK_PER_SECOND.0) / 1_000_000_000;
-    counted.max(Work(u64::try_from(work).unwrap_or(u64::MAX)))
+    static_cost.max(Work(u64::try_from(work).unwrap_or(u64::MAX)))
 }

@@ -29,10 +29,10 @@ pub(crate) struct ClusterAge {
 }
 
 impl ClusterAge {
-    /// Determines a cluster's age. `base` is the cluster's first position: the time of its restore
-    /// in Unix microseconds, or 0 if it was never restored.
-    pub(crate) fn new(cluster: ClusterId, base: u64) -> Self {
-        let created_at = match base {
+    /// Determines a cluster's age. `position_base` is the offset from which the cluster counts its
+    /// log positions: the time of its restore in Unix microseconds, or 0 if it was never restored.
+    pub(crate) fn new(cluster: ClusterId, position_base: u64) -> Self {
+        let created_at = match position_base {
             0 => formed_at(cluster),
             restored_at_micros => Some(UnixMs(restored_at_micros / 1_000)),
         };

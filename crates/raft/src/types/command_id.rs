@@ -10,7 +10,8 @@ use jeton_core::tables::digest::row_digest;
 
 use super::{LogId, NodeId, log_id};
 
-/// Names one command of one cluster, as `INDEX-PLACE-TERM-LEADER-CHECK`.
+/// Identifies one command of one cluster, as `INDEX-PLACE-TERM-LEADER-CHECK`. For example,
+/// `4711-3-2-1-9f2c41d0` is at offset 3 of entry 4711, which node 1 proposed in term 2.
 ///
 /// Index, term and leader uniquely identify an entry. The checksum covers these numbers, the
 /// command's offset (`PLACE`) and the cluster's id. So a mistyped id matches no other command, past

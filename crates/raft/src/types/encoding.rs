@@ -1,4 +1,5 @@
-//! Encodes openraft's types for the log, for markers and for peers.
+//! Encodes openraft's types for the log, for the metadata of checkpoints and snapshots, and for
+//! peers.
 //!
 //! openraft changes its own serialized forms with every alpha, so none of them is stored. Every
 //! byte that outlives the process is written here, with a version in front.
@@ -27,7 +28,7 @@ pub enum FormatError {
     /// The inner value does not decode.
     #[error("{what} can't be decoded")]
     Decode { what: &'static str, source: codec::DecodeError },
-    /// The state has a level that this release doesn't support.
+    /// The state has a feature level that this release doesn't support.
     #[error(transparent)]
     UnsupportedLevel(#[from] UnsupportedLevel),
     /// A membership lists a voter for which it has no node entry.
@@ -149,6 +150,7 @@ pub fn decode_payload(kind: u8, bytes: Bytes) -> Result<Payload, FormatError> {
 }
 
 const RECORD_VERSION: u8 = 1;
+/// One byte each for the version and the kind, and eight each for the term and the node id.
 const RECORD_HEADER_BYTES: usize = 18;
 
 /// Encodes a log record: version, kind, term, leader's node id, payload. The index is omitted,

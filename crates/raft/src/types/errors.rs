@@ -1,4 +1,5 @@
-//! Errors of requests that got no reply. A refusal is a reply, not an error.
+//! The errors of writes, reads, startup and membership changes. If the state machine refuses a
+//! command, that is not one of these errors, but part of the command's `Reply`.
 
 use std::error::Error;
 use std::fmt;
@@ -55,7 +56,8 @@ pub enum ProposeError {
          only one is left; {why}"
     )]
     Unconfirmed { why: Arc<str> },
-    /// The command needs a higher level than the one in force, so not all members can apply it yet.
+    /// The command needs a higher feature level than the cluster's current one, so not all members
+    /// can apply it yet.
     #[error(
         "this needs level {needed}, but level {in_force} stays in force until all nodes run a \
          release that supports {needed}; the command was not proposed"

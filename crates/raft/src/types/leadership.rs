@@ -52,7 +52,7 @@ impl Role {
 
 impl Leadership {
     pub(crate) fn is_voter(&self, node: NodeId) -> bool {
-        self.voter_sets.iter().any(|config| config.contains(&node))
+        self.voter_sets.iter().any(|voter_set| voter_set.contains(&node))
     }
 
     /// Whether `node` is a member, either as a voter or as a learner.

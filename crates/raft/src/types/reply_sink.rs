@@ -20,8 +20,8 @@ pub struct CommandLocation {
 /// Receives the replies to submitted commands. All commands of a connection share one sink, so that
 /// a reply needs no allocation.
 pub trait ReplySink: Send + Sync {
-    /// Delivers the reply to the command submitted under `tag`. Called exactly once; must not
-    /// block.
+    /// Delivers the reply to the command that its submitter identified by `tag`. Called exactly
+    /// once; must not block.
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>);
 
     /// Reports where the leader has appended a forwarded command to its log. The forwarding node

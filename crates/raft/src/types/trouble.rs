@@ -24,7 +24,7 @@ pub enum TroubleKind {
     DiskLow,
     /// A file in the data directory is damaged or missing, and a restart would repair it.
     FileDamaged,
-    /// A member refuses the base file that this node sends to it.
+    /// A member refuses the snapshot (base) file that this node sends to it.
     SnapshotRefused,
     /// The node fails to create its scheduled backups.
     BackupFailed,
@@ -38,7 +38,7 @@ pub enum TroubleKind {
     HostStalls,
     /// A receiver of revocation events does not accept them.
     ReceiverFails,
-    /// The leader can't sweep rows as fast as they expire or are revoked.
+    /// The leader can't delete rows as fast as they expire or are revoked.
     SweepBacklog,
     /// The other members would refuse this node's certificate on a new connection.
     CertificateRefused,

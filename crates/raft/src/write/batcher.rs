@@ -51,7 +51,7 @@ use crate::types::{Applied, Callback, LogId, Proposal, TypeConfig};
 const BATCHES_MAX: usize = 32;
 /// Interval at which an idle leader proposes an empty entry.
 const IDLE_ENTRY_INTERVAL: Duration = Duration::from_millis(outages::IDLE_ENTRY_INTERVAL.0);
-/// Interval at which the batcher rechecks deadlines and tenants' work debts while commands are
+/// Interval at which the batcher rechecks deadlines and tenants' rate limits while commands are
 /// pending.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// The time that a caller should wait before it retries a costly command that was rejected after
@@ -172,13 +172,13 @@ impl BatchCompletion {
     fn settle_work(&self, applied_count: usize, costly: &[(usize, Work)]) {
         // `costly` holds the offset and work of each costly command, in the order of the batch.
         let mut costly_command_work = costly.iter().peekable();
-        for (offset, ticket) in self.batch.work_charges.iter().enumerate() {
+        for (offset, work_charge) in self.batch.work_charges.iter().enumerate() {
             let work =
                 costly_command_work.next_if(|(index, _)| *index == offset).map(|(_, work)| *work);
-            if work.is_some() || ticket.is_prepaid() {
+            if work.is_some() || work_charge.is_prepaid() {
                 let was_applied = offset < applied_count;
                 let work = if was_applied { Some(work.unwrap_or_default()) } else { None };
-                self.writes.queue.charge_actual_work(ticket, work);
+                self.writes.queue.charge_actual_work(work_charge, work);
             }
         }
     }
@@ -401,7 +401,8 @@ impl Writes {
 
     /// Proposes an empty entry if this leader is idle, because the state machine treats a time gap
     /// between entries as an [outage](outages). No setting may turn this off: outages extend the
-    /// grace of spent tokens, so idle time would keep stolen tokens usable.
+    /// grace period in which a rotated refresh token is still accepted, so idle time would keep
+    /// stolen tokens usable.
     async fn propose_idle_entry(self: &Arc<Self>, batcher: &mut BatcherState) {
         let now = Instant::now();
         if now < *batcher.next_idle_entry_at.get_or_insert(now + IDLE_ENTRY_INTERVAL) {
@@ -409,6 +410,8 @@ impl Writes {
         }
         batcher.next_idle_entry_at = Some(now + IDLE_ENTRY_INTERVAL);
 
+        // Only a cluster at this feature level needs the entries. `MissingPulse` is a deliberate
+        // bug that tests can enable.
         let needs_empty_entries = self.replica.progress().levels.in_force()
             >= Level::OF_INTERRUPTED_GRACE
             && !Fault::MissingPulse.is_planted();
@@ -448,6 +451,8 @@ impl Writes {
 
         let (batch_id, batch) = self.open_batches.start(batch);
         let mut proposal = Proposal::from(entry);
+        // Subscribed followers may apply the entry before this leader does. If they know where
+        // their commands are in the log, they can reply to their callers themselves.
         if self.replica.commit_promises().has_subscribers() {
             let batch = Arc::clone(&batch);
             proposal.appended = Some(Arc::new(move |entry| batch.report_locations(entry)));

@@ -1,11 +1,13 @@
 //! The queue in which a node's commands wait until it proposes or forwards them.
 //!
-//! Commands wait in [lanes](lanes), so no tenant or caller can starve another or get its commands
-//! shed. A full queue still admits a caller that uses less than its fair share.
+//! Commands wait in one FIFO queue per caller and tenant ([lanes](lanes)), so no caller can starve
+//! another or cause its commands to be rejected. A full queue still admits a caller that uses less
+//! than its fair share.
 //!
-//! Duplicate rotations (same tenant, token, client and bindings) wait for the first rotation
-//! instead of entering the queue. Once it is applied, a read decides the duplicates. A command that
-//! was not proposed returns to the front of the queue. No command gets two replies.
+//! Duplicate refresh token rotations (same tenant, token, client and bindings) wait for the first
+//! rotation instead of entering the queue. Once it is applied, the duplicates are evaluated in a
+//! linearizable read. A command that was not proposed returns to the front of the queue. No command
+//! gets two replies.
 
 mod lanes;
 
@@ -54,7 +56,7 @@ const COMMAND_OVERHEAD_BYTES: usize = 256;
 pub(crate) struct PendingCommand {
     pub(crate) command: Arc<Command>,
     pub(crate) bytes: usize,
-    /// The level that must be in force before the command may be proposed.
+    /// The feature level that must be in force before the command may be proposed.
     pub(crate) level: Level,
     /// The time up to which the command's wait on this node has been added to the request's age.
     /// See [`Self::update_age`].
@@ -206,10 +208,10 @@ struct Queue {
     lanes: Lanes,
     /// For each pending rotation, the group of duplicates that wait for its result.
     duplicate_rotations: HashMap<RotationKey, Vec<PendingCommand>>,
-    /// Total number of duplicate rotations in `duplicate_rotations`. `grouped_bytes` is their total
-    /// size.
-    grouped_count: usize,
-    grouped_bytes: usize,
+    /// Total number of duplicate rotations in `duplicate_rotations`. `duplicate_bytes` is their
+    /// total size.
+    duplicate_count: usize,
+    duplicate_bytes: usize,
     /// No waiting command has an earlier deadline than this. Until this time, the queue need not be
     /// scanned for expired commands.
     earliest_deadline: Option<Instant>,
@@ -239,11 +241,11 @@ impl CommandQueue {
         Self { queue: Mutex::new(Queue { bytes_max, ..Queue::default() }), ..Self::default() }
     }
 
-    /// Queues a command, or fails it at once if the queue can't accept it. If `collapse` is true
-    /// and an identical rotation is already pending, the command is not queued, but waits for that
-    /// rotation's result.
-    pub(crate) fn push(&self, mut pending: PendingCommand, collapse: bool) {
-        let key = if collapse { RotationKey::from_command(&pending.command) } else { None };
+    /// Queues a command, or fails it at once if the queue can't accept it. If `collapse_duplicates`
+    /// is true and an identical rotation is already pending, the command is not queued, but waits
+    /// for that rotation's result.
+    pub(crate) fn push(&self, mut pending: PendingCommand, collapse_duplicates: bool) {
+        let key = if collapse_duplicates { RotationKey::from_command(&pending.command) } else { None };
         let mut queue = self.queue.lock();
         if let Err(error) = queue.admit(&pending, key.as_ref()) {
             drop(queue);
@@ -258,8 +260,8 @@ impl CommandQueue {
             let bytes = pending.bytes;
             if let Some(group) = queue.duplicate_rotations.get_mut(&key) {
                 group.push(pending);
-                queue.grouped_count += 1;
-                queue.grouped_bytes += bytes;
+                queue.duplicate_count += 1;
+                queue.duplicate_bytes += bytes;
                 return;
             }
             queue.duplicate_rotations.insert(key.clone(), Vec::new());
@@ -310,8 +312,8 @@ impl CommandQueue {
 
     /// Corrects the work that was counted against a tenant's rate limit for a command: replaces the
     /// estimate with the actual `work`. `work` is `None` if the command was not applied.
-    pub(crate) fn charge_actual_work(&self, ticket: &WorkCharge, work: Option<Work>) {
-        self.queue.lock().lanes.pacer.charge_actual_work(ticket, work, Instant::now());
+    pub(crate) fn charge_actual_work(&self, work_charge: &WorkCharge, work: Option<Work>) {
+        self.queue.lock().lanes.pacer.charge_actual_work(work_charge, work, Instant::now());
     }
 
     /// Whether a tenant other than `tenant` has submitted commands recently.
@@ -329,12 +331,12 @@ impl CommandQueue {
     pub(crate) fn take_group(&self, key: &RotationKey) -> Vec<PendingCommand> {
         let mut queue = self.queue.lock();
         let duplicates = queue.duplicate_rotations.remove(key).unwrap_or_default();
-        queue.grouped_count -= duplicates.len();
-        queue.grouped_bytes -= total_bytes(&duplicates);
+        queue.duplicate_count -= duplicates.len();
+        queue.duplicate_bytes -= total_bytes(&duplicates);
         duplicates
     }
 
-    /// Removes and returns all commands past their deadline, including grouped duplicates.
+    /// Removes and returns all commands past their deadline, including duplicate rotations.
     pub(crate) fn take_expired(&self, now: Instant) -> Vec<PendingCommand> {
         let mut queue = self.queue.lock();
         if queue.earliest_deadline.is_none_or(|earliest_deadline| earliest_deadline > now) {
@@ -347,18 +349,18 @@ impl CommandQueue {
 
         // Remove the expired duplicates, too, and recount those that remain.
         let mut earliest_deadline = queue.earliest_deadline;
-        let mut grouped_count = 0;
-        let mut grouped_bytes = 0;
+        let mut duplicate_count = 0;
+        let mut duplicate_bytes = 0;
         for group in queue.duplicate_rotations.values_mut() {
             expired_commands.extend(group.extract_if(.., |pending| pending.deadline <= now));
-            grouped_count += group.len();
-            grouped_bytes += total_bytes(group);
+            duplicate_count += group.len();
+            duplicate_bytes += total_bytes(group);
             earliest_deadline =
                 group.iter().map(|pending| pending.deadline).chain(earliest_deadline).min();
         }
 
-        queue.grouped_count = grouped_count;
-        queue.grouped_bytes = grouped_bytes;
+        queue.duplicate_count = duplicate_count;
+        queue.duplicate_bytes = duplicate_bytes;
         queue.earliest_deadline = earliest_deadline;
         expired_commands
     }
@@ -376,8 +378,8 @@ impl CommandQueue {
         // duplicate in place of each rotation that it removes.
         let mut removed_commands: Vec<PendingCommand> =
             queue.duplicate_rotations.drain().flat_map(|(_, group)| group).collect();
-        queue.grouped_count = 0;
-        queue.grouped_bytes = 0;
+        queue.duplicate_count = 0;
+        queue.duplicate_bytes = 0;
         removed_commands.extend(queue.drain_where(|_| true));
         removed_commands
     }
@@ -401,8 +403,8 @@ impl Queue {
 
         let bytes_max = self.bytes_max.unwrap_or(QUEUE_BYTES_MAX);
         let is_full = |factor| {
-            self.lanes.len + self.grouped_count >= QUEUE_COMMANDS_MAX * factor
-                || self.lanes.bytes + self.grouped_bytes >= bytes_max * factor
+            self.lanes.len + self.duplicate_count >= QUEUE_COMMANDS_MAX * factor
+                || self.lanes.bytes + self.duplicate_bytes >= bytes_max * factor
         };
         // A full queue still admits a caller that uses less than its fair share. This exception
         // doesn't cover duplicate rotations, because they wait outside the per-caller queues.
@@ -471,8 +473,8 @@ impl Queue {
             }
 
             let mut replacement = waiting_duplicates.remove(0);
-            self.grouped_count -= 1;
-            self.grouped_bytes -= replacement.bytes;
+            self.duplicate_count -= 1;
+            self.duplicate_bytes -= replacement.bytes;
             replacement.rotation_key = Some(key.clone());
             self.duplicate_rotations.insert(key, waiting_duplicates);
             self.push_back(replacement);

@@ -1,7 +1,7 @@
 //! The free space of the cluster's disks, and which commands are refused while there is too little.
 //!
-//! The log and the checkpoints leave enough free space for the next base file, because space is
-//! only reclaimed by writing one. A disk counts as full when they can't grow any further:
+//! The log and the checkpoints leave enough free space for the next snapshot (base) file, because
+//! space is only reclaimed by writing one. A disk counts as full when they can't grow any further:
 //!
 //! | full disk | effect |
 //! |---|---|
@@ -90,19 +90,19 @@ impl DiskSpace {
     pub(crate) fn record_reports(
         &self,
         is_full_by_node: &BTreeMap<NodeId, bool>,
-        configs: &[BTreeSet<NodeId>],
+        voter_sets: &[BTreeSet<NodeId>],
     ) {
         let blocking_voter =
-            configs.iter().find_map(|config| find_blocking_voter(config, is_full_by_node));
+            voter_sets.iter().find_map(|config| find_blocking_voter(config, is_full_by_node));
         self.blocking_voter.store(blocking_voter.unwrap_or(0), Ordering::Release);
     }
 
     /// Returns an error if this node leads and must refuse the command, because its own disk is
     /// full or no majority has space.
     ///
-    /// Revocations are accepted as long as they fit into the log's last segment. Their sweeps are
-    /// refused: a node with a full disk can't write checkpoints, so the swept rows would fill its
-    /// memory until it stops applying entries.
+    /// Revocations are accepted as long as they fit into the log's last segment. The sweeps that
+    /// later delete the revoked rows are refused: a node with a full disk can't write checkpoints,
+    /// so the swept rows would fill its memory until it stops applying entries.
     pub(super) fn disk_full_error(&self, pending: &PendingCommand) -> Option<ProposeError> {
         let node = self.full_disk_node()?;
         if !self.replica.leads() {
@@ -178,7 +178,8 @@ impl DiskSpace {
             + HEADROOM_SEGMENTS * self.replica.config().segment_bytes
     }
 
-    /// See [`crate::Node::lacking_space`].
+    /// Returns how many more bytes must be free to exceed [`Self::needed_space`] by a quarter. See
+    /// [`crate::Node::lacking_space`].
     pub(crate) fn lacking_space(&self) -> u64 {
         let needed_bytes = self.needed_space();
         (needed_bytes + needed_bytes / 4).saturating_sub(self.free_bytes.load(Ordering::Relaxed))

@@ -1,8 +1,9 @@
 //! Command forwarding from a follower to the leader, on both the sending and the receiving side.
 //!
 //! A follower sends queued commands at once, in order, on one stream, and keeps them until their
-//! replies arrive. When the stream breaks or the leader changes, it resends the commands without a
-//! reply. Their request ids let the new leader recognize commands that have already taken effect.
+//! replies arrive. When the stream breaks or the leader changes, it resends the commands that have
+//! no reply yet. Their request ids let the new leader recognize commands that have already taken
+//! effect.
 //!
 //! The leader queues forwarded commands like those of its own clients, and replies on the same
 //! stream. A distant follower may [compute a reply itself](crate::store::awaited_replies) before
@@ -45,6 +46,7 @@ pub(crate) struct LeaderLink {
 /// Forwarded commands that await their replies.
 struct PendingForwards {
     writes: Weak<Writes>,
+    /// The commands by tag, a sequence number that the leader repeats in its reply.
     pending: Mutex<HashMap<u64, PendingCommand>>,
     next_tag: AtomicU64,
     is_broken: AtomicBool,
@@ -106,6 +108,7 @@ impl LeaderLink {
                     tag,
                     command: codec::encode_command(&pending.command),
                     timeout_ms: millis(pending.propose_by.saturating_duration_since(now)),
+                    // `update_age` has already added this node's wait to the command itself.
                     held_ms: 0,
                     caller: pending.caller,
                 });

@@ -1,11 +1,12 @@
-//! Paces costly work by tenant, so that no tenant keeps the nodes busy for long.
+//! Throttles (paces) costly work by tenant, so that no tenant keeps the nodes busy for long.
 //!
 //! The cost of a command is only known after it was applied. So a tenant is charged afterwards,
 //! with a [`WorkDebt`] that drains over time, and its costly commands wait while it is in debt.
 //! Ordinary commands overtake them. A tenant incurs no debt while no other tenant is active.
 //!
-//! Unlike budgets, pacing doesn't affect the replicated state, so it may depend on measured time.
-//! Work that took longer than its static cost predicts is charged more: see [`crate::time::work`].
+//! Unlike the state machine's work budgets, pacing doesn't affect the replicated state, so it may
+//! depend on measured time. Work that took longer than its static cost predicts is charged more:
+//! see [`crate::time::work`].
 //!
 //! A command counts as costly if it is large, or if recent commands of the same caller and
 //! operation were costly. A bad estimate does little harm: the state machine stops applying an
@@ -46,10 +47,11 @@ pub struct WorkDebt {
     paid_at: Option<Instant>,
 }
 
+/// Returns how long it takes to pay off `work` at the rate [`WORK_PER_SECOND`].
 fn repayment_time(work: Work) -> Duration {
     let nanos = u128::from(work.0) * 1_000_000_000 / u128::from(WORK_PER_SECOND.0);
-    // Limit how long one command can throttle its tenant. In a cluster at an older level, commands
-    // have no work budget, so the computed time could be arbitrarily long.
+    // Limit how long one command can throttle its tenant. In a cluster at an older feature level,
+    // commands have no work budget, so the computed time could be arbitrarily long.
     Duration::from_nanos_u128(nanos).min(COST_ESTIMATE_TTL)
 }
 
@@ -262,11 +264,11 @@ impl Pacer {
     /// `None` if the command was not applied.
     pub(crate) fn charge_actual_work(
         &mut self,
-        ticket: &WorkCharge,
+        work_charge: &WorkCharge,
         work: Option<Work>,
         now: Instant,
     ) {
-        let WorkCharge { command, caller, prepaid_work } = ticket;
+        let WorkCharge { command, caller, prepaid_work } = work_charge;
         if let Some(debt) = self.debt_mut(command, now) {
             debt.refund(*prepaid_work);
             debt.add(work.unwrap_or_default(), now);

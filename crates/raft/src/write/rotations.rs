@@ -1,14 +1,16 @@
-//! Serves rotations that don't change the state with a linearizable read (a *confirmed read*)
-//! instead of a log entry. These are replays, and duplicates of a rotation that was just applied.
+//! Serves refresh token rotations that don't change the state with a linearizable read (a
+//! *confirmed read*) instead of a log entry. These are replays, and duplicates of a rotation that
+//! was just applied.
 //!
-//! After a stall, every rotation takes this path first. The request may have waited in a socket
-//! while its caller retried at another node. If that node served the retry with a read, the state
-//! has no record of the request id, and the delayed original can look like reuse.
+//! After this process has stalled, every rotation takes this path first. The request may have
+//! waited in a socket while its caller retried at another node. If that node served the retry with
+//! a read, the state has no record of the request id, and the delayed original can look like the
+//! reuse of a stolen token.
 //!
 //! If a rotation would count as reuse only because of the stall, the node declines it, as if the
 //! connection had been lost, and issues no token. A caller that is still waiting retries, and real
-//! reuse then revokes the family. Checking the request's deadline is not enough, because the
-//! token's grace can expire long before that deadline.
+//! reuse then revokes the whole token family. Checking the request's deadline is not enough,
+//! because the token's grace period can expire long before that deadline.
 
 use std::time::Duration;
 
@@ -103,7 +105,7 @@ impl Writes {
     ///
     /// The time since the confirmation is added both to the read's timestamp and to the request's
     /// age. If it were added only to the age, the token would seem to have been presented earlier
-    /// than it was, and this node's lag would extend the grace.
+    /// than it was, and this node's lag would extend the grace period.
     pub(crate) fn decide_rotation(&self, mut pending: PendingCommand, confirmed: ConfirmedRound) {
         let now = Instant::now();
         if pending.deadline <= now {
@@ -119,6 +121,8 @@ impl Writes {
             Ok(Some(RotationDryRun::Reuse)) if stall_delay.0 > 0 => {
                 self.decide_reuse(pending, stall_delay, timestamp);
             }
+            // The rotation took this path because of a stall, so it now gets the usual checks for
+            // disk space and duplicates.
             Ok(_) if stall_delay.0 > 0 => self.enqueue(pending),
             // The rotation changes the state, so it must be proposed. It need not wait for an
             // identical pending rotation, because any duplicates have been evaluated here, too.

@@ -2,9 +2,9 @@
 //! (`health/other_clusters.rs`). This cluster may hold the more valuable data, so the operator must
 //! decide which of the two to keep.
 //!
-//! Until then, this cluster refuses logins, and requests for locks, which the older cluster grants,
-//! too. It applies logouts, but returns an error for them, because the affected logins are still
-//! active in the older cluster.
+//! Until then, this cluster refuses logins. It also refuses locks, because the older cluster may
+//! grant the same lock to another caller. It applies logouts, but returns an error for them,
+//! because the affected logins are still active in the older cluster.
 
 use std::sync::Arc;
 
@@ -54,6 +54,7 @@ impl Writes {
             sink.reply(tag, Err(ProposeError::OlderCluster { why: reason }));
             None
         } else if command.operation.ending() >= Ending::Removal {
+            // The command deletes or revokes something, so it counts as a logout.
             Some(Arc::new(UnconfirmedLogoutSink { sink, reason }))
         } else {
             Some(sink)

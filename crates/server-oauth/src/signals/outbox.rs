@@ -1,13 +1,14 @@
-//! The events that a stream has yet to receive. They are not stored, but derived from the tenant's
-//! feed for each delivery.
+//! The events that a stream (one receiver's subscription) has yet to receive. They are not stored,
+//! but derived from the tenant's feed for each delivery.
 //!
 //! A receiver acknowledges events one by one (RFC 8936 §2.4), and not always in order. So its
 //! progress has two parts: the position `through` which all events are acknowledged, and the short
 //! list `ahead` of later events that were acknowledged out of order.
 //!
-//! The *feed* is the tenant's replicated list of revocations. A `Position` identifies a command in
-//! it. One command may cause several events, so an `EventPosition` adds `part`, a hash that
-//! distinguishes and orders them.
+//! For example, if the receiver has acknowledged events 1, 2 and 4, `through` is just before event
+//! 3, and `ahead` holds event 4. The *feed* is the tenant's replicated list of revocations. A
+//! `Position` identifies a command in it. One command may cause several events, so an
+//! `EventPosition` adds `part`, a hash that distinguishes and orders them.
 //!
 //! Push delivery and polling use an outbox in the same way: they `read` it, send its `due_events`,
 //! and pass the result of `progress_after` to `store_progress`. That last call doesn't update the
@@ -153,8 +154,8 @@ pub(crate) struct Outbox {
     scanned_to: ReadProgress,
     /// The number of feed entries scanned.
     entries_read: usize,
-    /// The number of revocation feed entries that were read in scans that began while no
-    /// undelivered event had been found.
+    /// Roughly how many feed entries were scanned before the first pending event was found. It is
+    /// counted in whole batches.
     skipped_entries: usize,
     /// Whether events have expired from the revocation feed before they were delivered to this
     /// stream.
@@ -229,6 +230,7 @@ impl Outbox {
             Delivery::Logout { .. } => ClientId::new(id.as_str()).ok(),
             _ => None,
         };
+        // Back-channel logout streams, the only ones with a `client`, get no notice of a gap.
         let reports_gaps = client.is_none() && stored.stream.status == Status::Enabled;
         let has_missed_events = reports_gaps && has_gap;
         let scanned_to = ReadProgress { through: acknowledged.through, at: acknowledged.at };
@@ -325,7 +327,7 @@ impl Outbox {
 
     /// Scans the next batch of feed entries. Returns whether more may follow.
     fn scan_next(&mut self, node: &Node) -> Result<bool, TablesError> {
-        let (command_events, end) = node.view(|rows, meta| {
+        let (command_events, feed_end) = node.view(|rows, meta| {
             let after_position = self.scanned_to.through.last_complete_command();
             let entries = feed::entries(rows, &self.tenant, after_position, SCAN_ENTRIES_MAX)?;
             let mut command_events = Vec::new();
@@ -341,11 +343,11 @@ impl Outbox {
 
             let is_at_end =
                 command_events.len() == entries.len() && entries.len() < SCAN_ENTRIES_MAX;
-            let end = ReadProgress {
+            let feed_end = ReadProgress {
                 through: EventPosition::last_in_command(meta.position),
                 at: meta.clock,
             };
-            Ok((command_events, is_at_end.then_some(end)))
+            Ok((command_events, is_at_end.then_some(feed_end)))
         })?;
 
         self.entries_read += command_events.len();
@@ -356,12 +358,12 @@ impl Outbox {
         if !has_added_all {
             return Ok(false);
         }
-        // `end` is set if the scan reached the end of the feed. The scan then covers everything up
-        // to this node's applied position.
-        if let Some(end) = end {
-            self.scanned_to = self.scanned_to.max(end);
+        // `feed_end` is set if the scan reached the end of the feed. The scan then covers
+        // everything up to this node's applied position.
+        if let Some(feed_end) = feed_end {
+            self.scanned_to = self.scanned_to.max(feed_end);
         }
-        Ok(end.is_none())
+        Ok(feed_end.is_none())
     }
 
     /// Adds an event, unless the stream doesn't want it or has already received it.
@@ -478,9 +480,9 @@ impl Outbox {
     /// - The event is older than `REFUSED_RETRY_WINDOW`, and the receiver has accepted a later
     ///   event.
     pub(crate) fn is_last_attempt(&self, item: &PendingEvent, now: UnixMs) -> bool {
-        let accepts_others =
+        let has_accepted_later_event =
             self.acknowledged.ahead.last().is_some_and(|last| *last > item.position);
-        self.is_full() || (accepts_others && now.since(item.occurred_at) > REFUSED_RETRY_WINDOW)
+        self.is_full() || (has_accepted_later_event && now.since(item.occurred_at) > REFUSED_RETRY_WINDOW)
     }
 
     /// Returns the time of the oldest undelivered event.
@@ -561,7 +563,7 @@ impl Outbox {
             "events": { &*content.event: {} },
         });
 
-        let kind = if let Delivery::Logout { .. } = self.stored.stream.delivery {
+        let jwt_type = if let Delivery::Logout { .. } = self.stored.stream.delivery {
             // Give each attempt a different `jti`. A client may refuse a `jti` that it has seen
             // before, even if it failed to log the user out then (Back-Channel Logout §2.6).
             claims["jti"] = format!("{}.{:x}", self.jti(*position), now.0).into();
@@ -588,7 +590,7 @@ impl Outbox {
             }
             "secevent+jwt"
         };
-        sign::sign(&self.issuer, now, kind, &claims)
+        sign::sign(&self.issuer, now, jwt_type, &claims)
     }
 }
 

@@ -184,8 +184,8 @@ impl Drop for Worker {
 }
 
 impl ReceiverDeliveryState {
-    /// Returns whether a delivery has failed since the last success. This only selects the permit
-    /// pool, whereas `is_down` needs several failures and reduces delivery to single trial events.
+    /// Returns whether a delivery has failed since the last success. Calls to a failing receiver
+    /// have a separate concurrency limit. Compare `is_down`, which takes several failures.
     fn is_failing(&self) -> bool {
         self.last_failed_event.is_some() || self.consecutive_failures > 0
     }
@@ -224,7 +224,7 @@ impl ReceiverDeliveryState {
     async fn wait_for_work(
         &mut self,
         deadline: Instant,
-        wakes: &mut watch::Receiver<u64>,
+        feed_changes: &mut watch::Receiver<u64>,
         wake_early: bool,
     ) {
         loop {
@@ -236,7 +236,7 @@ impl ReceiverDeliveryState {
                     }
                 }
                 // `changed` can't fail, because the channel's sender lives as long as the node.
-                _ = wakes.changed(), if wake_early => return,
+                _ = feed_changes.changed(), if wake_early => return,
                 () = sleep_until(deadline) => return,
             }
         }
@@ -301,6 +301,7 @@ impl PushDelivery {
         let mut delivery_state = ReceiverDeliveryState::default();
 
         loop {
+            // Mark the feed as seen before reading it, so that any later change wakes the worker.
             feed_updates.borrow_and_update();
             let round = self.send_due(stream_key, &mut delivery_state).await;
             let round = round.unwrap_or_else(|reason| DeliveryRoundResult {
@@ -382,6 +383,7 @@ impl PushDelivery {
         // How many of this round's settled events the stored progress already covers.
         let mut stored_count = 0;
         for item in queue {
+            // Even a full outbox can record its oldest event, which isn't out of order.
             let ack_capacity = outbox.remaining_ack_capacity().max(1);
             if round.failure.is_some() || delivery_state.accepted_events.len() >= ack_capacity {
                 // Stop if the receiver has failed, or if the stream has no space to record another
@@ -400,9 +402,9 @@ impl PushDelivery {
 
             let response = self.send_event(&outbox, item, now(), delivery_state).await?;
             let Some(response) = response else { continue };
-            let fails_alone = false;
+            let is_event_specific = false;
             let outcome =
-                self.handle_response(&outbox, item, now(), response, fails_alone, delivery_state);
+                self.handle_response(&outbox, item, now(), response, is_event_specific, delivery_state);
             round.record(outcome);
 
             if round.settled_count - stored_count >= batch_size {
@@ -474,10 +476,10 @@ impl PushDelivery {
             let Some(item) = outbox.find(event) else { continue };
             // If the receiver accepted other events during the call, a failure is specific to this
             // event.
-            let fails_alone =
+            let is_event_specific =
                 slow_call.is_some_and(|call| call.accepted_before < delivery_state.accepted_count);
             let outcome =
-                self.handle_response(outbox, item, now(), response, fails_alone, delivery_state);
+                self.handle_response(outbox, item, now(), response, is_event_specific, delivery_state);
             round.record(outcome);
         }
     }
@@ -532,6 +534,7 @@ impl PushDelivery {
         let is_backing_off = retries.is_backing_off(&outbox.stream_key(), item.position);
         let user = item.subject_key();
         let is_accepted = delivery_state.accepted_events.contains(&item.position);
+        // A full outbox can't advance past its oldest event, so that event skips its backoff.
         let awaits_retry = is_backing_off && !outbox.is_full();
         let awaits_slow_call = delivery_state.slow_calls.values().any(|call| call.user == user);
         !is_accepted && !awaits_retry && !awaits_slow_call
@@ -644,15 +647,15 @@ impl PushDelivery {
 
     /// Handles a receiver's response to an event.
     ///
-    /// `fails_alone` means that the receiver accepted other events during this call, so a failure
-    /// is specific to this event.
+    /// `is_event_specific` means that the receiver accepted other events during this call, so a
+    /// failure is specific to this event.
     fn handle_response(
         &self,
         outbox: &Outbox,
         item: &PendingEvent,
         now: UnixMs,
         response: Result<HttpResponse, String>,
-        fails_alone: bool,
+        is_event_specific: bool,
         delivery_state: &mut ReceiverDeliveryState,
     ) -> DeliveryOutcome {
         let stream_key = outbox.stream_key();
@@ -676,7 +679,7 @@ impl PushDelivery {
         let was_postponed =
             retries.with_receiver(&stream_key, |refused| refused.contains_event(item.position));
         let should_postpone =
-            is_refused || fails_alone || was_postponed || (is_repeated_failure && !is_down);
+            is_refused || is_event_specific || was_postponed || (is_repeated_failure && !is_down);
         if !should_postpone || status.is_some_and(refuses_sender) {
             retries.with_receiver(&stream_key, |refused| {
                 refused.is_blocked = true;

@@ -1,9 +1,9 @@
-//! Authenticates and admits receivers.
+//! Authenticates, authorizes and rate-limits the receivers of Shared Signals events.
 //!
-//! A receiver is an identity of the cluster, or presents an OAuth access token (CAEP
-//! Interoperability Profile §2.7). The token must be signed by the tenant's authorization server,
-//! with the scope `ssf.read` or `ssf.manage`. It grants access only to the Shared Signals
-//! endpoints.
+//! A receiver either authenticates like any other caller of the cluster's API, or presents an OAuth
+//! access token (CAEP Interoperability Profile §2.7). The token must be signed by the tenant's
+//! authorization server, with the scope `ssf.read` or `ssf.manage`. It grants access only to the
+//! Shared Signals endpoints.
 
 use std::sync::Arc;
 
@@ -65,8 +65,8 @@ impl ReceiverIdentity {
 }
 
 impl ReceiverCredentials {
-    /// Identifies the caller as an OAuth client if it sent an access token, and otherwise leaves it
-    /// unchanged. Audits and refuses an invalid token.
+    /// Identifies the caller as an OAuth client if it sent an access token, and otherwise keeps the
+    /// identity that it already has. An invalid token is refused and recorded in the audit log.
     pub(super) async fn identify(
         &self,
         transmitter: &Transmitter,
@@ -129,7 +129,8 @@ impl ReceiverCredentials {
     }
 }
 
-/// Authenticates an OAuth client by its access token. Returns `None` if there is no such token.
+/// Authenticates an OAuth client by its access token. Returns `None` if the request has no bearer
+/// JWT, or if access control is off.
 async fn verify_access_token(
     transmitter: &Transmitter,
     tenant: &TenantId,

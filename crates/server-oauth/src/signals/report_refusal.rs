@@ -1,4 +1,5 @@
-//! Reports that a receiver did not accept an event: to the log, the audit log and the metrics.
+//! Handles an event that a receiver did not accept: schedules its retry or gives up on it, and
+//! reports the failure in the log, the audit log and the metrics.
 
 use jeton_core::ids::UnixMs;
 use jeton_core::limits::ACKNOWLEDGED_AHEAD_MAX;

@@ -47,7 +47,8 @@ pub(crate) struct StreamKey {
 #[derive(Default)]
 pub(crate) struct RetrySchedules(Mutex<HashMap<StreamKey, RefusedEvents>>);
 
-/// The retry state of one receiver.
+/// The retry state of one receiver. Besides the events that it refused, this includes events that
+/// were postponed because it was unavailable.
 #[derive(Default)]
 pub(crate) struct RefusedEvents {
     events: HashMap<EventPosition, PostponedEvent>,
@@ -81,6 +82,8 @@ pub(crate) struct ReceiverProblem {
 
 /// The delivery problems that a node appends to its [`jeton_wire::pb::admin_v1::MemberReport`].
 /// `GetStatus` doesn't return them, because they reveal the names of tenants' streams.
+///
+/// The two encoded messages are concatenated, so their protobuf tags must not overlap.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct DeliveryProblemReport {
     #[prost(message, repeated, tag = "100")]
@@ -139,7 +142,7 @@ impl RefusedEvents {
         event.is_refused = is_refused;
     }
 
-    /// Records the last failure.
+    /// Records the latest failure for problem reports. `event` is the event's type.
     pub(crate) fn record_failure(&mut self, jti: String, event: &str, message: &str, now: UnixMs) {
         let failing_since = match self.last_failure.take() {
             Some((_, since)) => since,

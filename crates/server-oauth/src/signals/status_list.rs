@@ -116,13 +116,13 @@ impl StatusLists {
     ) -> Result<Option<StatusListResponse>, Failure> {
         // Check that the list exists first, so that requests for arbitrary numbers can't fill the
         // cache.
-        let indexes = read_state(&services.node, |rows, _| tracked::load_slots(rows, tenant))?;
-        if !indexes.has_list(number) {
+        let index_allocation = read_state(&services.node, |rows, _| tracked::load_slots(rows, tenant))?;
+        if !index_allocation.has_list(number) {
             return Ok(None);
         }
 
         let mut permit = None;
-        let slot = if indexes.has_lost(number) {
+        let slot = if index_allocation.has_lost(number) {
             permit = Arc::clone(&self.lost_list_permit).acquire_owned().await.ok();
             CacheSlot::default()
         } else {
@@ -212,10 +212,10 @@ fn build_list(
     now: UnixMs,
     ttl_s: u64,
 ) -> Result<Option<(StatusList, SignedList)>, Failure> {
-    let (stored, indexes) = read_state(node, |rows, _| {
+    let (stored_issuer, index_allocation) = read_state(node, |rows, _| {
         Ok((issuer::load(rows, tenant)?, tracked::load_slots(rows, tenant)?))
     })?;
-    let Some(stored) = stored else { return Ok(None) };
+    let Some(stored_issuer) = stored_issuer else { return Ok(None) };
 
     let (list, signed) = previous_list.unzip();
     let mut list = list.unwrap_or_else(|| StatusList::new(list_number));
@@ -231,7 +231,7 @@ fn build_list(
     let half_ttl_ms = ttl_s * 500;
     if let Some(signed) = signed
         && signed.change_count == list.changes()
-        && signed.issuer == stored.issuer
+        && signed.issuer == stored_issuer.issuer
         && now.since(signed.issued_at).0 < half_ttl_ms
     {
         return Ok(Some((list, signed)));
@@ -239,18 +239,18 @@ fn build_list(
 
     let now_s = now.0 / 1_000;
     let claims = json!({
-        "sub": indexes.uri(tenant, list_number, &stored.issuer.endpoints),
+        "sub": index_allocation.uri(tenant, list_number, &stored_issuer.issuer.endpoints),
         "iat": now_s,
         "exp": now_s + LIFETIME_TTLS * ttl_s,
         "ttl": ttl_s - cache_ttl_s(ttl_s),
         "status_list": { "bits": 1, "lst": encode_bits(list.bits()) },
     });
-    let token = sign::sign(&stored.issuer, now, "statuslist+jwt", &claims);
+    let token = sign::sign(&stored_issuer.issuer, now, "statuslist+jwt", &claims);
     let token: Bytes = token.map_err(|error| not_created(&error))?.into();
 
     let gzipped_token = gzip(&token);
     let change_count = list.changes();
-    let issuer = stored.issuer;
+    let issuer = stored_issuer.issuer;
     Ok(Some((list, SignedList { token, gzipped_token, issued_at: now, change_count, issuer })))
 }
 

@@ -106,6 +106,7 @@ impl Mailbox {
         if self.queue.lock().is_ok() { self.backlog.bytes() } else { 0 }
     }
 
+    /// Queues a message, unless the mailbox is closed. Closes a mailbox that is over its limit.
     pub(super) fn push(
         &self,
         message: &Arc<QueuedMessage>,
@@ -117,6 +118,8 @@ impl Mailbox {
         }
 
         if let Ok(queue) = &mut *self.queue.lock() {
+            // The shared message already counts once in the node's backlog, so add only the size of
+            // the queue entry there.
             let _backlog_guards =
                 [self.backlog.add(message.bytes()), node_backlog.add(size_of::<MatchedMessage>())];
             let message = Arc::clone(message);
@@ -126,6 +129,7 @@ impl Mailbox {
         }
     }
 
+    /// Discards the queued messages, and wakes the connection so that it disconnects.
     pub(super) fn close(&self, reason: &'static str) {
         *self.queue.lock() = Err(reason);
         self.changed.notify_one();

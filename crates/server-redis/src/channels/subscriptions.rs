@@ -51,14 +51,14 @@ impl TopicKind {
 }
 
 /// One connection's subscription to a topic.
-struct Listener {
+struct Subscription {
     mailbox: Arc<Mailbox>,
-    /// The listener receives only the messages after this sequence number.
-    after: u64,
+    /// The subscriber receives only the messages after this sequence number.
+    subscribed_after: u64,
 }
 
 /// The subscribers of one topic, by connection id.
-type TopicSubscribers = BTreeMap<u64, Listener>;
+type TopicSubscribers = BTreeMap<u64, Subscription>;
 
 /// The subscriptions of one tenant, by their kind and name.
 #[derive(Default)]
@@ -102,9 +102,9 @@ impl Subscriptions {
         Ok(())
     }
 
-    pub(super) fn add(&mut self, kind: TopicKind, name: Bytes, mailbox: &Arc<Mailbox>, after: u64) {
+    pub(super) fn add(&mut self, kind: TopicKind, name: Bytes, mailbox: &Arc<Mailbox>, subscribed_after: u64) {
         let listeners = self.by_kind[kind as usize].entry(name).or_default();
-        listeners.insert(mailbox.connection_id, Listener { mailbox: Arc::clone(mailbox), after });
+        listeners.insert(mailbox.connection_id, Subscription { mailbox: Arc::clone(mailbox), subscribed_after });
     }
 
     pub(super) fn remove(&mut self, kind: TopicKind, name: &[u8], mailbox: &Mailbox) {
@@ -144,7 +144,7 @@ impl Subscriptions {
         let mut work = Work::NONE;
         let mut send = |listeners: &TopicSubscribers, pattern| {
             for listener in listeners.values() {
-                if message.sequence_number > listener.after {
+                if message.sequence_number > listener.subscribed_after {
                     listener.mailbox.push(message, pattern, node_backlog);
                 }
             }
@@ -173,6 +173,7 @@ impl Subscriptions {
                 send(listeners, Some(pattern));
             } else if budget.is_spent() {
                 for listener in listeners.values() {
+                    // Matching was cut short, so the subscriber may have missed this message.
                     listener.mailbox.close("its pattern takes too much work");
                 }
             }

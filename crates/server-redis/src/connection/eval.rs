@@ -51,14 +51,14 @@ fn only_reply(replies: Vec<RedisAnswer>) -> RedisAnswer {
 
 impl RedisConnectionState {
     /// Returns whether another pipelined script may share one log entry with the scripts in
-    /// `commands`. Scripts are batched only if committing an entry takes this node a long round
-    /// trip. The connection must also have no open transaction, and must not `WATCH` a key that
-    /// doesn't exist.
+    /// `commands`. Scripts are batched only if this node's commit latency is high, as in a cluster
+    /// that spans regions. The connection must also have no open transaction, and must not `WATCH`
+    /// a key that doesn't exist.
     pub(super) fn can_extend_batch(&self, commands: &[Vec<Bytes>]) -> bool {
         let has_no_transaction_or_guards =
             self.transaction.is_none() && self.watched_keys.absent_key_guards(self.db).is_empty();
-        let is_far = self.server.services.get().is_some_and(|services| services.node.is_far());
-        is_far
+        let has_high_commit_latency = self.server.services.get().is_some_and(|services| services.node.is_far());
+        has_high_commit_latency
             && has_no_transaction_or_guards
             && is_eval(&commands[0])
             && commands.len() < BATCH_SCRIPTS_MAX

@@ -1,4 +1,5 @@
-//! Handshake commands, and commands that describe the server.
+//! Commands that don't access keys: connection setup (`HELLO`, `AUTH`, `SELECT`, `CLIENT`), `MULTI`
+//! and `DISCARD`, and queries about the server, such as `COMMAND` and `TIME`.
 
 use bytes::Bytes;
 use jeton_core::command::{RedisCommandSpec, RedisError};
@@ -17,6 +18,7 @@ const CLIENT_NAME_BYTES_MAX: usize = 1_024;
 /// The name of a client's library is truncated to this length.
 const LIBRARY_NAME_BYTES_MAX: usize = 64;
 
+/// Builds a bulk string reply.
 pub(crate) fn text(text: impl Into<String>) -> RedisAnswer {
     RedisAnswer::Text(Bytes::from(text.into()))
 }

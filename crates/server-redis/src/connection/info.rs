@@ -21,7 +21,8 @@ use crate::channels::TopicKind;
 use crate::command_table::{REDIS_VERSION, to_lowercase};
 
 const KEYSPACE_EVENTS_SETTING: &str = "notify-keyspace-events";
-/// The settings that `CONFIG GET` reports.
+/// The fixed settings that `CONFIG GET` reports. In Redis' notation, `gxeKE` enables generic,
+/// expiry and eviction events on both the keyspace and keyevent channels.
 const SETTINGS: [(&str, &str); 7] = [
     ("appendonly", "yes"),
     ("databases", "16"),
@@ -146,8 +147,8 @@ impl RedisConnectionState {
         }
     }
 
-    /// Estimates each database's key count. Keys are ordered by digest, so the first keys are a
-    /// fair sample.
+    /// Estimates each database's key count. Keys are ordered by the hash of their name, so the
+    /// first keys are a fair sample.
     async fn keyspace(&self, tenant: &TenantId) -> Result<String, RedisError> {
         let reader = self.local_reader(tenant, "redis info")?;
         let mut fields = String::new();
@@ -158,7 +159,8 @@ impl RedisConnectionState {
                 let mut expiring_key_count = 0;
                 let mut cursor = 0;
                 loop {
-                    let page = redis::page(rows, now, tenant, db, cursor, SAMPLE_ROWS, false)?;
+                    let includes_suspended = false;
+let page = redis::page(rows, now, tenant, db, cursor, SAMPLE_ROWS, includes_suspended)?;
                     key_count += page.keys.len();
                     expiring_key_count += page.expiring;
                     cursor = page.next;

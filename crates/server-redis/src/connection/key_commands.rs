@@ -114,6 +114,7 @@ impl RedisConnectionState {
             |name: &&Bytes| spec.writes && self.server.subjects.matches_unique_name_rule(name);
         let session_keys: Vec<Bytes> =
             spec.names(words).filter(is_written_session_key).cloned().collect();
+        // Deleting a key or setting its expiry (`SetEnd`) can't store a session.
         let may_save = !matches!(
             command,
             RedisCommand::Any(AnyCommand::SetEnd { .. } | AnyCommand::Delete { .. })
@@ -155,8 +156,9 @@ impl RedisConnectionState {
         if is_flush || group.is_full() { self.run_group(group, out).await } else { Ok(()) }
     }
 
-    /// Fails if the cluster's level doesn't support the command yet. Each command is checked before
-    /// it joins a group of pipelined commands, so that it can't make the whole group fail.
+    /// Fails if the cluster's feature level doesn't support the command yet. Each command is
+    /// checked before it joins a group of pipelined commands, so that it can't make the whole group
+    /// fail.
     fn require_level(&self, command: RedisCommand) -> Result<RedisCommand, RedisError> {
         check_level(&self.server.services()?.node, &command).map(|()| command)
     }
@@ -346,7 +348,7 @@ impl RedisConnectionState {
         writes: bool,
     ) -> GuardedResult {
         let services = self.server.services()?;
-        let as_entry = |run| propose(permit, services, &self.server.subjects, tenant, run);
+        let propose_as_log_entry = |run| propose(permit, services, &self.server.subjects, tenant, run);
         if writes {
             check_not_stalled(&services.node, self.received_at)?;
             // `PUBLISH` replies with the number of subscribers on this node.
@@ -356,14 +358,14 @@ impl RedisConnectionState {
                     tokio::task::consume_budget().await;
                 }
             }
-            return as_entry(run).await;
+            return propose_as_log_entry(run).await;
         }
 
         // If this node lags behind the leader, submit the read as a log entry instead of waiting to
         // catch up. If the replies exceed the size limit for a log entry, fall back to the ordinary
         // read below.
         if services.node.lags() && check_not_stalled(&services.node, self.received_at).is_ok() {
-            let results = as_entry(run.clone()).await?;
+            let results = propose_as_log_entry(run.clone()).await?;
             // `whole` means that either all commands run or none, as in a transaction.
             let replies_min = if run.whole { run.steps.len() } else { 1 };
             if results.as_ref().is_none_or(|replies| replies.len() >= replies_min) {
@@ -383,7 +385,7 @@ impl RedisConnectionState {
     }
 
     /// Waits for a read barrier, and returns a reader that sees all acknowledged writes. Expensive
-    /// reads with the same `kind` are paced together.
+    /// reads with the same `kind` are throttled together.
     pub(crate) async fn key_reader<'a>(
         &'a self,
         tenant: &'a TenantId,
@@ -405,6 +407,7 @@ impl RedisConnectionState {
         let services = self.server.services()?;
         let node = &services.node;
         let pacer = &services.read_pacer;
+        // `read_rows` uses the later of this time and the state machine's clock.
         let now = UnixMs(0);
         let caller_id = services.admission.requester(&self.caller).caller_id();
         Ok(KeyReader { reads: PacedReads { pacer, node, tenant, caller_id, kind }, now })

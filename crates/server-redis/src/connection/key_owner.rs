@@ -1,7 +1,8 @@
 //! `JETON.OWNER key`: reports a key's owner, or why it has none.
 //!
-//! The owner is the user whose revocation ends the key. Operators use this command to check that
-//! the setting `redis_subjects` finds the user in their sessions.
+//! The owner is the user whose session the key stores: revoking that user invalidates the key.
+//! Operators use this command to check that the setting `redis_subjects` finds the user in their
+//! sessions.
 
 use bytes::Bytes;
 use jeton_core::command::RedisError;
@@ -54,6 +55,8 @@ impl RedisConnectionState {
     }
 }
 
+/// Builds the `reason` of the reply. `owner` is the user that is recorded for the key. `finding` is
+/// what this node's `redis_subjects` rules find in its value now, which may differ.
 fn explain_finding(owner: Option<&SubjectId>, finding: &OwnerFinding) -> String {
     let explanation = match finding {
         OwnerFinding::Read(PathContent::Subject(named)) if Some(named) == owner => {

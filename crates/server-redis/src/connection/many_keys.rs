@@ -1,6 +1,6 @@
-//! Splits `DEL`, `MGET` and similar commands with too many keys for one entry or read. Session
-//! stores use them to list or clear all sessions. Each part is atomic, but the whole command is
-//! not.
+//! Splits `DEL`, `MGET` and similar commands with too many keys for one log entry or one read.
+//! Session stores use them to list or clear all sessions. Each part is atomic, but the whole
+//! command is not.
 
 use std::io;
 
@@ -51,8 +51,8 @@ impl RedisConnectionState {
         keys: &[Bytes],
         memory: &mut PinnedMemoryReservation,
     ) -> CommandResult {
-        if let Some(long) = keys.iter().find(|name| name.len() > KEY_NAME_BYTES_MAX) {
-            return Err(RedisError::NameTooLong { bytes: long.len() as u64 });
+        if let Some(oversized_key) = keys.iter().find(|name| name.len() > KEY_NAME_BYTES_MAX) {
+            return Err(RedisError::NameTooLong { bytes: oversized_key.len() as u64 });
         }
 
         let tenant = self.authorize().await?;
@@ -69,7 +69,8 @@ impl RedisConnectionState {
         let mut values = Vec::new();
         while done_count < keys.len() {
             let key_chunk = &keys[done_count..keys.len().min(done_count + part_size)];
-            let command = spec.parse(key_chunk, 0)?;
+            let unused_random_seed = 0;
+let command = spec.parse(key_chunk, unused_random_seed)?;
             match self.run_part(&permit, &tenant, command, key_chunk, spec.writes).await {
                 Ok(RedisAnswer::Int(count)) => sum += count,
                 Ok(RedisAnswer::List(part_values)) => {

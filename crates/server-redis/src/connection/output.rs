@@ -23,7 +23,8 @@ pub(crate) struct Output {
 
 impl Output {
     /// Writes the buffer to the socket. Until that completes, its bytes count towards the node's
-    /// limit on unread output.
+    /// limit on output that clients have yet to read. Fails with `TimedOut` if the node evicts this
+    /// connection to stay within that limit.
     pub(super) async fn send(&mut self) -> io::Result<()> {
         let _reservation = self.slot.unread.hold(self.bytes.len());
         let mut unsent_bytes = &self.bytes[..];

@@ -23,16 +23,19 @@ const PAGE_ROWS_MAX: usize = 64;
 /// Upper limit for the `COUNT` option of `SCAN`.
 const COUNT_MAX: usize = 1_000;
 
-/// Matching a pattern against a key name may take this many steps per byte of the name for free. A
-/// name counts as at least 1,024 bytes. Further steps are charged to a budget that all keys of the
-/// command share.
+/// Matching a pattern against a key name may take this many steps per byte of the name for free.
+/// Further steps are charged to a budget that all keys of the command share.
 const FREE_STEPS_PER_BYTE: usize = 3;
+/// A shorter key name gets as many free steps as a name of this length.
+const ASSUMED_NAME_BYTES_MIN: usize = 1_024;
 
 /// The filters of a scan.
 #[derive(Default)]
 struct ScanOptions<'a> {
     pattern: Option<&'a Bytes>,
+    /// The `TYPE` option, such as `hash`.
     kind: Option<String>,
+    /// Set by `INCLUDE suspended`, an option that Redis doesn't have.
     includes_suspended: bool,
 }
 
@@ -59,7 +62,7 @@ impl KeyScanner<'_> {
             let page =
                 redis::page(rows, now, tenant, db, cursor, rows_max, filter.includes_suspended)?;
 
-            let bytes: usize = page.keys.iter().map(|(name, _)| name.len().max(1_024)).sum();
+            let bytes: usize = page.keys.iter().map(|(name, _)| name.len().max(ASSUMED_NAME_BYTES_MIN)).sum();
             let allowance = Work::pattern(FREE_STEPS_PER_BYTE * bytes);
             let budget = Budget::new(Work::STEP.max(allowance));
 

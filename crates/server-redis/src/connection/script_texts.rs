@@ -79,7 +79,7 @@ impl RedisConnectionState {
     }
 
     /// Runs commands in the internal Redis database in which `SCRIPT LOAD` stores scripts. Returns
-    /// no replies if the cluster's [`Level`] doesn't support stored scripts yet.
+    /// no replies if the cluster's feature [`Level`] doesn't support stored scripts yet.
     async fn run_on_script_store(
         &self,
         permit: &Permit,
@@ -147,6 +147,7 @@ impl RedisConnectionState {
         let digest = sha1(text);
         let queries = vec![has_script(&digest), HashCommand::Count { name: SCRIPTS_KEY }.into()];
         let replies = self.run_on_script_store(permit, tenant, queries, StoreAccess::Read).await?;
+        // The replies are `[is_stored, script_count]`, or empty if the feature level is too low.
         let has_capacity = match replies[..] {
             // The script is already stored.
             [RedisAnswer::Int(1), _] => return Ok(RedisAnswer::Text(digest.into())),

@@ -48,6 +48,8 @@ impl NodeAddress {
         ])
     }
 
+    /// Formats a line of `CLUSTER NODES`. `flags` ends with the master's id, or `-` for a master.
+    /// The fixed `0 0 1` stands for the last ping, the last pong and the config epoch.
     fn to_nodes_line(&self, flags: &str, slots: &str) -> String {
         let Self { id, host, port } = self;
         // Clients expect a port for the cluster bus. The offset is Redis' convention.
@@ -140,7 +142,7 @@ impl RedisConnectionState {
 
     pub(crate) fn sentinel(&self, subcommand: &str, args: &[Bytes]) -> CommandResult {
         let (local, others) = self.node_addresses()?;
-        let count = others.len();
+        let other_node_count = others.len();
         Ok(match subcommand {
             "get-master-addr-by-name" => {
                 RedisAnswer::List(vec![text(local.host), text(local.port.to_string())])
@@ -149,15 +151,15 @@ impl RedisConnectionState {
                 let name = args
                     .first()
                     .map_or(MASTER_NAMES[0].into(), |name| String::from_utf8_lossy(name));
-                local.to_sentinel_entry(&name, "master", count)
+                local.to_sentinel_entry(&name, "master", other_node_count)
             }
             // redis-py searches this list for its configured master name.
             "masters" => RedisAnswer::List(
-                MASTER_NAMES.map(|name| local.to_sentinel_entry(name, "master", count)).into(),
+                MASTER_NAMES.map(|name| local.to_sentinel_entry(name, "master", other_node_count)).into(),
             ),
             "sentinels" => {
                 let other_sentinels =
-                    others.iter().map(|node| node.to_sentinel_entry(&node.id, "sentinel", count));
+                    others.iter().map(|node| node.to_sentinel_entry(&node.id, "sentinel", other_node_count));
                 RedisAnswer::List(other_sentinels.collect())
             }
             "slaves" | "replicas" => RedisAnswer::List(Vec::new()),

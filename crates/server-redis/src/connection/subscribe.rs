@@ -127,8 +127,8 @@ impl RedisConnectionState {
             let tenant = self.authorize().await?;
             self.admit_operation(&tenant).await.map(|permit| (tenant, permit))
         };
-        // If the change is refused, close the connection. Client libraries don't retry a refused
-        // subscription, but they do resubscribe after reconnecting.
+        // If the change is refused although the client has logged in, close the connection. Client
+        // libraries don't retry a refused subscription, but they do resubscribe after reconnecting.
         let (tenant, _permit) =
             admission.await.inspect_err(|_| self.should_close = self.tenant.is_some())?;
 
@@ -176,8 +176,8 @@ impl RedisConnectionState {
         Err(io::ErrorKind::ConnectionAborted.into())
     }
 
-    /// Fails with the reason for disconnecting if this node is stale, or if the subscriber has lost
-    /// access to its tenant.
+    /// Fails with the reason for disconnecting if this node has fallen behind the leader, or if the
+    /// subscriber has lost access to its tenant.
     async fn check_subscriber(&mut self, tenant: &TenantId) -> Result<(), &'static str> {
         let node = &self.server.services_if_serving().map_err(|_| "this node is stopping")?.node;
         let read_point = wait_for_read_point(

@@ -24,6 +24,8 @@ const MULTI_COMMANDS_MAX: usize = 10_000;
 /// The maximum total size of the arguments in one transaction, in bytes. The whole transaction must
 /// fit into one log entry.
 const MULTI_BYTES_MAX: usize = REQUEST_BYTES_MAX + 16 * 1024;
+/// What each argument counts towards [`MULTI_BYTES_MAX`] in addition to its length.
+const ARGUMENT_OVERHEAD_BYTES: usize = 8;
 /// Maximum watched keys per connection.
 const WATCHED_KEYS_MAX: usize = 1_000;
 
@@ -74,7 +76,7 @@ impl Transaction {
 
     /// Queues an item. `more_bytes` is the item's memory use besides its arguments.
     fn add(&mut self, item: Item, words: &[Bytes], more_bytes: usize) -> RedisAnswer {
-        self.bytes += words.iter().map(|word| word.len() + 8).sum::<usize>();
+        self.bytes += words.iter().map(|word| word.len() + ARGUMENT_OVERHEAD_BYTES).sum::<usize>();
         let is_full = self.items.len() >= MULTI_COMMANDS_MAX;
         if is_full || self.bytes > MULTI_BYTES_MAX {
             let message = format!(
@@ -139,8 +141,8 @@ impl RedisConnectionState {
         if names.is_empty() {
             return Err(RedisError::arity("watch"));
         }
-        if let Some(long) = names.iter().find(|name| name.len() > KEY_NAME_BYTES_MAX) {
-            return Err(RedisError::NameTooLong { bytes: long.len() as u64 });
+        if let Some(oversized_key) = names.iter().find(|name| name.len() > KEY_NAME_BYTES_MAX) {
+            return Err(RedisError::NameTooLong { bytes: oversized_key.len() as u64 });
         }
         if self.watched_keys.keys.len() + names.len() > WATCHED_KEYS_MAX {
             let message =
@@ -165,6 +167,7 @@ impl RedisConnectionState {
         Ok(RedisAnswer::Ok)
     }
 
+    /// Handles `EXEC`. Replies with a nil list if a watched key has changed.
     pub(crate) async fn exec(&mut self, tenant: &TenantId) -> CommandResult {
         let Some(transaction) = self.transaction.take() else {
             return Err(RedisError::new("ERR EXEC without MULTI"));
@@ -208,6 +211,7 @@ impl RedisConnectionState {
     ) -> GuardedResult {
         let steps: Vec<_> = transaction.items.iter().filter_map(Item::command).cloned().collect();
         let count = steps.len();
+        // `whole` makes either all commands run or none.
         let run = RunKeys { db: self.db, guards, steps, whole: true, ..RunKeys::default() };
         let has_writes =
             transaction.items.iter().any(|item| matches!(item, Item::Command { writes: true, .. }));

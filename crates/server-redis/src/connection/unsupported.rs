@@ -50,8 +50,8 @@ impl RedisConnectionState {
         RedisError::new(&message)
     }
 
-    /// Counts and logs a refusal. `name` goes only to the log, to keep the metric's cardinality
-    /// bounded.
+    /// Counts and logs a refusal. `command` is a label from a fixed set. `name`, which the client
+    /// sent, goes only to the log, to keep the metric's cardinality bounded.
     fn record_refusal(&self, command: &'static str, name: &str) {
         let library =
             LIBRARIES.into_iter().find(|known| self.library.starts_with(*known)).unwrap_or("other");

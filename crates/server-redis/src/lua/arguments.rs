@@ -34,6 +34,7 @@ impl<'a> Arguments<'a> {
         self.remaining_values.len()
     }
 
+    /// Takes the next argument. As in Lua, a missing argument is `nil`.
     pub(super) fn next_value(&mut self) -> mlua::Result<Value> {
         self.consumed_count += 1;
         self.budget.spend(VALUE_STEPS)?;
@@ -47,6 +48,7 @@ impl<'a> Arguments<'a> {
 
     pub(super) fn next_number(&mut self) -> mlua::Result<f64> {
         let value = self.next_value()?;
+        // Lua accepts a string as a number. Charge one step per byte for parsing it.
         self.budget.spend(value.as_string().map_or(0, |text| text.as_bytes().len()))?;
         self.lua.coerce_number(value)?.ok_or_else(|| self.argument_error("number expected"))
     }

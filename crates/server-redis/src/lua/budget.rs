@@ -112,8 +112,9 @@ impl ScriptBudget {
         self.check_time()
     }
 
+    /// Enforces the CPU time limit, and handles a script beyond [`SLOW_SCRIPT_THRESHOLD`].
     fn check_time(&self) -> mlua::Result<()> {
-        thread_local!(static IS_LOWERED: Cell<bool> = const { Cell::new(false) });
+        thread_local!(static HAS_LOW_PRIORITY: Cell<bool> = const { Cell::new(false) });
         let cpu_time = self.cpu_time_used();
         if cpu_time >= self.time_max {
             let detail = format!("ran for more than {} s", SCRIPT_TIME_MAX.as_secs_f32());
@@ -132,7 +133,7 @@ impl ScriptBudget {
             )));
         }
 
-        if !IS_LOWERED.replace(true) {
+        if !HAS_LOW_PRIORITY.replace(true) {
             background::lower_priority();
         }
         Ok(())

@@ -61,15 +61,15 @@ impl<'a> JsonDecoder<'a> {
         rest
     }
 
-    /// Consumes `word` if it comes next, and returns whether it did.
-    fn try_consume(&mut self, word: &str) -> bool {
-        let is_next = self.rest().starts_with(word.as_bytes());
-        self.offset += if is_next { word.len() } else { 0 };
+    /// Consumes `token` if it comes next, and returns whether it did.
+    fn try_consume(&mut self, token: &str) -> bool {
+        let is_next = self.rest().starts_with(token.as_bytes());
+        self.offset += if is_next { token.len() } else { 0 };
         is_next
     }
 
-    fn expect(&mut self, word: &str) -> mlua::Result<()> {
-        if self.try_consume(word) { Ok(()) } else { Err(self.syntax_error(word)) }
+    fn expect(&mut self, token: &str) -> mlua::Result<()> {
+        if self.try_consume(token) { Ok(()) } else { Err(self.syntax_error(token)) }
     }
 
     fn parse_value(&mut self, depth: usize) -> mlua::Result<Value> {
@@ -86,13 +86,13 @@ impl<'a> JsonDecoder<'a> {
         }
 
         let is_in_word = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
-        let word = &rest[..rest.iter().take_while(is_in_word).count()];
-        let value = match str::from_utf8(word).unwrap_or_default() {
+        let token = &rest[..rest.iter().take_while(is_in_word).count()];
+        let value = match str::from_utf8(token).unwrap_or_default() {
             "null" => Value::NULL,
-            word @ ("true" | "false") => Value::Boolean(word == "true"),
+            token @ ("true" | "false") => Value::Boolean(token == "true"),
             number => Value::Number(number.parse().map_err(|_| self.syntax_error("a value"))?),
         };
-        self.offset += word.len();
+        self.offset += token.len();
         Ok(value)
     }
 
@@ -251,6 +251,7 @@ impl JsonEncoder<'_> {
         Ok((count > 0).then_some(length))
     }
 
+    /// `length` must be at least 1, because the opening bracket is written with the first element.
     fn write_array(&mut self, table: &Table, length: usize, depth: usize) -> mlua::Result<()> {
         for index in 1..=length {
             self.put(if index == 1 { b"[" } else { b"," })?;

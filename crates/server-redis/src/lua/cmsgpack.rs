@@ -42,16 +42,16 @@ const ARRAY_32: u8 = 0xdd;
 const MAP_16: u8 = 0xde;
 const MAP_32: u8 = 0xdf;
 
-fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
-    if call.remaining_count() == 0 {
-        return Err(call.argument_error("MessagePack pack needs input."));
+fn pack(arguments: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
+    if arguments.remaining_count() == 0 {
+        return Err(arguments.argument_error("MessagePack pack needs input."));
     }
 
-    let mut packer = MessagePackEncoder { bytes: Vec::new(), budget: call.budget };
-    while call.remaining_count() > 0 {
-        packer.write_value(&call.next_value()?, 0)?;
+    let mut packer = MessagePackEncoder { bytes: Vec::new(), budget: arguments.budget };
+    while arguments.remaining_count() > 0 {
+        packer.write_value(&arguments.next_value()?, 0)?;
     }
-    call.new_text(&packer.bytes)?.into_lua_multi(call.lua)
+    arguments.new_text(&packer.bytes)?.into_lua_multi(arguments.lua)
 }
 
 /// Encodes Lua values as MessagePack. It charges the budget while writing, because a small table
@@ -73,19 +73,19 @@ impl MessagePackEncoder<'_> {
         self.put(marker, 0, 0)
     }
 
-    /// Writes the header of a string, array or map. A length below `short_limit` is stored in the
-    /// low bits of the marker `short`. A larger length follows the marker `long` as 16 bits, or
-    /// `long + 1` as 32 bits.
+    /// Writes the header of a string, array or map. A length below `fix_limit` is stored in the low
+    /// bits of the marker `fix_marker`. A larger length follows the marker `marker_16` as 16 bits,
+    /// or `marker_16 + 1` as 32 bits.
     fn write_length(
         &mut self,
         len: usize,
-        (short, short_limit): (u8, usize),
-        long: u8,
+        (fix_marker, fix_limit): (u8, usize),
+        marker_16: u8,
     ) -> mlua::Result<()> {
         match len {
-            _ if len < short_limit => self.put_marker(short | len as u8),
-            ..=0xffff => self.put(long, len as u64, 2),
-            _ => self.put(long + 1, len as u64, 4),
+            _ if len < fix_limit => self.put_marker(fix_marker | len as u8),
+            ..=0xffff => self.put(marker_16, len as u64, 2),
+            _ => self.put(marker_16 + 1, len as u64, 4),
         }
     }
 
@@ -113,6 +113,7 @@ impl MessagePackEncoder<'_> {
         let (marker, integer, bits) = match integer {
             Some(integer @ -32..=127) => return self.put_marker(integer as u8),
             Some(integer @ 0..) => (UINT_8, integer, 64 - integer.leading_zeros()),
+            // A negative number needs one of its leading ones as the sign bit.
             Some(integer) => (INT_8, integer, 65 - integer.leading_ones()),
             None if f64::from(number as f32) == number => {
                 return self.put(FLOAT_32, (number as f32).to_bits().into(), 4);
@@ -156,29 +157,29 @@ impl MessagePackEncoder<'_> {
 }
 
 /// `cmsgpack.unpack(data)`: decodes all values.
-fn unpack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
-    let data = call.next_string()?;
-    unpack_values(call, &data, 0, 0)
+fn unpack(arguments: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
+    let data = arguments.next_string()?;
+    unpack_values(arguments, &data, 0, 0)
 }
 
 /// `cmsgpack.unpack_one(data, offset)`: decodes one value.
-fn unpack_one(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
-    let data = call.next_string()?;
-    let offset = call.next_count(0)?;
-    unpack_values(call, &data, 1, offset)
+fn unpack_one(arguments: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
+    let data = arguments.next_string()?;
+    let offset = arguments.next_count(0)?;
+    unpack_values(arguments, &data, 1, offset)
 }
 
 /// `cmsgpack.unpack_limit(data, count, offset)`: decodes up to `count` values.
-fn unpack_limit(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
-    let data = call.next_string()?;
-    let count = call.next_count(0)?;
-    let offset = call.next_count(0)?;
-    unpack_values(call, &data, count, offset)
+fn unpack_limit(arguments: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
+    let data = arguments.next_string()?;
+    let count = arguments.next_count(0)?;
+    let offset = arguments.next_count(0)?;
+    unpack_values(arguments, &data, count, offset)
 }
 
 /// Decodes up to `count` values from the byte `offset` on. If both are 0, decodes all values.
 fn unpack_values(
-    call: &Arguments<'_>,
+    arguments: &Arguments<'_>,
     data: &LuaString,
     count: usize,
     offset: usize,
@@ -186,12 +187,12 @@ fn unpack_values(
     let data = data.as_bytes();
     let unpacks_all_values = (count, offset) == (0, 0);
     let unread_bytes =
-        data.get(offset..).ok_or_else(|| call.argument_error("the offset is beyond the input"))?;
+        data.get(offset..).ok_or_else(|| arguments.argument_error("the offset is beyond the input"))?;
 
-    let mut unpacker = MessagePackDecoder { unread_bytes, call };
+    let mut unpacker = MessagePackDecoder { unread_bytes, arguments };
     let mut results = MultiValue::new();
     while !unpacker.unread_bytes.is_empty() && (unpacks_all_values || results.len() < count) {
-        call.add_result(&mut results, unpacker.read_value(0)?)?;
+        arguments.add_result(&mut results, unpacker.read_value(0)?)?;
     }
 
     // A partial unpack first returns the offset of the next value, or -1 at the end.
@@ -205,13 +206,13 @@ fn unpack_values(
 
 struct MessagePackDecoder<'a> {
     unread_bytes: &'a [u8],
-    call: &'a Arguments<'a>,
+    arguments: &'a Arguments<'a>,
 }
 
 impl<'a> MessagePackDecoder<'a> {
     fn take(&mut self, bytes: u64) -> mlua::Result<&'a [u8]> {
         let taken_bytes = self.unread_bytes.split_off(..bytes as usize);
-        taken_bytes.ok_or_else(|| caller_error(self.call.lua, "Missing bytes in input."))
+        taken_bytes.ok_or_else(|| caller_error(self.arguments.lua, "Missing bytes in input."))
     }
 
     fn read_uint(&mut self, bytes: u64) -> mlua::Result<u64> {
@@ -219,7 +220,7 @@ impl<'a> MessagePackDecoder<'a> {
     }
 
     fn read_value(&mut self, depth: usize) -> mlua::Result<Value> {
-        self.call.budget.spend(VALUE_STEPS)?;
+        self.arguments.budget.spend(VALUE_STEPS)?;
         let marker = self.take(1)?[0];
 
         // Read the number that belongs to the marker: a length, or the bits of a numeric value.
@@ -250,10 +251,10 @@ impl<'a> MessagePackDecoder<'a> {
                 let unused_bits = 64 - (8 << (marker - INT_8));
                 Value::Number((number.cast_signed() << unused_bits >> unused_bits) as f64)
             }
-            FIXSTR..=FIXSTR_LAST | STR_8..=STR_32 => self.call.new_text(self.take(number)?)?,
+            FIXSTR..=FIXSTR_LAST | STR_8..=STR_32 => self.arguments.new_text(self.take(number)?)?,
             // A map or an array with `number` elements.
             FIXMAP..=FIXARRAY_LAST | ARRAY_16..=MAP_32 if depth < READ_DEPTH_MAX => {
-                let table = self.call.lua.create_table()?;
+                let table = self.arguments.lua.create_table()?;
                 let is_map = matches!(marker, FIXMAP..=FIXMAP_LAST | MAP_16 | MAP_32);
                 for index in 1..=number {
                     let key = if is_map {
@@ -265,7 +266,7 @@ impl<'a> MessagePackDecoder<'a> {
                 }
                 Value::Table(table)
             }
-            _ => return Err(caller_error(self.call.lua, "Bad data format in input.")),
+            _ => return Err(caller_error(self.arguments.lua, "Bad data format in input.")),
         })
     }
 }

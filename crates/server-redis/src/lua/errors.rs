@@ -81,7 +81,7 @@ pub(super) fn catch(
     Ok(if succeeded { Ok(value) } else { Err(to_script_error(lua, budget, value)?) })
 }
 
-/// Raises again a value that [`catch`] has caught.
+/// Rethrows a value that [`catch`] has caught.
 pub(super) fn rethrow(lua: &Lua, raised: Value) -> mlua::Error {
     match lua.set_named_registry_value(RETHROWN_REGISTRY_KEY, raised) {
         Ok(()) => mlua::Error::external(RethrownScriptError),
@@ -100,7 +100,8 @@ pub(super) fn caller_error(lua: &Lua, message: &str) -> mlua::Error {
     mlua::Error::runtime(location.unwrap_or_default() + message)
 }
 
-/// Creates Lua's "bad argument" error for the running function.
+/// Creates Lua's "bad argument" error for the running function. `number` is the argument's
+/// position, counted from 1.
 pub(super) fn bad_argument(lua: &Lua, number: usize, reason: &str) -> mlua::Error {
     let called_function = lua.inspect_stack(0, |function| {
         let names = function.names();

@@ -6,13 +6,13 @@
 //!
 //! | work | is bounded by |
 //! |---|---|
-//! | `..`, `<`, texts as numbers, `...`, `#`, a step of the collector | one pass over the memory |
+//! | `..`, `<`, string-to-number coercion, `...`, `#`, a GC step | one pass over the memory |
 //! | `upper`, `lower`, `reverse`, `sub`, `byte`, `dump`, `tonumber`, `error` | one pass, too |
-//! | `next`, `select`, `concat`, `maxn`, a lookup among colliding keys or texts | one pass, too |
+//! | `next`, `select`, `concat`, `maxn`, a lookup among colliding keys or strings | one pass, too |
 //! | `foreach`, `foreachi`, `sort`, metamethods | a call for each element |
 //! | `insert`, `remove`, `format`, `char`, `max`, `min` | steps that are charged first |
 //! | `rep`, `unpack`, `pcall`, `xpcall` | their wrappers in `globals.lua` |
-//! | `find`, `match`, `gmatch`, `gsub`, Redis' libraries | our own code, which counts |
+//! | `find`, `match`, `gmatch`, `gsub`, Redis' libraries | Rust code that charges the budget |
 //!
 //! Lua can't be interrupted while it compiles a script or grows a table. Both take quadratic time
 //! if keys were chosen to collide. Such a script blocks only one of its own tenant's threads, and

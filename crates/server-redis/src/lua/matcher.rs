@@ -2,7 +2,9 @@
 //!
 //! The matcher backtracks in the same order as Lua, so it finds the same matches, and reports the
 //! same pattern errors at the same point. It also memoizes where a repeated item has failed, so a
-//! trim, or a search for `(.-),`, takes linear time on any text.
+//! trim, or a search for `(.-),`, takes linear time on any text. For example, `a*b` fails on `aaac`
+//! from offset 0 after trying `b` at offsets 3 down to 0. Starting at offsets 1 to 3 would only
+//! repeat those attempts, so they fail at once.
 
 use std::ops::Range;
 
@@ -46,12 +48,12 @@ type MatchResult = Result<Option<usize>, MatchError>;
 #[derive(Clone, Copy)]
 struct PatternCursor {
     offset: usize,
-    repeats: usize,
+    repetition_index: usize,
 }
 
 impl PatternCursor {
     fn after_repetition(self) -> Self {
-        Self { repeats: self.repeats + 1, ..self }
+        Self { repetition_index: self.repetition_index + 1, ..self }
     }
 }
 
@@ -102,7 +104,7 @@ impl<'a> Matcher<'a> {
         let last_start = if is_anchored { from } else { self.text.len() };
         for start in from..=last_start {
             self.captures.clear();
-            if let Some(end) = self.match_items(start, PatternCursor { offset: 0, repeats: 0 })? {
+            if let Some(end) = self.match_items(start, PatternCursor { offset: 0, repetition_index: 0 })? {
                 match_range = Some(start..end);
                 break;
             }
@@ -139,6 +141,7 @@ impl<'a> Matcher<'a> {
         match_result
     }
 
+    /// Matches the pattern from `cursor` to its end against the text from `offset`.
     fn match_items(&mut self, mut offset: usize, mut cursor: PatternCursor) -> MatchResult {
         let pattern = self.pattern;
         loop {
@@ -211,10 +214,10 @@ impl<'a> Matcher<'a> {
 
         // Consume as many bytes as possible, but stop before any offset from which an earlier
         // attempt to match has already failed.
-        let mut known_end = 0;
+        let mut known_failures_end = 0;
         while self.matches_class(end, class)? {
             if end + 1 == failing_offsets.start {
-                known_end = failing_offsets.end;
+                known_failures_end = failing_offsets.end;
                 break;
             }
             end += 1;
@@ -226,9 +229,9 @@ impl<'a> Matcher<'a> {
                 return Ok(Some(end));
             }
         }
-        // If the repetition reached the known failures, merge both ranges. Otherwise `known_end` is
-        // 0.
-        self.record_failure(next, from..known_end.max(end + 1))
+        // If the repetition reached the known failures, merge both ranges. Otherwise
+        // `known_failures_end` is 0.
+        self.record_failure(next, from..known_failures_end.max(end + 1))
     }
 
     /// Matches a lazy repetition (`-`).
@@ -248,16 +251,16 @@ impl<'a> Matcher<'a> {
     }
 
     fn known_failures(&self, cursor: PatternCursor) -> Range<usize> {
-        self.failed_ranges.get(cursor.repeats).cloned().unwrap_or_default()
+        self.failed_ranges.get(cursor.repetition_index).cloned().unwrap_or_default()
     }
 
     /// Memoizes that matching fails from the text offsets in `starts`, and returns "no match".
     fn record_failure(&mut self, cursor: PatternCursor, starts: Range<usize>) -> MatchResult {
         if self.memoizes_failures {
-            if self.failed_ranges.len() <= cursor.repeats {
-                self.failed_ranges.resize(cursor.repeats + 1, 0..0);
+            if self.failed_ranges.len() <= cursor.repetition_index {
+                self.failed_ranges.resize(cursor.repetition_index + 1, 0..0);
             }
-            self.failed_ranges[cursor.repeats] = starts;
+            self.failed_ranges[cursor.repetition_index] = starts;
         }
         Ok(None)
     }

@@ -107,7 +107,9 @@ impl Patterns {
             let text = &*text.as_bytes();
             let pattern = &*pattern.as_bytes();
             let mut matcher = Matcher::new(text, pattern, &budget);
-            let Some(pattern_match) = Match::next(lua, &mut matcher, text, from.get(), false)?
+            // In `gmatch`, a leading `^` is not an anchor.
+            let is_anchored = false;
+            let Some(pattern_match) = Match::next(lua, &mut matcher, text, from.get(), is_anchored)?
             else {
                 return Ok(MultiValue::new());
             };
@@ -166,6 +168,8 @@ impl Patterns {
     ) -> mlua::Result<()> {
         let lua = found.lua;
         let budget = &*self.budget;
+        // Build a function and its arguments for `pcall`. A table lookup needs that, too, because
+        // its `__index` metamethod may raise an error.
         let call = match replacement {
             Value::String(template) => {
                 return self.expand_template(found, &template.as_bytes(), result);

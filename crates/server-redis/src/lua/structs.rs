@@ -12,6 +12,10 @@ pub(super) const FUNCTIONS: &[(&str, LibraryFunction)] =
 const INTEGER_BYTES_MAX: usize = 32;
 
 /// A format string parser, with the current byte order and alignment.
+///
+/// In a format, `b`, `h`, `l` and `i<n>` are signed integers. Their capitals and `T` are unsigned.
+/// `f` and `d` are floats, `s` is a zero-terminated string, `c<n>` is a string of `n` bytes, and
+/// `x` is a padding byte. `<` and `>` set the byte order, and `!<n>` the maximum alignment.
 struct FormatParser<'a> {
     remaining_format: &'a [u8],
     is_big_endian: bool,
@@ -81,7 +85,7 @@ impl<'a> FormatParser<'a> {
         Ok(None)
     }
 
-    /// Converts between this layout's byte order and little-endian.
+    /// Converts between the format's current byte order and little-endian.
     fn convert_byte_order(&self, mut bytes: Vec<u8>) -> Vec<u8> {
         if self.is_big_endian {
             bytes.reverse();
@@ -93,9 +97,9 @@ impl<'a> FormatParser<'a> {
 fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
     let format = call.next_string()?.as_bytes().to_vec();
     let mut packed_bytes = Vec::new();
-    let mut layout = FormatParser::new(&format, call)?;
+    let mut parser = FormatParser::new(&format, call)?;
 
-    while let Some(FormatItem { letter, bytes, padding }) = layout.next(packed_bytes.len(), call)? {
+    while let Some(FormatItem { letter, bytes, padding }) = parser.next(packed_bytes.len(), call)? {
         call.budget.append(&mut packed_bytes, &[0; INTEGER_BYTES_MAX][..padding])?;
         let item_bytes = match letter {
             b'x' => vec![0],
@@ -113,7 +117,7 @@ fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
                     (_, number) => number as i128 as u64,
                 };
                 let little_endian = bits.to_le_bytes().into_iter().chain(std::iter::repeat(0));
-                layout.convert_byte_order(little_endian.take(bytes).collect())
+                parser.convert_byte_order(little_endian.take(bytes).collect())
             }
         };
         call.budget.append(&mut packed_bytes, &item_bytes)?;
@@ -130,10 +134,10 @@ fn unpack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
     let data = data.as_bytes();
 
     let mut results = MultiValue::new();
-    let mut layout = FormatParser::new(&format, call)?;
+    let mut parser = FormatParser::new(&format, call)?;
     let too_short = || bad_argument(call.lua, 2, "data string too short");
 
-    while let Some(FormatItem { letter, bytes, padding }) = layout.next(offset, call)? {
+    while let Some(FormatItem { letter, bytes, padding }) = parser.next(offset, call)? {
         let remaining_data = data.get(offset.saturating_add(padding)..).ok_or_else(too_short)?;
         let bytes = match (letter, bytes) {
             // Without a terminating zero, `usize::MAX` causes the "too short" error below.
@@ -154,7 +158,7 @@ fn unpack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
             b'c' => call.new_text(item_bytes)?,
             _ => Value::Number(decode_number(
                 letter,
-                &layout.convert_byte_order(item_bytes.to_vec()),
+                &parser.convert_byte_order(item_bytes.to_vec()),
             )),
         };
         call.add_result(&mut results, value)?;
@@ -180,8 +184,8 @@ fn decode_number(letter: u8, little_endian: &[u8]) -> f64 {
 fn size(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
     let format = call.next_string()?.as_bytes().to_vec();
     let mut size = 0;
-    let mut layout = FormatParser::new(&format, call)?;
-    while let Some(item) = layout.next(size, call)? {
+    let mut parser = FormatParser::new(&format, call)?;
+    while let Some(item) = parser.next(size, call)? {
         if item.bytes == 0 {
             return Err(call.argument_error("the options 's' and 'c0' have no fixed size"));
         }

@@ -73,6 +73,7 @@ pub(super) fn to_lua(lua: &Lua, budget: &ScriptBudget, reply: &RedisAnswer) -> m
         RedisAnswer::Ok => status("OK"),
         RedisAnswer::Word(word) => status(word),
         RedisAnswer::Error(error) => error_table(lua, &error.to_string()).map(Value::Table),
+        // As in Redis, a nil reply becomes `false`, because a Lua table can't hold `nil`.
         RedisAnswer::Nil | RedisAnswer::NilList => Ok(Value::Boolean(false)),
         RedisAnswer::Int(number) => Ok(Value::Number(*number as f64)),
         RedisAnswer::Text(bytes) => text(bytes),

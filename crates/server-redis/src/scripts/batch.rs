@@ -166,6 +166,7 @@ fn run_job(
 
     let mut replies = Vec::with_capacity(job.items.len());
     for item in &job.items {
+        // Stop here if the previous item has exhausted the budget.
         budget.spend(1)?;
         let reply = match item {
             Item::KnownReply(reply) => reply.clone(),

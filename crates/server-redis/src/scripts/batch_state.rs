@@ -26,11 +26,11 @@ use crate::time::{time_reply, unique_micros};
 /// Maximum encoded size of a batch's write commands. It allows one command of the maximum request
 /// size.
 const SCRIPT_WRITTEN_BYTES_MAX: usize = REQUEST_BYTES_MAX + 16 * 1024;
-/// More scripts may join a batch only while two sizes are each at most this many bytes. One is the
-/// size of the batch's write commands plus its conditions on the keys read (guards). The other is
-/// the size of those commands' replies.
+/// More scripts may join a batch only while neither its log entry nor the replies to its write
+/// commands exceed this size.
 const SMALL_BATCH_BYTES: usize = 64 * 1024;
-/// The estimated size of a guard in a log entry, without its key name.
+/// The estimated size of a guard (the condition that a key is unchanged) in a log entry, without
+/// its key name.
 const GUARD_OVERHEAD_BYTES: usize = 16;
 /// A command name from a script is truncated to this length, because errors quote it.
 const COMMAND_NAME_BYTES_MAX: usize = 128;
@@ -113,6 +113,9 @@ impl BatchState {
     }
 
     /// Returns whether the keys that a client watches with `WATCH` are unchanged.
+    ///
+    /// Two budgets apply: `budget` limits the current script or transaction, and the draft's budget
+    /// limits the work on keys for the whole batch.
     pub(super) fn guards_hold(
         &mut self,
         guards: &[RedisKeyGuard],

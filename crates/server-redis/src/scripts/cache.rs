@@ -25,6 +25,7 @@ pub(crate) struct ScriptCache {
     /// Tenants ordered by cached bytes.
     by_bytes: BTreeSet<(usize, TenantId)>,
     bytes: usize,
+    /// The sequence number of the latest use of any script.
     use_counter: u64,
 }
 
@@ -33,6 +34,7 @@ pub(crate) struct ScriptCache {
 struct TenantScripts {
     /// Each script's source, with the sequence number of its last use.
     by_digest: HashMap<Arc<str>, (u64, Bytes)>,
+    /// The digests by the sequence number of their last use, so least recently used first.
     by_use: BTreeMap<u64, Arc<str>>,
     bytes: usize,
 }

@@ -62,6 +62,8 @@ impl KeySource for LocalKeySource {
         Ok(found.unwrap_or_default())
     }
 
+    /// Reads one page of a large value. A missing page means that the value has changed since
+    /// `find`, so the batch must run again.
     fn page(&self, origin: &PagesOrigin, number: u64) -> Result<Option<Bytes>, TablesError> {
         let page = self
             .node
@@ -131,7 +133,8 @@ impl KeyWorker {
         }
     }
 
-    /// Returns the jobs for the next batch. They stay in the queue until they have results.
+    /// Returns the jobs for the next batch, or removes the queue if it is empty. Jobs stay in the
+    /// queue until they have results.
     fn next_jobs(&self) -> Option<NextBatch> {
         let mut queues = self.scripts.queues.lock();
         let queue = queues.get_mut(&self.queue_key)?;
@@ -272,6 +275,7 @@ impl KeyWorker {
         if !node.is_far() {
             return None;
         }
+        // Every node has applied log position 0, so this read never waits.
         let local_read = Consistency::AtLeast(Position::default());
         let read_point = node.read_point(local_read, Instant::now()).await.ok()?;
         read_point.age.is_some_and(|age| age <= TIME_STALENESS_MAX).then_some(read_point.now)
@@ -352,6 +356,7 @@ impl KeyWorker {
         let run =
             RunKeys { db: *db, guards, steps: write_commands, whole: true, ..RunKeys::default() };
         match propose(permit, &self.services, &self.scripts.subjects, tenant, run).await? {
+            // Missing replies mean that they were too large. With `whole`, nothing was written.
             Some(results) if results.len() < count => Err(RedisError::ReadLimitExceeded),
             Some(_) => Ok(WriteOutcome::Done),
             None => Ok(WriteOutcome::Conflict),

@@ -42,6 +42,7 @@ struct Call {
     db: u8,
     /// The sending node's `redis_subjects` rules, which determine the owners of keys.
     subjects: RedisAnswer,
+    /// Each job's commands and scripts, with the conditions on its watched keys.
     jobs: Vec<(Vec<Item>, Vec<RedisKeyGuard>)>,
 }
 

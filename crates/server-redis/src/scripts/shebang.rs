@@ -38,8 +38,8 @@ pub(crate) fn parse(script: &Bytes) -> Result<(Bytes, bool), RedisError> {
         }
     }
 
-    // Keep the shebang's newline, so that line numbers in errors stay correct. The 2 skips `#!`.
-    Ok((script.slice(end + 2..), read_only))
+    // Keep the shebang's newline, so that line numbers in errors stay correct.
+    Ok((script.slice("#!".len() + end..), read_only))
 }
 
 #[cfg(test)]

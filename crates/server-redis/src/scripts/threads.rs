@@ -4,7 +4,7 @@
 //! threads go to tenants in FIFO order. A tenant whose scripts are repeatedly slow is throttled.
 //!
 //! A thread counts against its tenant until it exits, even after its client has timed out. So a
-//! script that can't be interrupted never takes a thread from other tenants.
+//! script that can't be interrupted can't make its tenant exceed that share.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -103,9 +103,9 @@ impl ScriptThreads {
 
 impl ThreadPermit {
     /// Gives the thread back, and charges its tenant for processor time.
-    pub(super) fn release(self, time: Duration) {
+    pub(super) fn release(self, cpu_time: Duration) {
         let mut repaid_at = self.share.repaid_at.lock();
-        *repaid_at = Instant::now().max(*repaid_at) + time * CPU_SHARE_DIVISOR;
+        *repaid_at = Instant::now().max(*repaid_at) + cpu_time * CPU_SHARE_DIVISOR;
     }
 }
 

@@ -29,21 +29,21 @@ use crate::start_check::{read_certificates, read_client_keys, read_token_keys};
 use crate::start_error::StartError;
 
 impl App {
-    /// Builds the server. In a simulation, `simulated` supplies the client connections, and no
-    /// ports are bound. `seams` holds the clock, disk and network, which a simulation replaces.
+    /// Builds the server. In a simulation, `simulated_clients` supplies the client connections, and
+    /// no ports are bound. `seams` holds the clock, disk and network, which a simulation replaces.
     pub(super) async fn open(
         seams: Seams,
-        simulated: Option<Incoming>,
+        simulated_clients: Option<Incoming>,
         config: Config,
     ) -> Result<Self, StartError> {
         // Skip validation in simulations. Their settings, such as tiny files and zero consensus
         // threads, are invalid for a real node.
-        if simulated.is_none() {
+        if simulated_clients.is_none() {
             config.check()?;
         }
 
         let clock = Arc::clone(&seams.clock);
-        let (certificates, token_keys, client_keys) = match simulated {
+        let (certificates, token_keys, client_keys) = match simulated_clients {
             Some(_) => read_keys(&config)?,
             // Read on another thread, so that the node can be stopped while file I/O hangs.
             None => {
@@ -56,7 +56,7 @@ impl App {
         // Bind both ports first, so that a port conflict is reported before the data directory is
         // opened.
         let Ports { client_addr, client_socket, peer_addr, peer_listener } =
-            if simulated.is_some() { Ports::unbound(&config) } else { Ports::bind(&config)? };
+            if simulated_clients.is_some() { Ports::unbound(&config) } else { Ports::bind(&config)? };
 
         let mut node_config = config.node_config(client_addr, peer_addr);
         if !config.encryption_keys.is_empty() {
@@ -68,13 +68,13 @@ impl App {
         node_config.records_entry_times = collector.is_some();
 
         let metrics = Arc::new(Metrics { started: clock.wall(), ..Metrics::default() });
-        let keys = node_config.encryption_keys.clone();
-        let backups = Backups::new(&config.backup_settings(), &config.data_dir, keys, &metrics)
+        let node_encryption_keys = node_config.encryption_keys.clone();
+        let backups = Backups::new(&config.backup_settings(), &config.data_dir, node_encryption_keys, &metrics)
             .map_err(|(key, problem)| config::ConfigError::Invalid {
                 faults: vec![config::InvalidSetting { key, problem }],
             })?;
 
-        let events = build_event_fanout(&config, &metrics, &clock, simulated.is_some());
+        let events = build_event_fanout(&config, &metrics, &clock, simulated_clients.is_some());
         let seams = Seams {
             events: Some(events.clone()),
             peer_listener,
@@ -84,7 +84,7 @@ impl App {
         let starting_node = Node::begin(node_config, seams).await?;
 
         // The data directory is now locked by this process, so it is safe to delete files in it.
-        if simulated.is_none() {
+        if simulated_clients.is_none() {
             Backups::remove_temporary_files(&config.data_dir);
             if config.login_history_days == 0 {
                 History::remove(&config.data_dir);
@@ -98,7 +98,7 @@ impl App {
         let operators = config.access_control.then(|| config.access_operators.clone());
         let access = Access::new(operators, Arc::clone(&clock), audit);
 
-        let incoming = match simulated {
+        let incoming = match simulated_clients {
             Some(connections) => accept::Incoming::Simulated(connections),
             None => {
                 let socket =

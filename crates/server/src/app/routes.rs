@@ -30,7 +30,7 @@ pub(super) fn build_routes(
 ) -> Port {
     let dispatcher = &endpoints.dispatcher;
     let services = dispatcher.services();
-    let cluster = services.node.cluster();
+    let cluster_id = services.node.cluster();
     let bytes_max = config.message_bytes_max;
     let outstanding_max = config.pipeline_outstanding_max;
     let memory_budget = Arc::new(RequestMemory::new(memory::state_budget() / 2, bytes_max));
@@ -81,7 +81,7 @@ pub(super) fn build_routes(
     let oauth_routes =
         endpoints::routes(endpoints).merge(signals::http::routes(Arc::clone(transmitter)));
     Port {
-        cluster: cluster.to_string().into(),
+        cluster: cluster_id.to_string().into(),
         grpc,
         web: HttpRouter::new(api, config.console, oauth_routes),
     }

@@ -224,7 +224,8 @@ impl Components {
         })
     }
 
-    /// Starts serving gRPC, HTTP, and calls relayed by other nodes.
+    /// Starts serving gRPC, HTTP, and calls relayed by other nodes, by storing the routes in
+    /// `port`. Returns the Shared Signals transmitter, which sends security events to receivers.
     fn open_port(
         &self,
         services: &Arc<Services>,
@@ -239,9 +240,9 @@ impl Components {
 
         let http_client = HttpClient::new(&config.receiver_hosts, &config.outgoing_tls_authorities);
         let token_keys = self.token_keys.clone();
-        let ttl = Duration::from_secs(config.status_list_ttl_s);
+        let status_list_ttl = Duration::from_secs(config.status_list_ttl_s);
         let transmitter =
-            Transmitter::new(Arc::clone(&dispatcher), token_keys.clone(), http_client, ttl);
+            Transmitter::new(Arc::clone(&dispatcher), token_keys.clone(), http_client, status_list_ttl);
 
         services.node.set_relay_handler(Box::new(RelayedCalls {
             dispatcher: Arc::downgrade(&dispatcher),

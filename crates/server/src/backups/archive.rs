@@ -47,7 +47,7 @@ const SCRATCH_DIR: &str = "backup-scratch.tmp";
 /// Disk space for a trial restore, as a multiple of the backup size. It covers a base file and a
 /// checkpoint.
 const TRIAL_SPACE_FACTOR: u64 = 3;
-/// The transfer size of a short step, in bytes. A larger size extends the step's timeout.
+/// The byte count for a step that transfers almost no data, and so gets the shortest timeout.
 const NO_TRANSFER: u64 = 0;
 
 /// The chunks of a file, in order. An error ends the stream.
@@ -137,8 +137,8 @@ impl BackupStorage {
 
                 // Download the backup again, to check that the bucket returns what was uploaded.
                 let made_at = created_backup.header.made_at;
-                let is_uploaded = move |backup: &VerifiedBackup| backup.header.made_at == made_at;
-                (created_backup, self.verify(node, name, keys, is_uploaded).await?)
+                let matches_upload = move |backup: &VerifiedBackup| backup.header.made_at == made_at;
+                (created_backup, self.verify(node, name, keys, matches_upload).await?)
             }
         };
 
@@ -344,9 +344,9 @@ impl BackupStorage {
         bytes: u64,
     ) -> Result<(), BackupError> {
         let data_dir = self.data_dir.clone();
-        let needed_bytes = node.needed_space();
+        let node_reserve_bytes = node.needed_space();
         self.run_on_path(dir, move |dir| {
-            check_space_with_reserve(dir, bytes, &data_dir, needed_bytes)
+            check_space_with_reserve(dir, bytes, &data_dir, node_reserve_bytes)
         })
         .await
     }
@@ -372,21 +372,22 @@ pub(super) fn remove_scratch(data_dir: &Path) -> io::Result<()> {
 }
 
 /// Checks that `dir` has space for `bytes`. If the data directory is on the same file system,
-/// another `needed_bytes` must remain free for it.
+/// another `node_reserve_bytes` must remain free for it.
 fn check_space_with_reserve(
     dir: &Path,
     bytes: u64,
     data_dir: &Path,
-    needed_bytes: u64,
+    node_reserve_bytes: u64,
 ) -> io::Result<()> {
     let is_same_device = dir.metadata()?.dev() == data_dir.metadata()?.dev();
     let location_hint = if is_same_device { " beside the node's log" } else { "" };
-    let reserved_bytes = if is_same_device { needed_bytes } else { 0 };
+    let reserved_bytes = if is_same_device { node_reserve_bytes } else { 0 };
     check_free_space(&RealDisk, dir, bytes.saturating_add(reserved_bytes))
         .map_err(|error| io::Error::other(format!("no space for a backup{location_hint}: {error}")))
 }
 
-/// Lists the files in a folder, each with its size and modification time.
+/// Lists the files in a folder, each with an opaque version string made of its size and
+/// modification time.
 fn list_folder(folder: &Path) -> io::Result<Vec<(String, String)>> {
     let names = match RealDisk.list(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),

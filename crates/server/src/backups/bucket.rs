@@ -64,8 +64,8 @@ impl Bucket {
         Ok(Self { store, address: format!("{scheme}://{name}"), folder })
     }
 
-    /// Lists the objects whose names start with `prefix`, with their size, modification time and
-    /// `ETag`.
+    /// Lists the objects whose names start with `prefix`, each with an opaque version string made
+    /// of its size, modification time and `ETag`.
     pub(super) async fn list(&self, prefix: &str) -> io::Result<Vec<(String, String)>> {
         let prefix = format!("{}{prefix}", self.folder);
         let mut names = Vec::new();

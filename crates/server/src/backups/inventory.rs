@@ -97,8 +97,8 @@ impl Inventory {
 
     pub(super) fn record(&mut self, name: BackupName, result: BackupCheckResult) {
         if matches!(result, BackupCheckResult::Damaged { .. }) {
-            // Whatever damaged this backup may also have damaged older backups, so discard their
-            // verification results.
+            // Whatever damaged this backup may also have damaged older backups, so they must be
+            // read in full again. Only the check of their key stays valid.
             for (_, older) in self.check_results.range_mut(..name) {
                 if matches!(older, BackupCheckResult::Intact { .. }) {
                     *older = BackupCheckResult::HasKey;

@@ -27,7 +27,7 @@ impl BackupKeys {
     }
 
     /// Finds the key for the backup with this header. Returns `None` if the backup is not
-    /// encrypted.
+    /// encrypted. Fails with `NeedsKey` if no key fits, or with `Damaged` if the header is corrupt.
     pub(super) fn find_key(&self, header: &[u8]) -> Result<Option<&Passphrase>, BackupCheckResult> {
         if !has_encryption_magic(header) {
             return Ok(None);

@@ -8,8 +8,9 @@ const PASSPHRASE_BYTES_MAX: usize = 1024;
 /// Maximum size of a passphrase file. It allows for UTF-16, a byte-order mark and a line ending.
 pub const FILE_BYTES_MAX: usize = 2 * (PASSPHRASE_BYTES_MAX + 3);
 
-/// A passphrase from a text file, without byte-order mark or line ending. Older releases treated a
-/// byte-order mark as part of the passphrase, so that form is kept, too, to decrypt their backups.
+/// A passphrase as the operator typed it into a text file, without byte-order mark or line ending.
+/// Older releases treated a byte-order mark as part of the passphrase, so that form is kept, too,
+/// to decrypt their backups.
 #[derive(Default, Clone, PartialEq, Eq)]
 pub struct TypedPassphrase {
     without_bom: Option<Passphrase>,

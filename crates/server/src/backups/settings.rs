@@ -4,13 +4,16 @@ use std::path::PathBuf;
 
 use super::destination::Destination;
 
-/// The `backup_*` settings, without their prefix.
+/// The node's `backup_*` settings.
 #[derive(Default)]
 pub(crate) struct BackupSettings {
+    /// The setting `backup_to`: a folder or a bucket URL. Empty if automatic backups are off.
     pub(crate) destination: String,
     pub(crate) every_s: u64,
+    /// The setting `backup_keep`. 0 keeps all backups.
     pub(crate) backups_to_keep: usize,
     pub(crate) passphrase_file: PathBuf,
+    /// Whether credentials may come from the cloud's metadata service.
     pub(crate) machine_role: bool,
     pub(crate) s3_region: String,
     pub(crate) s3_endpoint: String,

@@ -1,5 +1,5 @@
-//! Timeouts for backup I/O. A slow step is logged and reported as `backup_failed`. Eventually it
-//! times out, so that the next attempt can begin.
+//! Timeouts for backup I/O. A step is one file operation or bucket request. A slow step is logged
+//! and reported as `backup_failed`. Eventually it times out, so that the next attempt can begin.
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Converts the leader's health information about the members to protobuf and back.
+//! Converts the leader's health information about the members to protobuf and back. A `Trouble` is
+//! a problem that a member reports, with advice for the operator.
 
 use crate::peer::handler::ClusterHealth;
 use crate::peer::pb;

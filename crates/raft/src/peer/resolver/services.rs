@@ -105,7 +105,8 @@ fn encode_query(id: u16, name: &str) -> io::Result<Vec<u8>> {
     let name = Name::new(name.trim_end_matches('.')).map_err(io::Error::other)?;
     let mut packet = Packet::new_query(id);
     packet.set_flags(PacketFlag::RECURSION_DESIRED);
-    packet.questions.push(Question::new(name, TYPE::SRV.into(), CLASS::IN.into(), false));
+    let mdns_unicast = false;
+    packet.questions.push(Question::new(name, TYPE::SRV.into(), CLASS::IN.into(), mdns_unicast));
     packet.build_bytes_vec().map_err(io::Error::other)
 }
 

@@ -30,7 +30,7 @@ pub(crate) trait RaftRpc: Send + Sync + 'static {
 
     async fn transfer_leader(&self, request: TransferRequest) -> RaftResult<TransferResponse>;
 
-    /// Installs a verified base file. Returns this node's vote once the file is durable.
+    /// Installs a verified snapshot file. Returns this node's vote once the file is durable.
     async fn install(&self, vote: Vote, file: Snapshot) -> RaftResult<Vote>;
 }
 

@@ -32,6 +32,7 @@ pub(super) struct Receipts {
 impl Receipts {
     /// Watches the body of `request` for arriving bytes.
     pub(super) fn attach(mut request: http::Request<Body>) -> http::Request<Body> {
+        // A deliberate bug that tests can enable: send no receipts.
         if Fault::ImpatientLink.is_planted() {
             return request;
         }
@@ -49,7 +50,8 @@ impl Receipts {
         request.extensions().get::<Self>().cloned().unwrap_or_default()
     }
 
-    /// Inserts `receipt` into `responses` whenever bytes have arrived that no response followed.
+    /// Inserts `receipt` into `responses` at each tick, if request bytes have arrived since the
+    /// last response or receipt.
     pub(super) fn insert_into<T: Clone + Send + 'static>(
         self,
         responses: impl Stream<Item = Result<T, Status>> + Send + 'static,

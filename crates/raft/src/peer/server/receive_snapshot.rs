@@ -1,4 +1,4 @@
-//! Receives a base file from a peer.
+//! Receives a Raft snapshot, called a base file, from a peer.
 //!
 //! The sender's `Begin` message opens the file `<incoming>/<file id>.part`. Its length is the
 //! offset at which the transfer resumes. Each chunk is appended to the file. After the `End`

@@ -74,7 +74,8 @@ impl<H: PeerHandler> Service<http::Request<Body>> for Routes<H> {
     }
 }
 
-/// Whether the call may carry large messages, and its caller understands [`Receipts`].
+/// Whether the call may carry large messages, and its caller understands [`Receipts`], the empty
+/// responses that keep a slow connection alive.
 fn needs_receipts(request: &http::Request<Body>) -> bool {
     match request.uri().path().rsplit('/').next() {
         Some("Forward" | "Snapshot") => true,

@@ -27,6 +27,8 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_millis(1_100);
 /// added once for each query that is still in flight, to limit the load on an unresponsive member.
 const QUERY_BACKOFF_STEP: Duration = Duration::from_millis(2);
 
+/// Returns [`PROPAGATION_TIMEOUT`]. Each `Fault` in this file is a deliberate bug that only tests
+/// enable.
 fn propagation_timeout() -> Duration {
     if Fault::ShortWait.is_planted() { LOCAL_CHECK_WINDOW } else { PROPAGATION_TIMEOUT }
 }
@@ -91,6 +93,7 @@ impl LocalChecks {
             && revocation_position(&|_| true).is_some()
             && position.is_none_or(|position| position < setting.changed)
         {
+            // `changed` is the log position at which the setting last changed.
             position = Some(setting.changed);
         }
 
@@ -121,7 +124,7 @@ impl LocalChecks {
 
         loop {
             let delay = QUERY_BACKOFF_STEP * in_flight.len() as u32;
-            let next = async {
+            let next_position_to_query = async {
                 if last_sent.elapsed() < delay {
                     sleep_until(last_sent + delay).await;
                 }
@@ -134,7 +137,7 @@ impl LocalChecks {
             tokio::select! {
                 biased;
                 Some(()) = in_flight.next() => {}
-                Ok(position) = next => {
+                Ok(position) = next_position_to_query => {
                     in_flight.push(self.query_members(position));
                     queried_position = position;
                     last_sent = Instant::now();

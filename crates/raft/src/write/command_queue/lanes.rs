@@ -205,28 +205,29 @@ impl Lanes {
         let commands = Vec::with_capacity(self.len.min(BATCH_COMMANDS_MAX));
         let mut batch = BatchBuilder { commands, bytes: 0 };
 
-        // Decide how many revocations, ordinary commands and costly commands the batch may hold.
-        let mut free_slots = BATCH_COMMANDS_MAX;
-        let mut free_bytes = PROPOSAL_BYTES_MAX;
+        // Limit the cheap commands (revocations and ordinary commands together), so that room
+        // remains for costly ones.
+        let mut cheap_commands_max = BATCH_COMMANDS_MAX;
+        let mut cheap_bytes_max = PROPOSAL_BYTES_MAX;
         if self.has_commands(CommandClass::Costly) {
-            free_slots -= COSTLY_SLOTS;
-            free_bytes -= COMMAND_BYTES_MAX;
+            cheap_commands_max -= COSTLY_SLOTS;
+            cheap_bytes_max -= COMMAND_BYTES_MAX;
         }
-        let mut urgent_slots = free_slots;
+        let mut urgent_commands_max = cheap_commands_max;
         if self.pacer.has_multiple_active_tenants(now) {
-            free_slots = free_slots.min(speed.shared_batch_commands());
+            cheap_commands_max = cheap_commands_max.min(speed.shared_batch_commands());
             // Reserve an eighth of the slots for ordinary commands, so that one tenant's flood of
             // revocations can't block other tenants' logins.
             let reserved_slots =
-                if self.has_commands(CommandClass::Ordinary) { free_slots / 8 } else { 0 };
-            urgent_slots = free_slots - reserved_slots;
+                if self.has_commands(CommandClass::Ordinary) { cheap_commands_max / 8 } else { 0 };
+            urgent_commands_max = cheap_commands_max - reserved_slots;
         }
 
         for (class, slots) in
-            [(CommandClass::Urgent, urgent_slots), (CommandClass::Ordinary, free_slots)]
+            [(CommandClass::Urgent, urgent_commands_max), (CommandClass::Ordinary, cheap_commands_max)]
         {
             while let Some(pending) =
-                self.pop_if(class, |next| batch.has_capacity(next, slots, free_bytes))
+                self.pop_if(class, |next| batch.has_capacity(next, slots, cheap_bytes_max))
             {
                 match self.pacer.estimate_work(&pending) {
                     // This command was queued as cheap, but similar commands have since turned out
@@ -287,7 +288,7 @@ impl Lanes {
             let Some(mut pending) = self.pop_if(CommandClass::Costly, fits_in_batch) else { break };
 
             self.pacer.charge_estimated_work(&mut pending, now);
-            // Count at least one row for each command.
+            // Each command counts as at least the work of accessing one row.
             work += pending.prepaid_work.max(Work::rows(1));
             skipped_lanes = 0;
             batch.push(pending);

@@ -45,6 +45,7 @@ impl CallPermits {
         }
     }
 
+    /// Waits for a permit. The semaphores are never closed, so the result is always `Some`.
     pub(super) async fn acquire(&self, is_failing: bool) -> Option<SemaphorePermit<'_>> {
         let pool = if is_failing {
             &self.failing_receiver_permits

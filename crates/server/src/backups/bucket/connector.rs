@@ -35,6 +35,8 @@ pub(super) fn inner_message(error: &str) -> &str {
 }
 
 impl Connector {
+    /// Sends a request. The body of an error response is replaced by a redacted summary that begins
+    /// with `server`.
     async fn send(&self, request: HttpRequest, server: &str) -> io::Result<HttpResponse> {
         let path = request.uri().path().to_owned();
         let is_backup = request.method() == Method::GET && is_backup_object(request.uri());
