@@ -126,7 +126,8 @@ impl Reads {
                 () = &mut hedge_timer, if !reserves.is_empty() => {
                     // The fastest voters have not responded in time, so query the remaining voters,
                     // too.
-                    for voter in fastest.iter().filter(|voter| !confirmed_by.contains(&voter.node)) {
+                    let late = fastest.iter().filter(|voter| !confirmed_by.contains(&voter.node));
+                    for voter in late {
                         self.replica.response_times().record_timeout(voter.node, start.elapsed());
                     }
                     responses.extend(std::mem::take(&mut reserves).iter().map(query));
