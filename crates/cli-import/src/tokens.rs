@@ -200,14 +200,21 @@ async fn import(
         })
     };
 
-    let is_already_imported =
-        !args.again && report.invalid == 0 && was_imported(&tenant, import_record_key, timeout).await?;
+    let is_already_imported = !args.again
+        && report.invalid == 0
+        && was_imported(&tenant, import_record_key, timeout).await?;
     if args.all_or_nothing && report.invalid == 0 && !is_already_imported {
         // Some errors, such as a suspended user, can only be detected by the cluster. Do a dry run
         // to find them before anything is written.
-        let mut dry_run_report = file.validate_rows(&parser, expiry_max)?; let is_dry_run = true;
-        file.send_rows(&parser, &new_importer(is_dry_run), RowSelection::Active, &mut dry_run_report)
-            .await?;
+        let mut dry_run_report = file.validate_rows(&parser, expiry_max)?;
+        let is_dry_run = true;
+        file.send_rows(
+            &parser,
+            &new_importer(is_dry_run),
+            RowSelection::Active,
+            &mut dry_run_report,
+        )
+        .await?;
         if dry_run_report.invalid > 0 {
             report = dry_run_report;
             // A stopped import reports `active` as the number of tokens that would be imported.
@@ -231,8 +238,8 @@ async fn import(
 
     // Remember the file, so that importing it again changes nothing.
     if outcome == ImportOutcome::Imported && report.is_success() {
-        let record =
-            NewRecord::new(IMPORT_RECORD_KIND, import_record_key).value(format!("{} tokens", report.imported));
+        let record = NewRecord::new(IMPORT_RECORD_KIND, import_record_key)
+            .value(format!("{} tokens", report.imported));
         tenant.put_record(record, timeout).await?;
     }
 

@@ -263,7 +263,8 @@ impl Admin {
         let request = pb::CheckpointRequest { base };
         let checkpoint_response = self.call(RetryPolicy::Never, deadline, request).await?;
         // In the response, 0 means that no base file was written.
-        let base_index = (checkpoint_response.base_index != 0).then_some(checkpoint_response.base_index);
+        let base_index =
+            (checkpoint_response.base_index != 0).then_some(checkpoint_response.base_index);
         Ok(Checkpoint { index: checkpoint_response.checkpoint_index, base_index })
     }
 
@@ -380,7 +381,10 @@ fn encode_once(request: &impl UnaryRequest) -> RequestEncoder<'static> {
 
 /// Waits up to `read_timeout` for the next message of a stream. Returns `None` when the stream has
 /// ended.
-async fn next_part<T>(stream: &mut Streaming<T>, read_timeout: Duration) -> Result<Option<T>, Error> {
+async fn next_part<T>(
+    stream: &mut Streaming<T>,
+    read_timeout: Duration,
+) -> Result<Option<T>, Error> {
     let unavailable_error = |reason: &str| Error::Unavailable { why: reason.to_owned() };
     let part = timeout(read_timeout, stream.message()).await;
     let part = part.map_err(|_| unavailable_error("the node stopped responding"))?;

@@ -146,7 +146,8 @@ impl Machine {
                 break;
             }
 
-            let work_max = if enforces_work_limits { command.operation.budget() } else { Work::UNLIMITED };
+            let work_max =
+                if enforces_work_limits { command.operation.budget() } else { Work::UNLIMITED };
             let budget = Budget::new(work_max);
             let reply = if offset < limits::BATCH_COMMANDS_MAX {
                 self.meta.position = Position::new(self.meta.base, index, offset);
@@ -406,7 +407,9 @@ fn apply_rule(
         Operation::UpdateRecord(command) => record::update::update(ctx, tenant, command),
         Operation::LookUpRecord(command) => record::attempts::look_up(ctx, tenant, command),
         Operation::DeleteRecord(command) => record::delete::delete(ctx, tenant, command),
-        Operation::DeleteRecords(command) => record::delete::delete_by_index(ctx, tenant_id, command),
+        Operation::DeleteRecords(command) => {
+            record::delete::delete_by_index(ctx, tenant_id, command)
+        }
         Operation::CollectExpired(command) => record::collect::collect(ctx, tenant, command),
         Operation::Consume(command) => record::consume::consume(ctx, tenant, command),
         Operation::SeenOnce(command) => record::seen::seen_once(ctx, tenant, command),

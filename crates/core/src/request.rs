@@ -139,7 +139,10 @@ impl StoredReply {
 
 /// Tells the sweep whether a stored reply has expired, or when to check it again.
 pub(crate) fn visit(ctx: &Context<'_>, _: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
-    Ok(VisitResult::from_expiry(decode_row::<StoredReply>(bytes)?.expiry_allowing_for_jump(ctx)?, ctx.now))
+    Ok(VisitResult::from_expiry(
+        decode_row::<StoredReply>(bytes)?.expiry_allowing_for_jump(ctx)?,
+        ctx.now,
+    ))
 }
 
 /// Returns a digest that is equal for all attempts of a request. It excludes the request's age, and
@@ -184,7 +187,8 @@ pub(crate) fn find_reply(
     };
 
     let stored_reply: StoredReply = decode_row(&row)?;
-    if ctx.now >= stored_reply.expiry_allowing_for_jump(ctx)? || Fault::ForgottenReply.is_planted() {
+    if ctx.now >= stored_reply.expiry_allowing_for_jump(ctx)? || Fault::ForgottenReply.is_planted()
+    {
         return Ok(ReplyLookup::Missing(Some(row)));
     }
     if stored_reply.request != request_digest {

@@ -258,7 +258,11 @@ pub(crate) fn find_cutoff(
     for mask in (0..MASK_COUNT).filter(|mask| has_used_mask(tenant, *mask)) {
         let Some(masked_names) = masked(root_names, mask) else { continue };
         let Some(origin) = roots.origin_for(mask) else { continue };
-        check_cutoff(&keys::cutoff(tenant_id, mask, masked_names), origin, RevocationCause::Cutoff)?;
+        check_cutoff(
+            &keys::cutoff(tenant_id, mask, masked_names),
+            origin,
+            RevocationCause::Cutoff,
+        )?;
     }
 
     if let Some(grant) = roots.grant {
@@ -439,11 +443,19 @@ pub(crate) fn require_reauthentication(
     put(ctx, tenant, key, command.reason.as_ref(), Spared::default())?;
 
     if !tenant.reauthentications {
-        tenant::store(ctx, tenant_id, &TenantRow { reauthentications: true, ..tenant.row.clone() })?;
+        tenant::store(
+            ctx,
+            tenant_id,
+            &TenantRow { reauthentications: true, ..tenant.row.clone() },
+        )?;
     }
 
     let no_family = None;
-    ctx.event(tenant_id, no_family, EventKind::Reauthentication { subject: command.subject.clone() });
+    ctx.event(
+        tenant_id,
+        no_family,
+        EventKind::Reauthentication { subject: command.subject.clone() },
+    );
     ended::finish_listing(ctx, tenant_id, listing)?;
     // `Cut` is the reply for a cutoff that has been written.
     Ok(Done::Cut)

@@ -131,7 +131,11 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
     if let Some(until) =
         outliving::retained_until(ctx, &tenant_id, row.own_revocation.as_ref(), row.ends_at())?
     {
-        index::extend_retention(ctx, index::subject_entry_key(&tenant_id, &row.subject, &session), until)?;
+        index::extend_retention(
+            ctx,
+            index::subject_entry_key(&tenant_id, &row.subject, &session),
+            until,
+        )?;
         return Ok(VisitResult::Later(until, None));
     }
 

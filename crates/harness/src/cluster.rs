@@ -506,7 +506,10 @@ impl Cluster {
         let name = self.nodes[node].name.clone();
         let status = self.nodes[node].process.stop(timeout).await?;
         if !status.success() {
-            bail!("{name} stopped with {status}:\n{}", self.nodes[node].process.log_tail(LOG_TAIL_LINES));
+            bail!(
+                "{name} stopped with {status}:\n{}",
+                self.nodes[node].process.log_tail(LOG_TAIL_LINES)
+            );
         }
         Ok(())
     }

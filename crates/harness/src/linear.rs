@@ -263,8 +263,11 @@ impl<O: Operation> LinearizationSearch<'_, O> {
                 if self.visited_states.len() >= VISITED_STATES_MAX {
                     return false;
                 }
-                let is_new_state = self.visited_states.insert((applied_after_call, next_state.clone()));
-                if is_new_state && self.linearize(applied_after_call, &next_state, remaining_after_call) {
+                let is_new_state =
+                    self.visited_states.insert((applied_after_call, next_state.clone()));
+                if is_new_state
+                    && self.linearize(applied_after_call, &next_state, remaining_after_call)
+                {
                     return true;
                 }
             }

@@ -119,7 +119,11 @@ async fn refresh(tenant: &Tenant, token: &RefreshToken) -> Result<RefreshToken> 
     }
 }
 
-async fn ensure_theft_is_detected(tenant: &Tenant, token: &RefreshToken, circumstance: &str) -> Result<()> {
+async fn ensure_theft_is_detected(
+    tenant: &Tenant,
+    token: &RefreshToken,
+    circumstance: &str,
+) -> Result<()> {
     let response = tenant.rotate(token, RotateContext::new(CLIENT), CALL_TIMEOUT).await?;
     // `Revoked` also counts: if the client library retried the call, its first attempt may have
     // detected the reuse and revoked the family.

@@ -563,7 +563,11 @@ async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
             };
 
             for subject in subjects.map(Some) {
-                recording.record_completed(caller, invoked_at, Watch::Receive { place: received_count, subject });
+                recording.record_completed(
+                    caller,
+                    invoked_at,
+                    Watch::Receive { place: received_count, subject },
+                );
                 received_count += 1;
                 invoked_at = recording.invoke();
             }

@@ -36,7 +36,8 @@ pub async fn run(
 ) -> Result<usize> {
     let lock_holder_count = AtomicUsize::default();
     let command_log = RedisCommandLog::default();
-    let shared = SharedAppState { nodes, tenant, run_id, highest_round, lock_holder_count, command_log };
+    let shared =
+        SharedAppState { nodes, tenant, run_id, highest_round, lock_holder_count, command_log };
     // An extra connection, which stores the codes and verifies the results.
     let mut reader = App::new(&shared, APPS).redis;
     let command_log = &shared.command_log;

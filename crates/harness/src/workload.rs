@@ -151,8 +151,9 @@ impl Workload {
             tokio::spawn(locks::run(Arc::clone(&self))),
         ];
 
-        let spawn_caller =
-            |(number, owned_families)| tokio::spawn(Caller::new(Arc::clone(&self), number, owned_families).run());
+        let spawn_caller = |(number, owned_families)| {
+            tokio::spawn(Caller::new(Arc::clone(&self), number, owned_families).run())
+        };
         let callers: Vec<_> =
             families_by_caller.into_iter().enumerate().map(spawn_caller).collect();
 

@@ -622,7 +622,9 @@ impl Bootstrap {
                     Ok(None) => {}
                     // If another node refuses membership during `cluster init`, this node keeps
                     // running instead of exiting, so that the operator can read the reason.
-                    Err(error @ BootstrapError::Refused { .. }) if self.is_running_cluster_init() => {
+                    Err(error @ BootstrapError::Refused { .. })
+                        if self.is_running_cluster_init() =>
+                    {
                         self.progress.refuse(error.to_string());
                     }
                     Err(error) => return Err(error),

@@ -66,7 +66,8 @@ impl RequestMemory {
         let acquire = async {
             let share_permit = self.callers.acquire(&caller, to_kib(bytes)).await;
             let granted_kib = u32::try_from(share_permit.num_permits()).ok()?;
-            let pool_permit = Arc::clone(&self.free_kib).acquire_many_owned(granted_kib).await.ok()?;
+            let pool_permit =
+                Arc::clone(&self.free_kib).acquire_many_owned(granted_kib).await.ok()?;
             Some([share_permit, pool_permit])
         };
 

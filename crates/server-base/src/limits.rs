@@ -289,7 +289,8 @@ mod tests {
         let connection_guards = Mutex::default();
         let web = limits.caller_share("web");
         let other = limits.caller_share("other");
-        let acquire = |caller_share| limits.try_acquire(caller_share, &connection_guards, "acme", false);
+        let acquire =
+            |caller_share| limits.try_acquire(caller_share, &connection_guards, "acme", false);
 
         let admitted_count = (0..20).take_while(|_| acquire(&web).is_ok()).count();
         assert_eq!(admitted_count, 10, "a burst may use one second's allowance");
@@ -318,8 +319,9 @@ mod tests {
         let connection_guards = Mutex::default();
         let web = limits.caller_share("web");
         let other = limits.caller_share("other");
-        let acquire =
-            |caller_share, tenant| limits.try_acquire(caller_share, &connection_guards, tenant, false);
+        let acquire = |caller_share, tenant| {
+            limits.try_acquire(caller_share, &connection_guards, tenant, false)
+        };
 
         let first_guard = acquire(&web, "a").expect("within the limits");
         let _second = acquire(&web, "a").expect("within the limits");
@@ -408,10 +410,16 @@ mod tests {
         let connection_guards = Mutex::default();
         let web = limits.caller_share("web");
         let now = Instant::now();
-        limits.try_acquire(&web, &connection_guards, "a", false).expect("the first operation is accepted");
+        limits
+            .try_acquire(&web, &connection_guards, "a", false)
+            .expect("the first operation is accepted");
 
-        let refusal_time =
-            |_| limits.try_acquire(&web, &connection_guards, "a", false).expect_err("too many").respond_at;
+        let refusal_time = |_| {
+            limits
+                .try_acquire(&web, &connection_guards, "a", false)
+                .expect_err("too many")
+                .respond_at
+        };
         let delays: Vec<_> = (0..9_000).map(refusal_time).map(|time| time - now).collect();
         assert_eq!(delays[0], REFUSAL_DELAY);
         assert_eq!(delays[500], REFUSAL_DELAY + Duration::from_millis(500));

@@ -121,7 +121,8 @@ pub(crate) fn not_allowed_in_script(name: &str) -> RedisError {
 /// table, and the explanation for the client.
 pub(crate) fn unsupported_reason(name: &str) -> Option<(&'static str, &'static str)> {
     // The commands of modules have names like `json.set`.
-    let is_module = name.split_once('.').is_some_and(|(prefix, _)| MODULE_PREFIXES.contains(&prefix));
+    let is_module =
+        name.split_once('.').is_some_and(|(prefix, _)| MODULE_PREFIXES.contains(&prefix));
     let name = if is_module { "module" } else { name };
     UNSUPPORTED_COMMANDS.iter().find_map(|(explanation, names)| {
         names.split(' ').find(|known| *known == name).map(|known| (known, *explanation))

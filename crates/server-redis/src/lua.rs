@@ -79,7 +79,10 @@ pub(crate) struct Interpreter {
 }
 
 impl Interpreter {
-    pub(crate) fn new(budget: &Rc<ScriptBudget>, execute_command: &CommandCallback) -> mlua::Result<Self> {
+    pub(crate) fn new(
+        budget: &Rc<ScriptBudget>,
+        execute_command: &CommandCallback,
+    ) -> mlua::Result<Self> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
         let globals = lua.globals();
@@ -219,8 +222,11 @@ fn create_redis_library(
     for (name, raises) in [("call", true), ("pcall", false)] {
         let budget = Rc::clone(budget);
         let execute_command = Rc::clone(execute_command);
-        let call = move |lua: &Lua, parts: MultiValue| match run_command(&budget, &execute_command, parts)?
-        {
+        let call = move |lua: &Lua, parts: MultiValue| match run_command(
+            &budget,
+            &execute_command,
+            parts,
+        )? {
             RedisAnswer::Error(error) if raises => Err(mlua::Error::external(error)),
             reply => values::to_lua(lua, &budget, &reply),
         };

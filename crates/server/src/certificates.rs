@@ -108,7 +108,9 @@ impl Certificates {
 
     /// Returns whether the last reload failed for the given port: `client_tls` or `peer_tls`.
     pub(crate) fn is_stale(&self, setting_name: &str) -> bool {
-        self.0.iter().any(|tls| tls.setting_name == setting_name && tls.reload_error.lock().is_some())
+        self.0
+            .iter()
+            .any(|tls| tls.setting_name == setting_name && tls.reload_error.lock().is_some())
     }
 
     /// Returns each TLS port's setting name, its certificate, and whether its last reload failed.

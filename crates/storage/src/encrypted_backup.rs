@@ -187,7 +187,9 @@ impl StreamCipher {
     fn derive(passphrase: &Passphrase, kdf_header: &[u8; KDF_HEADER_BYTES]) -> io::Result<Self> {
         let scrypt_cost = kdf_header[COST_OFFSET];
         let salt = &kdf_header[SALT_OFFSET..];
-        let params = scrypt::Params::new(scrypt_cost, SCRYPT_BLOCK_SIZE, SCRYPT_PARALLELISM, KEY_BYTES).map_err(cipher_error)?;
+        let params =
+            scrypt::Params::new(scrypt_cost, SCRYPT_BLOCK_SIZE, SCRYPT_PARALLELISM, KEY_BYTES)
+                .map_err(cipher_error)?;
         let mut secret = Zeroizing::new([0; 32]);
         scrypt::scrypt(&passphrase.0, salt, &params, &mut *secret).map_err(cipher_error)?;
 

@@ -241,7 +241,8 @@ impl History {
             self.failed_databases.contains(day_id)
                 || day_number(*day_id) + self.retention_days <= day
         };
-        let (old, mut retained): (Vec<_>, Vec<_>) = self.list_days()?.into_iter().partition(is_failed_or_expired);
+        let (old, mut retained): (Vec<_>, Vec<_>) =
+            self.list_days()?.into_iter().partition(is_failed_or_expired);
         for day_id in old {
             RealDisk.remove_dir_all(&self.path(day_id))?;
         }
@@ -303,7 +304,8 @@ impl History {
 
             // Each day's database stores the id of the previous day's database, unless events were
             // lost between them. The history is complete as far back as this chain is unbroken.
-            let day_metadata = day_metadata.as_deref().and_then(|value| value.split_first_chunk::<8>());
+            let day_metadata =
+                day_metadata.as_deref().and_then(|value| value.split_first_chunk::<8>());
             if let Some((started_at, previous)) = day_metadata
                 && next_day_in_chain == Some(encode_day_id(day_id))
             {

@@ -265,7 +265,9 @@ impl IncomingConnection {
 
     fn detect_tls(&mut self, prefix: &[u8]) -> io::Result<()> {
         let state = std::mem::replace(&mut self.state, ConnectionState::Closed);
-        let ConnectionState::AwaitingFirstByte { stream, server, is_tls_required } = state else { return Ok(()) };
+        let ConnectionState::AwaitingFirstByte { stream, server, is_tls_required } = state else {
+            return Ok(());
+        };
 
         match prefix.first() {
             Some(&TLS_HANDSHAKE_BYTE) => {

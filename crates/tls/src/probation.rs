@@ -241,7 +241,11 @@ impl OpenConnections {
             socket_permit: Mutex::new(socket),
         });
 
-        counts.insert(UnidentifiedConnection { probation: Arc::clone(&probation), address, bytes: 0 });
+        counts.insert(UnidentifiedConnection {
+            probation: Arc::clone(&probation),
+            address,
+            bytes: 0,
+        });
         if counts.open_count() > self.capacity {
             counts.evict_before(u64::MAX);
         }
@@ -388,7 +392,8 @@ impl Probation {
                 .iter()
                 .find(|(_, connection)| connection.counted_bytes() > 0);
             let Some((&oldest_number, _)) = oldest_connection else { return };
-            let Some(UnidentifiedConnection { probation, .. }) = counts.remove(oldest_number) else {
+            let Some(UnidentifiedConnection { probation, .. }) = counts.remove(oldest_number)
+            else {
                 return;
             };
             probation.is_too_large.store(true, Ordering::Relaxed);

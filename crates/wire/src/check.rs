@@ -35,8 +35,10 @@ pub fn client(text: &str) -> Result<ClientId, Violation> {
 pub fn has_paste_artifacts(token: &str) -> bool {
     const SCHEME: &[u8] = b"bearer ";
     const QUOTES: [char; 3] = ['"', '\'', '`'];
-    let has_scheme =
-        token.as_bytes().get(..SCHEME.len()).is_some_and(|prefix| prefix.eq_ignore_ascii_case(SCHEME));
+    let has_scheme = token
+        .as_bytes()
+        .get(..SCHEME.len())
+        .is_some_and(|prefix| prefix.eq_ignore_ascii_case(SCHEME));
     has_scheme || token.trim() != token || token.starts_with(QUOTES) || token.ends_with(QUOTES)
 }
 

@@ -419,7 +419,9 @@ pub fn decode(pb: v1::Refusal) -> Result<Refusal, Violation> {
         Ok(WireCode::AlreadyExists) => Refusal::AlreadyExists,
         Ok(WireCode::VersionMismatch) => Refusal::VersionMismatch { version: pb.current_version },
         Ok(WireCode::TenantUnknown) => Refusal::TenantUnknown,
-        Ok(WireCode::LimitReached) => Refusal::LimitReached { limit: pb.limit.into(), max: pb.limit_max },
+        Ok(WireCode::LimitReached) => {
+            Refusal::LimitReached { limit: pb.limit.into(), max: pb.limit_max }
+        }
         Ok(WireCode::Spent) => Refusal::Spent { head: Generation(pb.head_generation) },
         Ok(WireCode::DigestInUse) => Refusal::DigestInUse,
         Ok(WireCode::CapReached) => Refusal::CapReached {
@@ -477,7 +479,9 @@ fn decode_revoked(mut by: v1::Revoked) -> Result<RevokedBy, Violation> {
     Ok(RevokedBy { reason, ..decode_field("refusal.revoked", by)? })
 }
 
-fn decode_already_consumed(pb: Option<v1::Already>) -> Result<(UnixMs, Option<FamilyId>), Violation> {
+fn decode_already_consumed(
+    pb: Option<v1::Already>,
+) -> Result<(UnixMs, Option<FamilyId>), Violation> {
     let pb = check::required("refusal.already", pb)?;
     Ok((UnixMs(pb.at_unix_ms), decode_field("refusal.already.family_id", pb.family_id)?))
 }

@@ -517,9 +517,7 @@ mod tests {
     fn inline_commands_are_parsed() {
         let parsed = parse(b"SET a  1\r\nPING\n", &[3]).unwrap();
         let command_from_args = |args: &[&'static str]| {
-            Request::Command(
-                args.iter().map(|word| Bytes::from_static(word.as_bytes())).collect(),
-            )
+            Request::Command(args.iter().map(|word| Bytes::from_static(word.as_bytes())).collect())
         };
         assert_eq!(parsed, [command_from_args(&["SET", "a", "1"]), command_from_args(&["PING"])]);
 

@@ -62,10 +62,12 @@ pub fn encode_event(cluster: ClusterId, entry: &FeedEntry) -> v1::RevocationEven
 fn encode_change(change: &Change) -> v1::RevocationChange {
     use v1::revocation_change::Change as WireChange;
     let pb = match change {
-        Change::FamilyRevoked { family, cause } => Some(WireChange::FamilyRevoked(v1::FamilyRevoked {
-            family_id: family.to_wire(),
-            cause: cause.to_wire(),
-        })),
+        Change::FamilyRevoked { family, cause } => {
+            Some(WireChange::FamilyRevoked(v1::FamilyRevoked {
+                family_id: family.to_wire(),
+                cause: cause.to_wire(),
+            }))
+        }
         Change::SessionEnded { session } => Some(WireChange::SessionEnded(session.to_wire())),
         Change::Cutoff { subject, client, device, session, except } => {
             let (except_family_ids, except_sessions) = revocation::encode_except(except);
@@ -78,7 +80,9 @@ fn encode_change(change: &Change) -> v1::RevocationChange {
                 except_sessions,
             }))
         }
-        Change::Reauthentication { subject } => Some(WireChange::ReauthenticationOf(subject.to_wire())),
+        Change::Reauthentication { subject } => {
+            Some(WireChange::ReauthenticationOf(subject.to_wire()))
+        }
         Change::AccessTokenRevoked { jti, client } => {
             let jti = jti.to_wire();
             let client = client.to_wire();
@@ -142,8 +146,12 @@ fn decode_change(pb: v1::RevocationChange) -> Result<Change, Violation> {
             jti: decode_field("jti", message.jti)?,
             client: decode_field("client", message.client)?,
         },
-        WireChange::Suspended(message) => Change::Suspended { what: decode_suspension_target(message)? },
-        WireChange::Resumed(message) => Change::Resumed { what: decode_suspension_target(message)? },
+        WireChange::Suspended(message) => {
+            Change::Suspended { what: decode_suspension_target(message)? }
+        }
+        WireChange::Resumed(message) => {
+            Change::Resumed { what: decode_suspension_target(message)? }
+        }
     })
 }
 

@@ -199,7 +199,10 @@ impl Arguments {
 }
 
 /// Moves flags such as `--tenant acme` from before the subcommand to after its arguments.
-fn move_profile_flags_to_end(root: &Command, words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+fn move_profile_flags_to_end(
+    root: &Command,
+    words: impl IntoIterator<Item = OsString>,
+) -> Vec<OsString> {
     let mut remaining_args = words.into_iter().peekable();
     let mut reordered_args = Vec::from_iter(remaining_args.next());
     let mut profile_words = Vec::new();

@@ -29,7 +29,8 @@ pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
     }
 
     let explicit_flags = explicit_flags(command, arguments);
-    let needs_profile_tenant = flag_has_env_var(command, "tenant") && !explicit_flags.contains(&"tenant");
+    let needs_profile_tenant =
+        flag_has_env_var(command, "tenant") && !explicit_flags.contains(&"tenant");
     let mut profile = match &arguments.value("profile") {
         Some(name) => Profiles::load()?.get(name)?.clone(),
         None => implicit_profile(arguments.value("endpoint"), needs_profile_tenant)?,

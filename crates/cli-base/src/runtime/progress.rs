@@ -202,7 +202,8 @@ fn format_line(
 
     let parts_per_second = f64::from(completed_in_interval) / interval.as_secs_f64();
     let seconds_left = f64::from(part_count.saturating_sub(completed_count)) / parts_per_second;
-    let seconds_left = time_left.map_or(seconds_left, |time_left| seconds_left.min(time_left.as_secs_f64()));
+    let seconds_left =
+        time_left.map_or(seconds_left, |time_left| seconds_left.min(time_left.as_secs_f64()));
     format!("{text}, {parts_per_second:.0} a second, {seconds_left:.0} s to go")
 }
 

@@ -60,7 +60,11 @@ impl Address {
         databases.dedup();
         let db = match databases[..] {
             [] => 0,
-            [db] => db.parse().ok().filter(|db| *db < DATABASE_COUNT).ok_or("has no database from 0 to 15")?,
+            [db] => db
+                .parse()
+                .ok()
+                .filter(|db| *db < DATABASE_COUNT)
+                .ok_or("has no database from 0 to 15")?,
             _ => return Err("names two databases"),
         };
 
@@ -69,7 +73,8 @@ impl Address {
             [user, password].into_iter().filter(|part| !part.is_empty()).map(decode).collect();
 
         let host = uri.host().filter(|host| !host.is_empty()).ok_or("has no host")?;
-        let is_port_omitted = host_port.trim_end_matches(':') == host; let port = if is_port_omitted {
+        let is_port_omitted = host_port.trim_end_matches(':') == host;
+        let port = if is_port_omitted {
             DEFAULT_PORT
         } else {
             uri.port_u16().ok_or("has no valid port")?

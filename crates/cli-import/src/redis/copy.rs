@@ -298,7 +298,8 @@ impl<'a> Copier<'a> {
             }
         }
 
-        let queries: Vec<_> = key_names.iter().map(|key_name| command("JETON.OWNER", key_name)).collect();
+        let queries: Vec<_> =
+            key_names.iter().map(|key_name| command("JETON.OWNER", key_name)).collect();
         let mut deletions = Vec::new();
         for (key_name, reply) in key_names.into_iter().zip(self.target.pipeline(&queries).await?) {
             // The reply alternates field names and values: first the state, then the user.
@@ -696,9 +697,14 @@ impl<'a> Copier<'a> {
         has_lost_most_keys || has_lost_all_older_keys
     }
 
-    async fn delete_copies(&mut self, key_names: &[Bytes], counts: &mut CopyPassCounts) -> Result<()> {
+    async fn delete_copies(
+        &mut self,
+        key_names: &[Bytes],
+        counts: &mut CopyPassCounts,
+    ) -> Result<()> {
         for key_names in key_names.chunks(BATCH_SIZE) {
-            let commands: Vec<_> = key_names.iter().map(|key_name| command("DEL", key_name)).collect();
+            let commands: Vec<_> =
+                key_names.iter().map(|key_name| command("DEL", key_name)).collect();
             counts.deleted += self.target.query_integers(&commands).await?.iter().sum::<u64>();
             for key_name in key_names {
                 self.journal.advance(key_name, KeyImportStage::Copied, KeyImportStage::Deleted);
@@ -719,7 +725,8 @@ impl<'a> Copier<'a> {
         let mut current_keys = self.known_keys.iter().filter(|(_, key)| is_current(key)).peekable();
         while current_keys.peek().is_some() {
             let batch: Vec<_> = current_keys.by_ref().take(BATCH_SIZE).collect();
-            let valid_names = batch.iter().filter(|(key_name, _)| key_name.len() <= KEY_NAME_BYTES_MAX);
+            let valid_names =
+                batch.iter().filter(|(key_name, _)| key_name.len() <= KEY_NAME_BYTES_MAX);
             let valid_names: Vec<&Bytes> = valid_names.map(|(key_name, _)| *key_name).collect();
             comparison.in_redis += batch.len() as u64;
             comparison.in_jeton +=

@@ -89,8 +89,16 @@ struct Entry {
 impl Entry {
     /// Returns the hash of the key's name, and its entry. Returns `None` for an unknown stage.
     fn decode(stored: &StoredEntry) -> Option<(u64, Self)> {
-        let [key_name_hash, stage, value_hash, subject_hash, expiry, incarnation, source_address_hash, recorded_at] =
-            stored.map(u64::from_be_bytes);
+        let [
+            key_name_hash,
+            stage,
+            value_hash,
+            subject_hash,
+            expiry,
+            incarnation,
+            source_address_hash,
+            recorded_at,
+        ] = stored.map(u64::from_be_bytes);
         let [subject_hash, expiry, incarnation] =
             [subject_hash, expiry, incarnation].map(|number| (number != 0).then_some(number));
         let stages = [
@@ -100,7 +108,8 @@ impl Entry {
             KeyImportStage::Deleted,
         ];
         let stage = stages.into_iter().find(|candidate| *candidate as u64 == stage)?;
-        let copy = CopyRecord { stage, value_hash, subject_hash, expiry: expiry.map(UnixMs), incarnation };
+        let copy =
+            CopyRecord { stage, value_hash, subject_hash, expiry: expiry.map(UnixMs), incarnation };
         Some((
             key_name_hash,
             Self { copy, source_address_hash, recorded_at: UnixMs(recorded_at), is_seen: false },
@@ -298,8 +307,11 @@ impl Journal {
         });
 
         // Write the new records before deleting the old ones, so that a crash loses no entry.
-        self.unsaved_entries =
-            self.entries.iter().map(|(key_name_hash, entry)| entry.encode(*key_name_hash)).collect();
+        self.unsaved_entries = self
+            .entries
+            .iter()
+            .map(|(key_name_hash, entry)| entry.encode(*key_name_hash))
+            .collect();
         self.save().await?;
         self.delete_oldest(old_record_count).await
     }

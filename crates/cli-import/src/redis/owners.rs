@@ -41,7 +41,8 @@ impl KeyOwnerResolver {
         let mut rules = Vec::new();
         for entry in entries {
             let RedisAnswer::Text(entry) = entry else { bail!("the node returned {entry:?}") };
-            let (_tenant, rule) = OwnerRule::parse(&String::from_utf8_lossy(&entry))?; rules.push(rule);
+            let (_tenant, rule) = OwnerRule::parse(&String::from_utf8_lossy(&entry))?;
+            rules.push(rule);
         }
         Ok(Self { rules, tenant, timeout })
     }

@@ -181,9 +181,15 @@ impl CopyPassCounts {
                 ),
             )
         } else if possibly_missed_logouts > 0 {
-            ("UNCERTAIN", format!("{summary}, but may have missed up to {possibly_missed_logouts} logouts."))
+            (
+                "UNCERTAIN",
+                format!("{summary}, but may have missed up to {possibly_missed_logouts} logouts."),
+            )
         } else if possibly_lost > 0 {
-            ("UNCERTAIN", format!("{summary}, and may have lost up to {possibly_lost} sessions or changes."))
+            (
+                "UNCERTAIN",
+                format!("{summary}, and may have lost up to {possibly_lost} sessions or changes."),
+            )
         } else if *in_redis + self.copied + self.existing == 0 {
             ("EMPTY", "Nothing was imported: Redis has no such keys in this database.".to_owned())
         } else if *in_jeton == 0 && self.copied == 0 {

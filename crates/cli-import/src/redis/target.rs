@@ -97,7 +97,8 @@ impl ClusterTarget {
 
     /// Returns, for each name, whether the tenant has the key, even if a suspension hides it.
     pub async fn has_keys(&mut self, key_names: &[&Bytes]) -> anyhow::Result<Vec<bool>> {
-        let queries: Vec<_> = key_names.iter().map(|key_name| command("EXISTS", key_name)).collect();
+        let queries: Vec<_> =
+            key_names.iter().map(|key_name| command("EXISTS", key_name)).collect();
         let counts = self.query_integers(&queries).await?;
         let mut key_exists: Vec<bool> = counts.into_iter().map(|count| count > 0).collect();
 

@@ -70,7 +70,9 @@ pub fn encode_value(value: &KeyValue) -> (&'static str, Vec<Bytes>) {
         KeyValue::Text(text) => ("SET", vec![text.clone()]),
         KeyValue::List(list) => ("RPUSH", list.iter().cloned().collect()),
         KeyValue::Set(set) => ("SADD", set.iter().cloned().collect()),
-        KeyValue::Hash(hash) => ("HSET", hash.iter().flat_map(|(field, value)| [field, value]).cloned().collect()),
+        KeyValue::Hash(hash) => {
+            ("HSET", hash.iter().flat_map(|(field, value)| [field, value]).cloned().collect())
+        }
         KeyValue::Sorted(sorted) => {
             let pairs = sorted.iter().map(|(member, score)| {
                 [format!("{score:?}").trim_end_matches(".0").to_owned().into(), member.clone()]

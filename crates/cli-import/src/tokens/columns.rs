@@ -202,8 +202,9 @@ impl ColumnSurvey {
         self.check_tokens(&columns)?;
 
         // Refuse the file if a column that won't be read may mark tokens as revoked or expired.
-        unused_columns
-            .retain(|(column, meaning)| column.may_mark_revoked_or_expired(meaning, &columns, self.row_count));
+        unused_columns.retain(|(column, meaning)| {
+            column.may_mark_revoked_or_expired(meaning, &columns, self.row_count)
+        });
         let unresolved_names: Vec<_> =
             unused_columns.iter().map(|(column, _)| &*column.name).collect();
         let Some(first_unresolved_name) = unresolved_names.first() else { return Ok(columns) };
@@ -352,7 +353,12 @@ impl ColumnStats {
     }
 
     /// Returns whether this unused column may mark tokens as revoked or expired.
-    fn may_mark_revoked_or_expired(&self, meaning: &ColumnKind, columns: &Columns, row_count: u64) -> bool {
+    fn may_mark_revoked_or_expired(
+        &self,
+        meaning: &ColumnKind,
+        columns: &Columns,
+        row_count: u64,
+    ) -> bool {
         let name = normalize(&self.name);
         let is_reason_or_actor =
             ["reason", "by", "byip", "byuser"].iter().any(|suffix| name.ends_with(suffix))

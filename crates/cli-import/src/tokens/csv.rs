@@ -64,7 +64,11 @@ pub fn next_row(
         if !row.is_inside_quotes {
             let cells = std::mem::take(&mut row).finish();
             if !is_decoration(&cells) {
-                return Ok(Some(CsvRow { line: first_line, cells, is_terminated: text.ends_with('\n') }));
+                return Ok(Some(CsvRow {
+                    line: first_line,
+                    cells,
+                    is_terminated: text.ends_with('\n'),
+                }));
             }
             first_line = lines.number;
             row_bytes = 0;

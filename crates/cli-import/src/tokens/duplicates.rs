@@ -68,8 +68,9 @@ impl DuplicateFinder {
         let digest = digest.expose();
         let partition = &mut self.partitions[usize::from(digest[0]) % PARTITION_COUNT];
         partition.write_all(&digest[..])?;
-        partition
-            .write_all([expiry, issued, owner_hash, row_index as u64].map(u64::to_be_bytes).as_flattened())
+        partition.write_all(
+            [expiry, issued, owner_hash, row_index as u64].map(u64::to_be_bytes).as_flattened(),
+        )
     }
 
     pub fn finish(self) -> io::Result<Duplicates> {
@@ -112,7 +113,9 @@ impl Duplicates {
             (DuplicateKind::OtherOwner, rows)
         };
 
-        for row_index in dropped_rows.iter().map(|[.., row_index]| u64::from_be_bytes(*row_index) as usize) {
+        for row_index in
+            dropped_rows.iter().map(|[.., row_index]| u64::from_be_bytes(*row_index) as usize)
+        {
             self.0.resize(self.0.len().max(row_index + 1), None);
             self.0[row_index] = Some(reason);
         }

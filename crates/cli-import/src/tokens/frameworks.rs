@@ -124,7 +124,8 @@ static FRAMEWORKS: [Framework; 10] = [
 pub fn recognize(names: &[impl AsRef<str>]) -> Option<&'static Framework> {
     let names: Vec<String> = names.iter().map(|name| normalize(name.as_ref())).collect();
     let has_column = |name: &str| names.iter().any(|column| column == name);
-    let has_token_column = has_column("token") || has_column("refreshtoken") || has_column("digest");
+    let has_token_column =
+        has_column("token") || has_column("refreshtoken") || has_column("digest");
 
     FRAMEWORKS.iter().find(|framework| {
         let signature_has_token = framework.signature.split(' ').any(|column| column == "token");

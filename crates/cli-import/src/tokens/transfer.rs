@@ -121,8 +121,8 @@ impl TokenImporter {
         // time from the expiry.
         if let Some(expiry) = entry.expires_at {
             let (cluster_time, read_at) = self.clock;
-            let remaining =
-                Duration::from_millis(expiry.since(cluster_time).0).saturating_sub(read_at.elapsed());
+            let remaining = Duration::from_millis(expiry.since(cluster_time).0)
+                .saturating_sub(read_at.elapsed());
             if remaining.as_millis() == 0 {
                 return Ok(TokenOutcome::Expired);
             }

@@ -152,7 +152,9 @@ pub fn digest_token(token: &str) -> Result<OpaqueDigest, String> {
         "binary data, perhaps encrypted"
     } else if is_wrapped(token) {
         "wrapped in the exporting program's syntax, as in b'…'"
-    } else if token.starts_with(RAILS_CIPHERTEXT_PREFIX) || token.starts_with(LARAVEL_CIPHERTEXT_PREFIX) {
+    } else if token.starts_with(RAILS_CIPHERTEXT_PREFIX)
+        || token.starts_with(LARAVEL_CIPHERTEXT_PREFIX)
+    {
         "encrypted by Rails or Laravel"
     } else {
         let token = OpaqueToken::new(token).map_err(|error| error.to_string())?;

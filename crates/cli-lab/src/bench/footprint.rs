@@ -42,7 +42,8 @@ impl Footprint {
     }
 
     fn set_final_usage(&mut self, memory: Vec<Option<u64>>, disk: Vec<u64>, family_count: usize) {
-        let per_family = |bytes: u64| rounded_ratio(as_f64(bytes), as_f64(family_count as u64)).round();
+        let per_family =
+            |bytes: u64| rounded_ratio(as_f64(bytes), as_f64(family_count as u64)).round();
         let mut growth_per_node = Vec::new();
         for (end_bytes, empty) in memory.iter().zip(&self.memory_empty_bytes) {
             if let (Some(end_bytes), Some(empty)) = (end_bytes, empty) {

@@ -110,8 +110,10 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
 /// Starts the voters and the learners. Returns the cluster and the index of its leader.
 async fn start(args: &LocalChecksArgs) -> Result<(Cluster, usize)> {
     let mut cluster = args.nodes.start_with_latency(args.round_trips.clone()).await?;
-    let leader =
-        args.round_trips.as_ref().map_or(0, |round_trip_times| best_leader_index(round_trip_times, cluster.len()));
+    let leader = args
+        .round_trips
+        .as_ref()
+        .map_or(0, |round_trip_times| best_leader_index(round_trip_times, cluster.len()));
     let tenants = nodes::connect_tenants(&cluster, 1, |config| config).await?;
     calls::log_in(&tenants[0]).await?;
     drop(tenants);
@@ -122,7 +124,8 @@ async fn start(args: &LocalChecksArgs) -> Result<(Cluster, usize)> {
         let learner = cluster.grow()?;
         sleep(WARMUP).await;
         let address = cluster.peer_address(learner);
-        let as_voter = false; cluster.client(leader)?.admin().add_member(&address, as_voter, STEP_TIMEOUT).await?;
+        let as_voter = false;
+        cluster.client(leader)?.admin().add_member(&address, as_voter, STEP_TIMEOUT).await?;
         cluster.wait_ready(STEP_TIMEOUT).await?;
     }
     Ok((cluster, leader))

@@ -209,10 +209,14 @@ async fn count_mismatches(
     bits: &[u8],
 ) -> Result<usize> {
     let chunks = tracked_tokens.chunks(CHECK_BATCH_SIZE).map(|tokens| async move {
-        let identifiers: Vec<_> =
-            tokens.iter().map(|token| (TokenIdentifiers::new(token.number), token.position)).collect();
-        let claims: Vec<_> =
-            identifiers.iter().map(|(identifiers, position)| identifiers.claims(*position)).collect();
+        let identifiers: Vec<_> = tokens
+            .iter()
+            .map(|token| (TokenIdentifiers::new(token.number), token.position))
+            .collect();
+        let claims: Vec<_> = identifiers
+            .iter()
+            .map(|(identifiers, position)| identifiers.claims(*position))
+            .collect();
         let results = tenant.check_access(&claims, Consistency::Linearizable, STEP_TIMEOUT).await?;
 
         let results = results.value.into_iter().zip(tokens);
@@ -223,7 +227,10 @@ async fn count_mismatches(
         });
         Ok::<_, anyhow::Error>(mismatches.count())
     });
-    futures::stream::iter(chunks).buffer_unordered(CHECK_CONCURRENCY).try_fold(0, async |a, b| Ok(a + b)).await
+    futures::stream::iter(chunks)
+        .buffer_unordered(CHECK_CONCURRENCY)
+        .try_fold(0, async |a, b| Ok(a + b))
+        .await
 }
 
 fn is_status_bit_set(bits: &[u8], token: &TrackedToken) -> bool {

@@ -64,11 +64,13 @@ impl ProgressDisplay {
     pub fn update(&mut self, totals: Totals, nodes: &[NodeLine]) {
         let now = Instant::now();
         let (previous_time, previous_totals) = self.last_update;
-        let rotations_per_s = rate_per_second(totals.rotated - previous_totals.rotated, now - previous_time);
+        let rotations_per_s =
+            rate_per_second(totals.rotated - previous_totals.rotated, now - previous_time);
         self.last_update = (now, totals);
 
         let text = if self.is_terminal {
-            let lines = format_for_terminal(self.started_at.elapsed(), totals, rotations_per_s, nodes);
+            let lines =
+                format_for_terminal(self.started_at.elapsed(), totals, rotations_per_s, nodes);
             let erase_sequence = self.take_erase_sequence();
             self.drawn_lines = lines.lines().count();
             erase_sequence + &lines
@@ -95,7 +97,12 @@ impl ProgressDisplay {
     }
 }
 
-fn format_for_terminal(elapsed: Duration, totals: Totals, rotations_per_s: u64, nodes: &[NodeLine]) -> String {
+fn format_for_terminal(
+    elapsed: Duration,
+    totals: Totals,
+    rotations_per_s: u64,
+    nodes: &[NodeLine],
+) -> String {
     let mut text = String::new();
     for node in nodes {
         let applied_label = node.applied.map(|a| format!("applied {a}")).unwrap_or_default();
@@ -116,7 +123,9 @@ fn format_plain(elapsed: Duration, totals: Totals, rotations_per_s: u64) -> Stri
 fn format_counts(totals: Totals, rotations_per_s: u64) -> [String; 2] {
     let Totals { rotated, replayed, reused, revoked, refused_revoked, codes, grants, .. } = totals;
     [
-        format!("{rotated} rotated ({rotations_per_s}/s), {replayed} replayed, {reused} thefts caught"),
+        format!(
+            "{rotated} rotated ({rotations_per_s}/s), {replayed} replayed, {reused} thefts caught"
+        ),
         format!(
             "{revoked} revocations, {refused_revoked} refused as revoked, {codes} codes, \
              {grants} locks"

@@ -91,12 +91,18 @@ pub fn run(args: &PkiArgs, format: Format) -> anyhow::Result<Exit> {
         }
         PkiCommand::Authority { dir, name, lifetime } => {
             let (_, issued) = Authority::new(name, *lifetime)?;
-            let advice_if_file_exists = "an authority exists there; to create another, name another directory";
+            let advice_if_file_exists =
+                "an authority exists there; to create another, name another directory";
             let certificate = dir.join(CA_CERTIFICATE_FILE);
             let key = dir.join(CA_KEY_FILE);
             let may_overwrite = false;
             jeton_pki::write(&key, &issued.key, may_overwrite, advice_if_file_exists)?;
-            jeton_pki::write(&certificate, &issued.certificate, may_overwrite, advice_if_file_exists)?;
+            jeton_pki::write(
+                &certificate,
+                &issued.certificate,
+                may_overwrite,
+                advice_if_file_exists,
+            )?;
             printout(vec![name.clone()], &certificate, &key, None, issued.ends_at_unix_ms)
         }
         PkiCommand::Node(certificate_args) => {
@@ -129,7 +135,12 @@ impl CertificateArgs {
 
         let issued_certificate = authority.issue(purpose, &names, self.lifetime)?;
         let advice_if_file_exists = "add --renew to replace it, or name another directory";
-        jeton_pki::write(&output_path(KEY_FILE), &issued_certificate.key, self.renew, advice_if_file_exists)?;
+        jeton_pki::write(
+            &output_path(KEY_FILE),
+            &issued_certificate.key,
+            self.renew,
+            advice_if_file_exists,
+        )?;
         jeton_pki::write(
             &output_path(CERTIFICATE_FILE),
             &issued_certificate.certificate,

@@ -75,7 +75,8 @@ async fn fetch_report(admin: &Admin, timeout: Duration) -> Result<Printout> {
             // If a member didn't respond, the overview request was delayed by waiting for that
             // member. An election may have finished in the meantime, so fetch the status again.
             let has_unresponsive_member = overview.members.iter().any(|member| !member.counted);
-            let status = if has_unresponsive_member { admin.status(timeout).await? } else { status };
+            let status =
+                if has_unresponsive_member { admin.status(timeout).await? } else { status };
             overview_printout(&status, &overview).and(status::printout(status).json_only())
         }
         Err(_) => status::printout(status),

@@ -8,14 +8,21 @@ use crate::completions::script;
 
 #[test]
 fn every_shell_completes_every_command_and_flag() {
-    fn assert_script_covers(command: &clap::Command, script: &str, path: &str, remaining_depth: usize) {
+    fn assert_script_covers(
+        command: &clap::Command,
+        script: &str,
+        path: &str,
+        remaining_depth: usize,
+    ) {
         let path = format!("{path} {}", command.get_name());
         assert!(script.contains(command.get_name()), "{path} is missing");
         for flag in command.get_arguments().filter_map(clap::Arg::get_long) {
             assert!(script.contains(flag), "{path} --{flag} is missing");
         }
         if let Some(remaining_depth) = remaining_depth.checked_sub(1) {
-            command.get_subcommands().for_each(|sub| assert_script_covers(sub, script, &path, remaining_depth));
+            command
+                .get_subcommands()
+                .for_each(|sub| assert_script_covers(sub, script, &path, remaining_depth));
         }
     }
 

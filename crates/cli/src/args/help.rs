@@ -115,7 +115,9 @@ fn with_examples(command: Command, parent: &str) -> Command {
     let path = format!("{parent}{}", command.get_name());
     let first_example = |sub: &Command| find_examples(&format!("{path} {}", sub.get_name())).next();
     let mut text = if command.has_subcommands() {
-        render_examples(command.get_subcommands().filter_map(first_example).take(SUBCOMMAND_EXAMPLES_MAX))
+        render_examples(
+            command.get_subcommands().filter_map(first_example).take(SUBCOMMAND_EXAMPLES_MAX),
+        )
     } else {
         render_examples(find_examples(&path))
     };

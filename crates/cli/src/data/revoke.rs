@@ -418,7 +418,8 @@ fn matches_printout(count: FullMatchCount) -> Printout {
 fn unapplied_exceptions(args: &RevokeArgs, applied: &Except) -> impl Iterator<Item = String> {
     let unapplied_families =
         args.except_family.iter().filter(|family| !applied.families.contains(family));
-    let is_session_exempt = |id: &str| applied.sessions.iter().any(|session| session.as_str() == id);
+    let is_session_exempt =
+        |id: &str| applied.sessions.iter().any(|session| session.as_str() == id);
     let unapplied_sessions =
         args.except_session.iter().filter(move |session| !is_session_exempt(session));
     unapplied_families.map(ToString::to_string).chain(unapplied_sessions.cloned())

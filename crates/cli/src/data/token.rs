@@ -132,8 +132,12 @@ pub async fn run(args: TenantScoped<TokenCommand>, format: Format) -> anyhow::Re
             let validation_options = with!(Check::new(), client = &validate.client);
             let tenant = connect_tenant().await?;
             let validation = match &token {
-                TokenArgument::Native(token) => tenant.validate(token, validation_options, timeout).await?,
-                TokenArgument::Opaque(token) => tenant.validate(token, validation_options, timeout).await?,
+                TokenArgument::Native(token) => {
+                    tenant.validate(token, validation_options, timeout).await?
+                }
+                TokenArgument::Opaque(token) => {
+                    tenant.validate(token, validation_options, timeout).await?
+                }
             };
 
             match validation {

@@ -87,7 +87,10 @@ fn format_change(entry: &FeedEntry, change: &Change) -> Printout {
     let mut exceptions: Vec<String> = Vec::new();
     let (event, fields) = match change {
         Change::FamilyRevoked { family, cause: revocation_cause } => {
-            let fields = vec![("family", family.to_string()), ("cause", cause(*revocation_cause).to_owned())];
+            let fields = vec![
+                ("family", family.to_string()),
+                ("cause", cause(*revocation_cause).to_owned()),
+            ];
             ("FAMILY_REVOKED", fields)
         }
         Change::SessionEnded { session } => {

@@ -107,7 +107,8 @@ pub async fn run(args: DevArgs, format: Format) -> anyhow::Result<Exit> {
         operator::add_to_settings(&mut settings);
     }
 
-    let setup = DevSetup { args, format, listen_address, oauth_secret, settings, needs_operator_cert };
+    let setup =
+        DevSetup { args, format, listen_address, oauth_secret, settings, needs_operator_cert };
     if setup.args.nodes == 1 && !setup.args.control {
         run_node(setup, stop_signals).await
     } else {
@@ -150,7 +151,8 @@ fn node_settings(args: &DevArgs, oauth_secret: &str) -> NodeSettings {
 
 /// Runs each node as a process of its own, so that the user can kill one.
 async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::Result<Exit> {
-    let DevSetup { args, format, listen_address, oauth_secret, settings, needs_operator_cert } = setup;
+    let DevSetup { args, format, listen_address, oauth_secret, settings, needs_operator_cert } =
+        setup;
     if args.data_dir.is_some() {
         return Err(UsageError::error(
             "--data-dir needs --nodes 1: for a persistent cluster, use jeton server",
@@ -213,7 +215,8 @@ async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::
 
 /// Runs a single node inside this process.
 async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<Exit> {
-    let DevSetup { args, format, listen_address, oauth_secret, settings, needs_operator_cert } = setup;
+    let DevSetup { args, format, listen_address, oauth_secret, settings, needs_operator_cert } =
+        setup;
     // `_temp_dir_guard` deletes the temporary directory when this function returns.
     let (data_dir, _temp_dir_guard) = match &args.data_dir {
         Some(dir) => (dir.clone(), None),
@@ -230,7 +233,8 @@ async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<
     let mut flags = Vec::from(node_flags.map(|(key, value)| (key.to_owned(), value)));
 
     // Certificates are valid for one run, so they are temporary even with `--data-dir`.
-    let certificate_dir = if args.tls || needs_operator_cert { Some(Scratch::new()?) } else { None };
+    let certificate_dir =
+        if args.tls || needs_operator_cert { Some(Scratch::new()?) } else { None };
     let mut pki = None;
     if let Some(dir) = &certificate_dir {
         let certificates = Pki::for_cluster(dir.path(), args.tls, needs_operator_cert)?;

@@ -27,8 +27,12 @@ impl CredentialArgs {
     pub fn printout(&self, backup_summary: &BackupSummary, now: UnixMs) -> Printout {
         let is_unexpired =
             |credential: &&Credential| credential.ends_at.is_none_or(|end| now < end);
-        let items: Vec<Printout> =
-            backup_summary.credentials.iter().filter(is_unexpired).map(credential_printout).collect();
+        let items: Vec<Printout> = backup_summary
+            .credentials
+            .iter()
+            .filter(is_unexpired)
+            .map(credential_printout)
+            .collect();
 
         let heading = if self.end_credentials {
             "\nThese credentials have ended. Hand out new ones, and enable the streams:"

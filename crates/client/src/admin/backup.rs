@@ -31,7 +31,11 @@ impl Admin {
     /// # Errors
     /// [`Error::Denied`] if the caller lacks the permission. [`Error::Unavailable`] if no node
     /// creates a backup. That error reports why the last node failed.
-    pub fn backup(&self, start_timeout: Duration, chunk_timeout: Duration) -> CallFuture<'_, BackupStream> {
+    pub fn backup(
+        &self,
+        start_timeout: Duration,
+        chunk_timeout: Duration,
+    ) -> CallFuture<'_, BackupStream> {
         let encrypt = false;
         self.begin_backup(start_timeout, chunk_timeout, encrypt)
     }

@@ -70,7 +70,8 @@ impl IssuerChange {
     #[must_use]
     pub fn new_key(mut self, publish_ahead: Option<Duration>) -> Self {
         self.0.new_key = true;
-        self.0.publish_ahead_ms = publish_ahead.map(|publish_ahead| publish_ahead.as_millis() as u64);
+        self.0.publish_ahead_ms =
+            publish_ahead.map(|publish_ahead| publish_ahead.as_millis() as u64);
         self
     }
 

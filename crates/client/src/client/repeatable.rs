@@ -47,7 +47,8 @@ impl Tenant {
         let mut family_secret_and_id = Zeroizing::new([0; SECRET_BYTES + 16]);
         self.client.fill_random(&mut family_secret_and_id[..])?;
         let request_id = self.client.new_request_id()?;
-        let write = RepeatableWrite { request_id, family_secret_and_id, started_at: Instant::now() };
+        let write =
+            RepeatableWrite { request_id, family_secret_and_id, started_at: Instant::now() };
         Ok(Self { repeatable_write: Some(Arc::new(write)), ..self.strict() })
     }
 

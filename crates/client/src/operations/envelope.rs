@@ -130,7 +130,8 @@ fn open(
     }
 
     let wrapped_keys_len = usize::from(*wrap_count) * WRAP_BYTES;
-    let (wrapped_keys, encrypted_value) = rest.split_at_checked(wrapped_keys_len).ok_or(length_error)?;
+    let (wrapped_keys, encrypted_value) =
+        rest.split_at_checked(wrapped_keys_len).ok_or(length_error)?;
     if encrypted_value.len() < NONCE_BYTES + TAG_BYTES {
         return Err(length_error);
     }

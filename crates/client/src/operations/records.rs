@@ -228,8 +228,11 @@ impl Tenant {
         guesser: impl AsRef<[u8]>,
         deadline: impl Into<Deadline>,
     ) -> Result<RecordView, Error> {
-        let look_up =
-            LookUpRecord { kind: validate_id("kind", kind)?, by: selector, guesser: digest(guesser) };
+        let look_up = LookUpRecord {
+            kind: validate_id("kind", kind)?,
+            by: selector,
+            guesser: digest(guesser),
+        };
         let response = self.mutate(self.default_header()?, &look_up, deadline).await?;
         into_value(response)
     }

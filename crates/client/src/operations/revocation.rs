@@ -397,7 +397,10 @@ impl Tenant {
             into_result(decode_response::<RevokeWhere>(response)?)?;
         let RevokedWhere { predicate, kept } = revoked;
         let login_count = matched.map(MatchCount::from);
-        Ok((RevokedMatching { revocation: position, predicate, kept, matched: login_count }, matched))
+        Ok((
+            RevokedMatching { revocation: position, predicate, kept, matched: login_count },
+            matched,
+        ))
     }
 
     /// Counts the families and sessions that `cut` matches, without revoking them.

@@ -277,7 +277,13 @@ impl Sessions {
         let subject = validator.validate_required_id("subject", subject);
         let include_ended = false;
         let page_size = PAGE_SIZE_DEFAULT;
-        Self { validator, subject, include_ended, page_size, consistency: Consistency::Linearizable }
+        Self {
+            validator,
+            subject,
+            include_ended,
+            page_size,
+            consistency: Consistency::Linearizable,
+        }
     }
 
     /// Also matches revoked and expired sessions. The cluster reports an ended session, and the

@@ -28,7 +28,9 @@ impl Interceptor for Headers {
         if let Some(key) = &self.key {
             request.metadata_mut().insert("authorization", key.clone());
         }
-        if let Some(cluster) = self.cluster.as_ref().and_then(|cluster_id| cluster_id.read().clone()) {
+        if let Some(cluster) =
+            self.cluster.as_ref().and_then(|cluster_id| cluster_id.read().clone())
+        {
             request.metadata_mut().insert(CLUSTER_HEADER, cluster);
         }
         Ok(request)

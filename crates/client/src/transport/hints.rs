@@ -92,8 +92,9 @@ impl LeaderHints {
             return HintDecision::Follow;
         }
 
-        let verified_recently =
-            state.last_status_request_at.is_some_and(|at| now.saturating_duration_since(at) < VERIFY_INTERVAL);
+        let verified_recently = state
+            .last_status_request_at
+            .is_some_and(|at| now.saturating_duration_since(at) < VERIFY_INTERVAL);
         if self.reach == Reach::Configured || verified_recently {
             return HintDecision::Ignore;
         }

@@ -263,7 +263,11 @@ pub(crate) async fn channel(uri: &str, config: &Config) -> Result<KeyedChannel, 
 }
 
 /// Returns the connector for a node. Fails if the API key would cross the network unencrypted.
-pub(crate) fn select_dialer(uri: &Uri, config: &Config, sends_api_key: bool) -> Result<Dialer, String> {
+pub(crate) fn select_dialer(
+    uri: &Uri,
+    config: &Config,
+    sends_api_key: bool,
+) -> Result<Dialer, String> {
     if sends_api_key && config.client_tls.is_none() && !is_loopback(uri) {
         return Err(
             "the API key was not sent, since others could read it without TLS: turn on TLS"

@@ -194,7 +194,9 @@ impl SharedPipeState {
         for slot in slots.into_values() {
             let error = match (slot.sent_bytes, cause) {
                 (None, _) => CallError::NotSent(Arc::clone(&reason)),
-                (Some(bytes), CloseCause::TooLarge(failure)) if Some(bytes) == largest_sent_bytes => {
+                (Some(bytes), CloseCause::TooLarge(failure))
+                    if Some(bytes) == largest_sent_bytes =>
+                {
                     CallError::Failed(failure.clone())
                 }
                 (Some(_), _) => CallError::ConnectionLost(Arc::clone(&reason)),
@@ -287,7 +289,8 @@ impl State {
             };
 
             let OutgoingRequest { tag, request, traceparent, .. } = outgoing;
-            let operation = Operation { tag, deadline_ms: remaining_ms, traceparent, request: Some(request) };
+            let operation =
+                Operation { tag, deadline_ms: remaining_ms, traceparent, request: Some(request) };
             let size = encoded_len(&operation);
 
             // Reject an invalid large operation here, before it can make the node close the stream.

@@ -241,8 +241,8 @@ impl<'a> RetryState<'a> {
         }
 
         let next_action = self.schedule_retry(failure.retry_after, message, now);
-        let redirect =
-            leader.and_then(|address| self.redirect(address, fail_over_on_redirect, &next_action, now));
+        let redirect = leader
+            .and_then(|address| self.redirect(address, fail_over_on_redirect, &next_action, now));
         // Switch to another node only after a transient error. If the call has hit a limit,
         // switching wouldn't help, because all nodes have the same limits.
         RetryDecision { redirect, next: next_action, fail_over: is_transient }
@@ -315,7 +315,8 @@ impl<'a> RetryState<'a> {
         let bound =
             self.config.backoff_first.saturating_mul(1 << doublings).min(self.config.backoff_max);
         let bound_micros = u64::try_from(bound.as_micros()).unwrap_or(u64::MAX);
-        let jitter = Duration::from_micros(entropy::random_below(&*self.config.entropy, bound_micros));
+        let jitter =
+            Duration::from_micros(entropy::random_below(&*self.config.entropy, bound_micros));
         min_delay.unwrap_or_default().saturating_add(jitter)
     }
 

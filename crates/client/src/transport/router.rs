@@ -99,7 +99,8 @@ impl Router {
     pub fn start_discovery(self: &Arc<Self>) {
         let config = &self.config;
         if config.prefer_leader || config.reach == Reach::Members || config.endpoints.len() > 1 {
-            self.discovery_started.call_once(|| drop(tokio::spawn(run_discovery(Arc::downgrade(self)))));
+            self.discovery_started
+                .call_once(|| drop(tokio::spawn(run_discovery(Arc::downgrade(self)))));
         }
     }
 

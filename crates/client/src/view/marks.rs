@@ -240,10 +240,7 @@ impl RevocationIndex {
                 }
                 Change::AccessTokenRevoked { jti, client } => {
                     let ids = [Some(jti.as_str()), Some(client.as_str())];
-                    (
-                        self.key(RevocationKind::Jti as u8, &ids),
-                        Some(RevocationCause::AccessToken),
-                    )
+                    (self.key(RevocationKind::Jti as u8, &ids), Some(RevocationCause::AccessToken))
                 }
                 Change::Suspended { what } => {
                     (self.register_suspension_key(what), Some(RevocationCause::Suspension))
@@ -298,7 +295,9 @@ impl RevocationIndex {
 
         let Except { families, sessions } = &*exceptions.except;
         claims.family.is_some_and(|family| families.contains(&family))
-            || claims.session.is_some_and(|id_text| sessions.iter().any(|id| id.as_str() == id_text))
+            || claims
+                .session
+                .is_some_and(|id_text| sessions.iter().any(|id| id.as_str() == id_text))
     }
 
     /// Hashes ids into a table key. Each kind must always pass the same number of ids in the same
@@ -312,8 +311,8 @@ impl RevocationIndex {
             // Each id has its own seed, so subject "a" and client "a" hash differently.
             seed = seed.wrapping_add(1);
             if let Some(id_text) = id_text {
-                key =
-                    (key ^ xxh3_128_with_seed(id_text.as_bytes(), seed)).wrapping_mul(HASH_MULTIPLIER);
+                key = (key ^ xxh3_128_with_seed(id_text.as_bytes(), seed))
+                    .wrapping_mul(HASH_MULTIPLIER);
             }
         }
         key

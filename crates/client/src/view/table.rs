@@ -223,9 +223,7 @@ impl Table {
 
     /// Returns the revocation for `key`, unless it was lifted or has expired by the time `now`.
     pub(super) fn find(&self, key: u128, now: UnixMs) -> Option<Mark> {
-        self.find_slot(key)
-            .filter(|(_, row)| now < row.expires_at)
-            .and_then(|(_, row)| row.mark())
+        self.find_slot(key).filter(|(_, row)| now < row.expires_at).and_then(|(_, row)| row.mark())
     }
 
     /// Returns the index and the tags of each group, in the linear probing order for `key`.

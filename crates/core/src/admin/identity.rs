@@ -91,7 +91,10 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> Outcome {
 }
 
 /// Removes from every identity the roles that it has in `tenant`.
-pub(crate) fn withdraw_grants_in(ctx: &mut Context<'_>, tenant: &TenantId) -> Result<(), TablesError> {
+pub(crate) fn withdraw_grants_in(
+    ctx: &mut Context<'_>,
+    tenant: &TenantId,
+) -> Result<(), TablesError> {
     for (name, StoredIdentity { mut identity, version }) in identities(ctx.tables)? {
         let old_grant_count = identity.grants.len();
         identity.grants.retain(|grant| grant.tenant.as_ref() != Some(tenant));
@@ -134,15 +137,18 @@ fn check_conflicts(
             continue;
         }
 
-        let shares_certificate =
-            other_identity.certificates.iter().any(|certificate| identity.certificates.contains(certificate));
+        let shares_certificate = other_identity
+            .certificates
+            .iter()
+            .any(|certificate| identity.certificates.contains(certificate));
         if shares_certificate {
             let problem =
                 format!("names a certificate that belongs to {other}: remove it there first");
             return Err(Refusal::invalid("certificates", &problem).into());
         }
 
-        let is_shared = |other_key: &ApiKey| identity.keys.iter().any(|key| key.hash == other_key.hash);
+        let is_shared =
+            |other_key: &ApiKey| identity.keys.iter().any(|key| key.hash == other_key.hash);
         if other_identity.keys.iter().any(is_shared) {
             let problem = format!("contains a key that belongs to {other}: create a new one");
             return Err(Refusal::invalid("keys", &problem).into());

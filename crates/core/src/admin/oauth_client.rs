@@ -94,7 +94,8 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetOauthClient) -> Outcome {
         increment_count(ctx)?;
     }
 
-    let updated_client = StoredOauthClient { client: client.clone(), version: expected_version + 1 };
+    let updated_client =
+        StoredOauthClient { client: client.clone(), version: expected_version + 1 };
     ctx.write(key, &updated_client)?;
     Ok(Done::OauthClientSet { version: updated_client.version })
 }

@@ -179,7 +179,11 @@ impl_fixed_width!(u16, u32);
 
 impl Plain for u64 {
     fn write(&self, writer: &mut Writer) {
-        if writer.delta_base.is_some() { writer.write_varint(*self) } else { self.to_le_bytes().write(writer) }
+        if writer.delta_base.is_some() {
+            writer.write_varint(*self)
+        } else {
+            self.to_le_bytes().write(writer)
+        }
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, PlainError> {
@@ -384,7 +388,9 @@ pub(crate) fn write_with_serde<T: Serialize>(value: &T, writer: &mut Writer) {
     write_bytes(&super::encode(value), writer);
 }
 
-pub(crate) fn read_with_serde<T: DeserializeOwned>(reader: &mut Reader<'_>) -> Result<T, PlainError> {
+pub(crate) fn read_with_serde<T: DeserializeOwned>(
+    reader: &mut Reader<'_>,
+) -> Result<T, PlainError> {
     let len = reader.read_len()?;
     let bytes = reader.read_bytes(len)?;
     super::decode(bytes, len).map_err(|_| reader.error("not a value of this kind"))

@@ -94,7 +94,8 @@ impl Jump {
     pub(crate) fn reply_retention_deadline(&self, replied_at: UnixMs) -> Option<UnixMs> {
         // This may be later than `self.to`: a smaller, subsequent jump moves only `doubted_until`.
         let last_jump_at = self.doubted_until.minus(JUMP_DOUBT_PERIOD);
-        (replied_at < last_jump_at).then(|| last_jump_at.plus(limits::REQUEST_TTL).plus(limits::REQUEST_TTL))
+        (replied_at < last_jump_at)
+            .then(|| last_jump_at.plus(limits::REQUEST_TTL).plus(limits::REQUEST_TTL))
     }
 }
 
@@ -152,11 +153,16 @@ pub(crate) fn must_outlast_jump(level: Level, key: &[u8]) -> bool {
 
 /// Returns whether a denylist entry that expires at `expires_at` still applies. Ignores a clock
 /// jump within the last [`JUMP_DOUBT_PERIOD`], so that a faulty clock can't expire the entry early.
-pub(crate) fn is_in_force(tables: &dyn ReadTables, now: UnixMs, expires_at: UnixMs) -> RowsResult<bool> {
+pub(crate) fn is_in_force(
+    tables: &dyn ReadTables,
+    now: UnixMs,
+    expires_at: UnixMs,
+) -> RowsResult<bool> {
     if now < expires_at {
         return Ok(true);
     }
-    Ok(level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS && certain_time(tables, now)? < expires_at)
+    Ok(level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS
+        && certain_time(tables, now)? < expires_at)
 }
 
 /// Returns the earliest time to which the clock can be set back. Rows that had not expired by then

@@ -75,7 +75,12 @@ pub(crate) fn schedule(ctx: &mut Context<'_>, row_key: &[u8], due: UnixMs) -> Ro
             return Ok(());
         }
         // The entry's key may contain a subject, so an erasure must be able to find the entry.
-        subject_index::update(ctx, &entry_key, &[], NameDigest::from_expiry_entry(&entry_key).as_slice())?;
+        subject_index::update(
+            ctx,
+            &entry_key,
+            &[],
+            NameDigest::from_expiry_entry(&entry_key).as_slice(),
+        )?;
     }
 
     // The key holds all the information. The value is empty except for its format byte.

@@ -59,10 +59,7 @@ impl Interruptions {
     }
 
     /// Applies a clock correction to all timestamps. Returns whether any of them changed.
-    pub(crate) fn correct_timestamps(
-        &mut self,
-        correct: impl Fn(&mut UnixMs) -> bool,
-    ) -> bool {
+    pub(crate) fn correct_timestamps(&mut self, correct: impl Fn(&mut UnixMs) -> bool) -> bool {
         let mut has_changed = false;
         for period in &mut self.periods {
             has_changed |= correct(&mut period.from);

@@ -210,7 +210,9 @@ fn member_state_by_clock(
     let loaded = loaded.without_suspension();
     Ok(match loaded.liveness(rows.now) {
         Liveness::Gone | Liveness::Revoked(_) => CappedFamilyState::Ended,
-        Liveness::Expired { idle: expired_at, .. } if expired_at.passed(limits::REQUEST_TTL, rows.now) => {
+        Liveness::Expired { idle: expired_at, .. }
+            if expired_at.passed(limits::REQUEST_TTL, rows.now) =>
+        {
             CappedFamilyState::Ended
         }
         Liveness::Expired { .. } => CappedFamilyState::RecentlyExpired(loaded),

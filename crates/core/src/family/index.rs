@@ -67,7 +67,12 @@ pub(crate) fn most_selective(
 }
 
 /// Adds a new family to its indexes.
-pub(crate) fn insert(ctx: &mut Context<'_>, tenant_id: &TenantId, family: FamilyId, row: &FamilyRow) {
+pub(crate) fn insert(
+    ctx: &mut Context<'_>,
+    tenant_id: &TenantId,
+    family: FamilyId,
+    row: &FamilyRow,
+) {
     for index in index_prefixes(tenant_id, row) {
         // The key holds all of an entry's information. `[FORMAT]` is the encoding of an empty
         // value.
@@ -89,7 +94,12 @@ pub(crate) fn remove(
     exchange::remove(ctx, tenant_id, family, row)?;
     // If the family was retired, also remove its entry in `subject_index`. The last two arguments
     // are the old and the new digests under which the row is listed.
-    subject_index::update(ctx, &keys::family(tenant_id, family), subject_digest(row).as_slice(), &[])
+    subject_index::update(
+        ctx,
+        &keys::family(tenant_id, family),
+        subject_digest(row).as_slice(),
+        &[],
+    )
 }
 
 /// Removes an ended family from the regular family indexes, but keeps its row. Adds the family to
@@ -101,7 +111,12 @@ pub(crate) fn retire(
     row: &FamilyRow,
 ) -> RowsResult<()> {
     remove(ctx, tenant_id, family, row)?;
-    subject_index::update(ctx, &keys::family(tenant_id, family), &[], subject_digest(row).as_slice())
+    subject_index::update(
+        ctx,
+        &keys::family(tenant_id, family),
+        &[],
+        subject_digest(row).as_slice(),
+    )
 }
 
 /// Returns the digest of the family's subject, if [`subject_index`] must list this family.

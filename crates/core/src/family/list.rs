@@ -34,7 +34,8 @@ fn most_selective_index(query: &FamilyQuery, tenant_id: &TenantId) -> Option<Vec
         return Some(keys::family_index(tenant_id, keys::index::GRANT, &[grant.as_str()]));
     }
     let FamilyQuery { subject, client, device, session, .. } = query;
-    let filter_ids = cutoff_keys(subject.as_ref(), client.as_ref(), device.as_ref(), session.as_ref());
+    let filter_ids =
+        cutoff_keys(subject.as_ref(), client.as_ref(), device.as_ref(), session.as_ref());
     index::most_selective(tenant_id, filter_ids)
 }
 
@@ -112,7 +113,8 @@ pub fn families(
 ) -> Result<FamilySlice, Error> {
     let tenant = Tenant::require(tables, tenant_id)?;
     let problem = "name a subject, client, device, session or grant";
-    let index = most_selective_index(query, tenant_id).ok_or_else(|| Refusal::invalid("subject", problem))?;
+    let index = most_selective_index(query, tenant_id)
+        .ok_or_else(|| Refusal::invalid("subject", problem))?;
 
     let after = cursor.map(|FamilyCursor { created, family }| IndexedFamily { created, family });
     let entries = index::scan(tables, &index, after, rows_max)?;

@@ -139,7 +139,8 @@ pub(crate) fn insert_digest(
     // An old row of this digest may still exist if the sweep has not removed it yet.
     ctx.write(keys::ancestor(tenant_id, digest), &ancestor)?;
 
-    let links = keys::generation_links(keys::links(tenant_id, family, creation_position), generation);
+    let links =
+        keys::generation_links(keys::links(tenant_id, family, creation_position), generation);
     ctx.put(keys::link(links, digest), None, vec![FORMAT]);
     Ok(())
 }
@@ -190,7 +191,14 @@ pub(crate) fn record_rotation(
 
     if let Some(oldest) = generation_to_remove {
         let retained_digest = None;
-        remove_generation(ctx, tenant_id, family, creation_position, Generation(oldest), retained_digest)?;
+        remove_generation(
+            ctx,
+            tenant_id,
+            family,
+            creation_position,
+            Generation(oldest),
+            retained_digest,
+        )?;
     }
     insert_digest(ctx, tenant_id, family, creation_position, head.generation, head.digest)
 }
@@ -204,8 +212,10 @@ fn remove_generation(
     generation: Generation,
     retained_digest: Option<SecretDigest>,
 ) -> RowsResult<()> {
-    let (from, to) =
-        keys::range(keys::generation_links(keys::links(tenant_id, family, creation_position), generation));
+    let (from, to) = keys::range(keys::generation_links(
+        keys::links(tenant_id, family, creation_position),
+        generation,
+    ));
     // A generation consists of its original token and at most `ALIASES_MAX` aliases.
     let links = ctx.tables.scan(&from, &to, usize::from(limits::ALIASES_MAX) + 1)?;
     for (link, value) in links {
@@ -244,7 +254,8 @@ fn remove_link(
 /// digests are removed once the family has ended, the retention period has passed, and its access
 /// tokens have expired.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
-    let (tenant_id, family, created) = keys::parse_chain(key).expect("the sweep passes only chain keys");
+    let (tenant_id, family, created) =
+        keys::parse_chain(key).expect("the sweep passes only chain keys");
     if let Some(row) = ctx.tables.get(&keys::family(&tenant_id, family))? {
         let row = FamilyRow::decode(&row)?;
         let retained_until =

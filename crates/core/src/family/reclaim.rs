@@ -80,8 +80,11 @@ pub(super) fn next_visit(row: &FamilyRow, now: UnixMs) -> UnixMs {
         // Visit the family when its seal normally expires. If the seal still exists after that
         // time, an outage or a suspension may have extended its lifetime, so visit periodically.
         let seal_expires_at = row.seal_ends_at(row.head.made_at);
-        let seal_visit_at =
-            if now < seal_expires_at { seal_expires_at } else { now.plus(limits::SEAL_SWEEP_INTERVAL) };
+        let seal_visit_at = if now < seal_expires_at {
+            seal_expires_at
+        } else {
+            now.plus(limits::SEAL_SWEEP_INTERVAL)
+        };
         next_sweep_at = next_sweep_at.min(seal_visit_at);
     }
 

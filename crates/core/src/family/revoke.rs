@@ -28,7 +28,12 @@ pub(crate) fn mark_revoked(
     revocation: RevokedBy,
 ) {
     let cause = revocation.cause;
-    loaded.row.emit_login_event(ctx, tenant_id, family, LoginEventKind::Revoked(revocation.clone()));
+    loaded.row.emit_login_event(
+        ctx,
+        tenant_id,
+        family,
+        LoginEventKind::Revoked(revocation.clone()),
+    );
     loaded.row.mark_revoked(revocation);
     loaded.row.assert_invariants();
 
@@ -60,7 +65,8 @@ pub(crate) fn notify_views(
     }
 
     // `ctx.changes` goes to the revocation feed, which views read, when the command finishes.
-    ctx.changes.push((tenant_id.clone(), Change::FamilyRevoked { family, cause: revocation.cause }));
+    ctx.changes
+        .push((tenant_id.clone(), Change::FamilyRevoked { family, cause: revocation.cause }));
     loaded.row.mark_revoked(revocation);
     ctx.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());
     Ok(())

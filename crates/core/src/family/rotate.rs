@@ -229,7 +229,8 @@ fn decide_for_recent_token(
     // grace begins at the presented token's own rotation.
     let normal_grace_start =
         if Fault::SlidingGrace.is_planted() { row.head.made_at } else { spent.rotated_at };
-    let within_grace = has_extended_grace || !normal_grace_start.passed(row.grace.time(), presented_at);
+    let within_grace =
+        has_extended_grace || !normal_grace_start.passed(row.grace.time(), presented_at);
     if Fault::SecondSuccessor.is_planted() && within_grace && is_predecessor {
         return RotationDecision::Rotate;
     }
@@ -555,7 +556,9 @@ fn apply_decision(
             let presented_client = rotation.command.client.clone();
             ctx.event(tenant_id, family, EventKind::ClientMismatch { presented: presented_client });
         }
-        RotationDecision::BindingMismatch => ctx.event(tenant_id, family, EventKind::BindingMismatch),
+        RotationDecision::BindingMismatch => {
+            ctx.event(tenant_id, family, EventKind::BindingMismatch)
+        }
         RotationDecision::Integrity => {
             let newest_generation = inputs.loaded.row.head.generation;
             ctx.event(

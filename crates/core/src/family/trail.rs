@@ -109,7 +109,8 @@ pub(super) fn extend(
     // in 32 bits.
     let interval_ms = oldest_in_ring.rotated_at.since(evicted_token.rotated_at).0 as u32;
     let request_hash = hash_request_id(evicted_token.request);
-    let marks = Bytes::from([&earlier_marks[..], &request_hash, &interval_ms.to_le_bytes()].concat());
+    let marks =
+        Bytes::from([&earlier_marks[..], &request_hash, &interval_ms.to_le_bytes()].concat());
 
     let completes_page = generation % ROTATIONS_PER_PAGE == ROTATIONS_PER_PAGE - 1;
     if !completes_page {

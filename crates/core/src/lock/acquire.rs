@@ -67,8 +67,11 @@ pub(crate) fn acquire(
 
     // Read the cached reply again, because the previous step may have granted the lock to this
     // request.
-    let cached =
-        if is_retry { request::stored_reply(ctx.tables, tenant_id, request_name.id)? } else { None };
+    let cached = if is_retry {
+        request::stored_reply(ctx.tables, tenant_id, request_name.id)?
+    } else {
+        None
+    };
     if let Some(reply) = cached {
         let retry_reply = reply_to_retry(ctx, tenant_id, command, &mut lock, reply)?;
         if let Some(retry_reply) = retry_reply {
@@ -81,7 +84,15 @@ pub(crate) fn acquire(
     lock.store(ctx);
 
     let old_reply_row = request::reply_row(ctx.tables, tenant_id, request_name.id)?;
-    request::store_reply(ctx, tenant_id, request_name, operation_digest, operation, &reply, old_reply_row.as_ref())?;
+    request::store_reply(
+        ctx,
+        tenant_id,
+        request_name,
+        operation_digest,
+        operation,
+        &reply,
+        old_reply_row.as_ref(),
+    )?;
     Ok(reply)
 }
 

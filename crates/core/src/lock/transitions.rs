@@ -48,7 +48,15 @@ impl<'a> LoadedLock<'a> {
             Some(bytes) => decode_row(bytes)?,
             None => LockRow::default(),
         };
-        Ok(Self { tenant_id, name, key, stored_bytes, stored_row: row.clone(), row, granted_at: None })
+        Ok(Self {
+            tenant_id,
+            name,
+            key,
+            stored_bytes,
+            stored_row: row.clone(),
+            row,
+            granted_at: None,
+        })
     }
 
     /// Ends a lease whose time has run out, and grants a free lock to the first waiter.
@@ -123,7 +131,8 @@ impl<'a> LoadedLock<'a> {
             return Ok(());
         }
 
-        let waiter_key = |position| keys::lock_waiter(self.tenant_id, self.name, Position(position));
+        let waiter_key =
+            |position| keys::lock_waiter(self.tenant_id, self.name, Position(position));
         let mut waiters = PagedScan::new((waiter_key(0), waiter_key(u64::MAX)), WAITER_PAGE_ROWS);
         while let Some(page) = waiters.next(ctx.tables)? {
             for (key, bytes) in &page {

@@ -203,7 +203,10 @@ impl ClockCorrection {
             | kind::REDIS_DROPPED
             | kind::SUBJECT_BACKFILL
             | kind::DELETED_TENANT => true,
-            _ => may_be_chain && keys::parse_chain(key).is_some_and(|(.., created)| self.is_new(created)),
+            _ => {
+                may_be_chain
+                    && keys::parse_chain(key).is_some_and(|(.., created)| self.is_new(created))
+            }
         }
     }
 
@@ -376,8 +379,9 @@ impl ClockCorrection {
 
         let Some(session_id) = &row.session else { return Ok(false) };
         let session: Option<SessionRow> = read_row(tables, &keys::session(&id, session_id))?;
-        Ok(session
-            .is_some_and(|session| !self.is_new(session.created) && session.expires_at == row.expires_at))
+        Ok(session.is_some_and(|session| {
+            !self.is_new(session.created) && session.expires_at == row.expires_at
+        }))
     }
 
     fn shift_family_times(&self, row: &mut FamilyRow, keeps_expiry: bool) -> bool {

@@ -271,8 +271,9 @@ pub fn list_erasures(
     rows_max: usize,
 ) -> Result<Vec<Erasure>, TablesError> {
     let (first, to) = keys::all(kind::ERASED);
-    let from =
-        after.map_or(first, |((tenant_id, subject), _)| keys::successor(&keys::erased(tenant_id, subject)));
+    let from = after.map_or(first, |((tenant_id, subject), _)| {
+        keys::successor(&keys::erased(tenant_id, subject))
+    });
     let erasure_rows =
         read_rows::<_, ErasureMark>(tables, (from, to), rows_max, keys::parse_erased)?;
     Ok(erasure_rows.into_iter().map(|(owner, mark)| (owner, mark.cutoff)).collect())

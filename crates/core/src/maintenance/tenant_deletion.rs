@@ -62,7 +62,11 @@ pub(crate) fn delete(ctx: &mut Context<'_>, command: &DeleteTenant) -> Outcome {
 /// Creates a tenant, even if a deleted tenant had the same name. The old tenant's revocations and
 /// used one-time proofs are lost, so the new tenant refuses older tokens and proofs, as it would
 /// after a restore.
-pub(crate) fn reuse_name(ctx: &mut Context<'_>, tenant_id: &TenantId, command: &CreateTenant) -> Outcome {
+pub(crate) fn reuse_name(
+    ctx: &mut Context<'_>,
+    tenant_id: &TenantId,
+    command: &CreateTenant,
+) -> Outcome {
     let key = keys::deleted_tenant(tenant_id);
     let Some(tombstone) = read_row::<DeletedTenant>(ctx.tables, &key)? else {
         return tenant::create(ctx, tenant_id, command);
@@ -171,8 +175,12 @@ fn remove_next_batch(
             break;
         }
 
-        let page =
-            next_page(ctx, tenant_id, from, PAGE_ROWS.min((rows_max - step.visited_count) as usize))?;
+        let page = next_page(
+            ctx,
+            tenant_id,
+            from,
+            PAGE_ROWS.min((rows_max - step.visited_count) as usize),
+        )?;
         for (key, value) in &page {
             step.visited_count += 1;
             if belongs_to(tenant_id, key, &retained_keys) {

@@ -45,7 +45,8 @@ impl NewestLogins {
     /// Lists the logins of the given clients that were created before the log position `before`.
     #[must_use]
     pub fn for_clients(tenant_id: &TenantId, clients: &[ClientId], before: Position) -> Self {
-        let index = |client: &ClientId| keys::family_index(tenant_id, index::CLIENT, &[client.as_str()]);
+        let index =
+            |client: &ClientId| keys::family_index(tenant_id, index::CLIENT, &[client.as_str()]);
         Self(ReverseScan::new(clients.iter().map(index).collect(), before))
     }
 

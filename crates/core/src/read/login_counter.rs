@@ -303,7 +303,8 @@ impl LoginCounter {
                 self.pending_keys.extend(self.grant_records.of_grant(&key).cloned());
                 if let Some((_, grant)) = keys::parse_name(&key) {
                     let index = keys::family_index(&tenant_id, index::GRANT, &[grant]);
-                    self.scans.push_back(PendingScan::new(&tenant_id, CandidateSource::Index(index)));
+                    self.scans
+                        .push_back(PendingScan::new(&tenant_id, CandidateSource::Index(index)));
                 }
             }
             _ => {
@@ -324,7 +325,8 @@ impl LoginCounter {
             return;
         }
 
-        let is_new_tenant = self.restore_positions.insert(tenant_id.clone(), restore_position).is_none();
+        let is_new_tenant =
+            self.restore_positions.insert(tenant_id.clone(), restore_position).is_none();
         if is_new_tenant {
             // Register the tenant, so that it is reported even without logins. The full scan below
             // also covers its existing predicates.
@@ -363,14 +365,20 @@ impl LoginCounter {
     /// Queues scans of all families and sessions with the subject, client, device and session in
     /// `matching`. The scans may cover additional rows.
     fn queue_scans(&mut self, tenant_id: &TenantId, matching: &Criteria) {
-        self.scans.push_back(PendingScan::new(tenant_id, CandidateSource::for_families(tenant_id, matching)));
+        self.scans.push_back(PendingScan::new(
+            tenant_id,
+            CandidateSource::for_families(tenant_id, matching),
+        ));
         self.queue_record_scan(tenant_id, matching);
 
         if let Some(session) = &matching.session {
             self.pending_keys.insert(keys::session(tenant_id, session));
         } else if can_match_sessions(matching) {
             let source = CandidateSource::for_sessions(tenant_id, matching);
-            self.queue_scan(PendingScan { kind: kind::SESSION, ..PendingScan::new(tenant_id, source) });
+            self.queue_scan(PendingScan {
+                kind: kind::SESSION,
+                ..PendingScan::new(tenant_id, source)
+            });
         }
     }
 

@@ -207,8 +207,12 @@ impl MatchCounter {
         let head = redis::KeyHead::decode(rows.tables, row)?;
         let Some(owner) = &head.owner else { return Ok(false) };
         let predicate_revocation = None;
-        Ok(self.matches_roots(rows, &owner.roots(), predicate_revocation, head.end.map(|end| end.at))?
-            && !redis::flush::is_flushed(rows.tables, key, &head)?)
+        Ok(self.matches_roots(
+            rows,
+            &owner.roots(),
+            predicate_revocation,
+            head.end.map(|end| end.at),
+        )? && !redis::flush::is_flushed(rows.tables, key, &head)?)
     }
 
     /// Returns whether a row with these roots (its subject, client and so on) counts: the criteria
@@ -229,15 +233,11 @@ impl MatchCounter {
             return Ok(false);
         }
 
-        let permanent_revocation = roots::earliest(roots::revoked_by(rows, roots)?, predicate_revocation)
-            .filter(|revocation| revocation.is_permanent());
+        let permanent_revocation =
+            roots::earliest(roots::revoked_by(rows, roots)?, predicate_revocation)
+                .filter(|revocation| revocation.is_permanent());
         let ends_at = expires_at.unwrap_or(UnixMs(u64::MAX));
         let is_active = permanent_revocation.is_none() && rows.now < ends_at;
-        Ok(self.login_counter.applies_to(
-            roots,
-            is_active,
-            permanent_revocation.as_ref(),
-            ends_at,
-        ))
+        Ok(self.login_counter.applies_to(roots, is_active, permanent_revocation.as_ref(), ends_at))
     }
 }

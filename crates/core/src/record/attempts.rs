@@ -57,8 +57,11 @@ pub(crate) fn check_limits<'a>(
     let mut longest_delay = None;
     let scopes = [(Some(guesser), limits.misses_per_guesser), (None, limits.misses_per_tenant)];
     for (scope, misses_max) in scopes {
-        let misses: Option<Misses> = read_row(tables, &keys::record::attempts(tenant_id, kind, scope))?;
-        if let Some(misses) = misses.filter(|window| now < window.ends_at && window.count >= misses_max) {
+        let misses: Option<Misses> =
+            read_row(tables, &keys::record::attempts(tenant_id, kind, scope))?;
+        if let Some(misses) =
+            misses.filter(|window| now < window.ends_at && window.count >= misses_max)
+        {
             longest_delay = longest_delay.max(Some(misses.ends_at.since(now)));
         }
     }
@@ -92,7 +95,11 @@ pub(crate) fn record_miss(
 
 /// Returns whether a row or index entry still exists for the requested key, even if its record has
 /// expired or been revoked.
-fn record_existed(ctx: &Context<'_>, tenant_id: &TenantId, command: &LookUpRecord) -> RowsResult<bool> {
+fn record_existed(
+    ctx: &Context<'_>,
+    tenant_id: &TenantId,
+    command: &LookUpRecord,
+) -> RowsResult<bool> {
     let kind = &command.kind;
     match &command.by {
         RecordName::Key(key) => Ok(ctx.tables.get(&keys::record(tenant_id, kind, key))?.is_some()),

@@ -55,7 +55,12 @@ pub(crate) fn collect(ctx: &mut Context<'_>, tenant: &Tenant, command: &CollectE
         let bytes = &loaded.bytes;
         let row: RecordRow = decode_row(bytes)?;
         let new_row = None;
-        super::write(ctx, RecordPath { id: tenant_id, kind, key: &key }, Some((bytes, &row)), new_row)?;
+        super::write(
+            ctx,
+            RecordPath { id: tenant_id, kind, key: &key },
+            Some((bytes, &row)),
+            new_row,
+        )?;
     }
     Ok(Done::Collected { count, more: has_more })
 }

@@ -186,7 +186,8 @@ fn inherit_from_source(
 ) -> Result<(), Error> {
     // If the source's kind limits failed lookups, accept only a consumed source. Otherwise callers
     // could use this command to guess keys without being counted.
-    let limits_failed_lookups = kind::settings(ctx.tables, &tenant.id, &source.kind)?.attempts.is_some();
+    let limits_failed_lookups =
+        kind::settings(ctx.tables, &tenant.id, &source.kind)?.attempts.is_some();
     let loaded = super::load(ctx.tenant_rows(tenant), &source.kind, &source.key)?;
     let is_usable = |record: &LoadedRecord| {
         record.tombstone().is_some() || !limits_failed_lookups && record.is_unexpired(ctx.now)

@@ -22,7 +22,11 @@ pub(crate) struct SweepCounts {
 
 /// Sweeps the record or bulk deletion under `row_key`. `expiry_entry` is the key of the row's entry
 /// in the expiry index, which has become due.
-pub(crate) fn visit(ctx: &mut Context<'_>, expiry_entry: &[u8], row_key: &[u8]) -> RowsResult<SweepCounts> {
+pub(crate) fn visit(
+    ctx: &mut Context<'_>,
+    expiry_entry: &[u8],
+    row_key: &[u8],
+) -> RowsResult<SweepCounts> {
     match row_key[0] {
         kind::RECORD => reclaim_record(ctx, expiry_entry, row_key),
         _ => sweep_cut(ctx, expiry_entry, row_key),
@@ -30,7 +34,11 @@ pub(crate) fn visit(ctx: &mut Context<'_>, expiry_entry: &[u8], row_key: &[u8]) 
 }
 
 /// Removes a record whose entry in the expiry index is due. Each record has exactly one such entry.
-fn reclaim_record(ctx: &mut Context<'_>, expiry_entry: &[u8], row_key: &[u8]) -> RowsResult<SweepCounts> {
+fn reclaim_record(
+    ctx: &mut Context<'_>,
+    expiry_entry: &[u8],
+    row_key: &[u8],
+) -> RowsResult<SweepCounts> {
     let (tenant_id, kind, key) =
         keys::record::parse_record(row_key).expect("the key is a record's row key");
     let Some(bytes) = ctx.tables.get(row_key)? else {
@@ -59,7 +67,11 @@ fn reclaim_record(ctx: &mut Context<'_>, expiry_entry: &[u8], row_key: &[u8]) ->
 
 /// Removes one batch of the records that a bulk deletion covers. Schedules another visit if records
 /// remain, and otherwise removes the deletion's own row.
-fn sweep_cut(ctx: &mut Context<'_>, expiry_entry: &[u8], row_key: &[u8]) -> RowsResult<SweepCounts> {
+fn sweep_cut(
+    ctx: &mut Context<'_>,
+    expiry_entry: &[u8],
+    row_key: &[u8],
+) -> RowsResult<SweepCounts> {
     let entry_value = ctx.tables.get(expiry_entry)?;
     if let Some(entry_value) = &entry_value {
         ctx.delete(expiry_entry, entry_value);
@@ -73,7 +85,8 @@ fn sweep_cut(ctx: &mut Context<'_>, expiry_entry: &[u8], row_key: &[u8]) -> Rows
     // Continue after the last record that an earlier visit processed.
     let (mut from, to) = keys::range(keys::record::index_prefix(&tenant_id, &kind, &index));
     if let Some(last_swept_key) = &bulk_deletion.swept {
-        from = keys::successor(&keys::record::index_entry(&tenant_id, &kind, &index, last_swept_key));
+        from =
+            keys::successor(&keys::record::index_entry(&tenant_id, &kind, &index, last_swept_key));
     }
 
     let mut sweep_counts = SweepCounts::default();

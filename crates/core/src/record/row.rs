@@ -284,8 +284,9 @@ impl RecordRow {
         key: &KeyDigest,
     ) -> Vec<Vec<u8>> {
         let index = self.index.iter();
-        let mut entries: Vec<_> =
-            index.map(|index| keys::record::index_entry(tenant_id, kind, &index.digest, key)).collect();
+        let mut entries: Vec<_> = index
+            .map(|index| keys::record::index_entry(tenant_id, kind, &index.digest, key))
+            .collect();
 
         if let Some(at) = self.reclaimable_at() {
             entries.push(keys::expiry(at, &keys::record(tenant_id, kind, key)));

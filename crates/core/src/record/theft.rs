@@ -43,7 +43,11 @@ pub(crate) fn describe(origin: &Origin, device: Option<&DeviceId>, ip: Option<&s
         class: ReuseClass::Ancestor,
         age: None,
         generation_gap: 0,
-        same_device: origin.device.as_ref().zip(device).map(|(presented, stored)| presented == stored),
+        same_device: origin
+            .device
+            .as_ref()
+            .zip(device)
+            .map(|(presented, stored)| presented == stored),
         same_ip: origin.ip.as_deref().zip(ip).map(|(presented, stored)| presented == stored),
         revoked: true,
     }

@@ -175,8 +175,7 @@ impl Collection {
     ///
     /// A collection never moves back from pages, and the inline form can't store field expiries.
     pub(super) fn fits_inline(&self) -> bool {
-        let is_small =
-            self.members.len() <= INLINE_MEMBERS_MAX && self.bytes <= INLINE_BYTES_MAX;
+        let is_small = self.members.len() <= INLINE_MEMBERS_MAX && self.bytes <= INLINE_BYTES_MAX;
         is_small && self.origin.is_none() && self.field_ends.is_none()
     }
 

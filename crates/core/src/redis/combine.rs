@@ -102,7 +102,9 @@ fn combine(
                 let entry = scores.entry(member.name.clone());
                 let score = operand.score(member);
                 entry
-                    .and_modify(|score_so_far| *score_so_far = aggregate_scores(aggregate, *score_so_far, score))
+                    .and_modify(|score_so_far| {
+                        *score_so_far = aggregate_scores(aggregate, *score_so_far, score)
+                    })
                     .or_insert(score);
             }
         } else if operation == Combination::Difference && operand.len < scores.len() {

@@ -47,7 +47,9 @@ impl FieldChange {
         match self {
             Self::Keep => hash.put(field),
             Self::Persist => hash.put(Member { number: 0, ..field }),
-            Self::ExpireAt(end, write_position) => hash.put_field((field.name, field.value), end, write_position),
+            Self::ExpireAt(end, write_position) => {
+                hash.put_field((field.name, field.value), end, write_position)
+            }
             Self::Delete => hash.remove(&field.name),
         }
     }
@@ -148,13 +150,17 @@ impl RunnableCommand for FieldCommand {
                     (has_expiry, reply)
                 })
             }
-            Self::Get { name, fields, end } => {
-                FieldChange::new(draft, *end).apply(draft, name, fields, &RedisAnswer::Nil, |field| {
+            Self::Get { name, fields, end } => FieldChange::new(draft, *end).apply(
+                draft,
+                name,
+                fields,
+                &RedisAnswer::Nil,
+                |field| {
                     let is_unchanged = *end == EndChange::Keep
                         || *end == EndChange::Remove && field_expiry(field).is_none();
                     (!is_unchanged, RedisAnswer::Text(field.value.clone()))
-                })
-            }
+                },
+            ),
             Self::Set { name, pairs, when, end } => {
                 draft.delete_hidden_if_expiring(name, *end)?;
                 let change = FieldChange::new(draft, *end);

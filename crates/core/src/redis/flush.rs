@@ -29,7 +29,11 @@ pub(crate) struct Flush {
 
 /// Returns the position of a `FLUSHDB` or `FLUSHALL` whose keys the sweep has not all removed yet,
 /// or zero if there is none. Keys that were last changed before this position count as deleted.
-pub(super) fn position(tables: &dyn ReadTables, tenant_id: &TenantId, db: u8) -> RowsResult<Position> {
+pub(super) fn position(
+    tables: &dyn ReadTables,
+    tenant_id: &TenantId,
+    db: u8,
+) -> RowsResult<Position> {
     let flush: Option<Flush> = read_row(tables, &keys::redis::flush(tenant_id, db))?;
     Ok(flush.map_or(Position::default(), |flush| flush.position))
 }

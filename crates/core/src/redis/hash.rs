@@ -18,7 +18,9 @@ use crate::reply::RedisAnswer;
 impl RunnableCommand for HashCommand {
     fn run(&self, draft: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
-            Self::Get { name, field } => RedisAnswer::text(draft.members(name, Hash)?.value(field)?),
+            Self::Get { name, field } => {
+                RedisAnswer::text(draft.members(name, Hash)?.value(field)?)
+            }
             Self::GetMany { name, fields } => {
                 let hash = draft.members(name, Hash)?;
                 reply_for_each(fields, |field| Ok(RedisAnswer::text(hash.value(field)?)))?

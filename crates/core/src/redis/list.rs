@@ -176,7 +176,8 @@ fn pop(draft: &mut Draft<'_>, name: &Bytes, count: Option<u64>, front: bool) -> 
     }
 
     let pop_count = count.unwrap_or(1) as usize;
-    let popped_elements = draft.edit(name, List, [], |list| pop_elements(list, pop_count, front))?;
+    let popped_elements =
+        draft.edit(name, List, [], |list| pop_elements(list, pop_count, front))?;
     Ok(match count {
         Some(_) => RedisAnswer::texts(&popped_elements),
         None => RedisAnswer::text(popped_elements.first()),
@@ -191,12 +192,15 @@ fn move_element(
     from_front: bool,
     to_front: bool,
 ) -> CommandResult {
-    let moved_element = element_at(&draft.members(source_key, List)?, if from_front { 0 } else { -1 })?;
+    let moved_element =
+        element_at(&draft.members(source_key, List)?, if from_front { 0 } else { -1 })?;
     let Some(moved_element) = moved_element else { return Ok(RedisAnswer::Nil) };
 
     if source_key != destination_key {
         // Push first, because it fails if the destination has another type.
-        draft.edit(destination_key, List, [&moved_element], |list| push(list, &moved_element, to_front))?;
+        draft.edit(destination_key, List, [&moved_element], |list| {
+            push(list, &moved_element, to_front)
+        })?;
     }
     draft.edit(source_key, List, [], |list| {
         pop_elements(list, 1, from_front)?;

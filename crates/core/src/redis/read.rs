@@ -70,7 +70,9 @@ impl<'a> DatabaseRows<'a> {
         expires_at: Option<UnixMs>,
         owner: Option<&KeyOwner>,
     ) -> RowsResult<KeyState> {
-        if last_change < self.last_flush_position || expires_at.is_some_and(|expires_at| self.rows.now >= expires_at) {
+        if last_change < self.last_flush_position
+            || expires_at.is_some_and(|expires_at| self.rows.now >= expires_at)
+        {
             return Ok(KeyState::Expired);
         }
 

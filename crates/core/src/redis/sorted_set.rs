@@ -261,19 +261,22 @@ impl RunnableCommand for SortedCommand {
                 let reverse = false;
                 select(span, sorted, reverse)?.remove(sorted).map(RedisAnswer::count)
             })?,
-            Self::Pop { name, count, max: highest_first } => draft.edit(name, Sorted, [], |sorted| {
-                let all_members = SelectedMembers::Ranks(0..sorted.len()?);
-                let skip = 0;
-                let popped_members = all_members.read(sorted, skip, count.unwrap_or(1), *highest_first)?;
-                sorted.remove_all(popped_members.iter().map(|(member, _)| member))?;
-                let with_scores = true;
-                Ok(match count {
-                    Some(_) => members_reply(popped_members, with_scores),
-                    None => {
-                        RedisAnswer::List(popped_members.into_iter().flat_map(pair_reply).collect())
-                    }
-                })
-            })?,
+            Self::Pop { name, count, max: highest_first } => {
+                draft.edit(name, Sorted, [], |sorted| {
+                    let all_members = SelectedMembers::Ranks(0..sorted.len()?);
+                    let skip = 0;
+                    let popped_members =
+                        all_members.read(sorted, skip, count.unwrap_or(1), *highest_first)?;
+                    sorted.remove_all(popped_members.iter().map(|(member, _)| member))?;
+                    let with_scores = true;
+                    Ok(match count {
+                        Some(_) => members_reply(popped_members, with_scores),
+                        None => RedisAnswer::List(
+                            popped_members.into_iter().flat_map(pair_reply).collect(),
+                        ),
+                    })
+                })?
+            }
         })
     }
 }

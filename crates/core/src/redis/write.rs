@@ -198,7 +198,11 @@ fn next_visit_at(row: &StoredKey, now: UnixMs) -> Option<UnixMs> {
 
 /// Moves a key's entry in the expiry index to an earlier time, or creates the entry, if the sweep
 /// would otherwise visit the key too late.
-fn schedule_sweep_visit(ctx: &mut Context<'_>, row_key: &[u8], row: &mut StoredKey) -> RowsResult<()> {
+fn schedule_sweep_visit(
+    ctx: &mut Context<'_>,
+    row_key: &[u8],
+    row: &mut StoredKey,
+) -> RowsResult<()> {
     let slack = if ctx.level >= Level::OF_PUBLISH { EXPIRY_SLACK } else { LEGACY_EXPIRY_SLACK };
     // Don't reschedule a paged hash whose sweep visit is already due. Removing its expired fields
     // can take several visits, and an earlier due time would put this key ahead of the other rows
@@ -236,7 +240,9 @@ pub(crate) fn erase(ctx: &mut Context<'_>, row_key: &[u8], bytes: &Bytes) -> Row
     if let Some(small_pages) =
         head.pages.take_if(|pages| pages.bytes <= limits::KEY_VALUE_BYTES_MAX as u64)
     {
-        while pages::drop_batch(ctx, &parse_key(row_key).tenant, small_pages.id, &mut next_page)? > 0 {}
+        while pages::drop_batch(ctx, &parse_key(row_key).tenant, small_pages.id, &mut next_page)?
+            > 0
+        {}
     }
 
     notify_removal(ctx, row_key, &head)?;
@@ -244,7 +250,12 @@ pub(crate) fn erase(ctx: &mut Context<'_>, row_key: &[u8], bytes: &Bytes) -> Row
     remove_row(ctx, row_key, bytes, &head)
 }
 
-fn remove_row(ctx: &mut Context<'_>, row_key: &[u8], bytes: &Bytes, head: &KeyHead) -> RowsResult<()> {
+fn remove_row(
+    ctx: &mut Context<'_>,
+    row_key: &[u8],
+    bytes: &Bytes,
+    head: &KeyHead,
+) -> RowsResult<()> {
     let switches_user = false;
     write_tombstone_if_ended(ctx, row_key, head, switches_user)?;
     if let Some(due) = head.due {
@@ -259,7 +270,11 @@ fn remove_row(ctx: &mut Context<'_>, row_key: &[u8], bytes: &Bytes, head: &KeyHe
 /// Handles a key whose entry in the expiry index is due. Tells the sweep to remove the key if it is
 /// expired or revoked. Otherwise removes expired hash fields, and returns the time of the next
 /// visit.
-pub(crate) fn visit(ctx: &mut Context<'_>, row_key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
+pub(crate) fn visit(
+    ctx: &mut Context<'_>,
+    row_key: &[u8],
+    bytes: &Bytes,
+) -> RowsResult<VisitResult> {
     let RedisKey { tenant: tenant_id, db, .. } = parse_key(row_key);
     let mut row: StoredKey = decode_row(bytes)?;
     ctx.tables.spend(Work::built(row.value.element_count()));

@@ -84,10 +84,12 @@ impl RevocationFacts for TenantRows<'_> {
                 return Ok(Lineage::Unknown);
             };
             match loaded_family.revoked {
-                Some(revoked_by) if revoked_by.is_expiry() => match family::find_revocation(*self, family)? {
-                    None => return Ok(Lineage::Unknown),
-                    revocation => (Basis::Family, revocation),
-                },
+                Some(revoked_by) if revoked_by.is_expiry() => {
+                    match family::find_revocation(*self, family)? {
+                        None => return Ok(Lineage::Unknown),
+                        revocation => (Basis::Family, revocation),
+                    }
+                }
                 revoked => (Basis::Family, revoked),
             }
         } else if let Some(session) = claims.session {

@@ -117,8 +117,7 @@ pub(crate) fn revoke_access_token(
     let old_row = ctx.tables.get(&key)?;
     let existing_denial: Option<Denial> =
         old_row.as_ref().map(|row| decode_row(row)).transpose()?;
-    let unexpired_denial =
-        existing_denial.filter(|existing| ctx.now < existing.until);
+    let unexpired_denial = existing_denial.filter(|existing| ctx.now < existing.until);
     if unexpired_denial.as_ref().is_some_and(|existing| until <= existing.until) {
         return Ok(Done::Revoked { already: true });
     }

@@ -31,7 +31,11 @@ pub(crate) fn has_streams(ctx: &Context<'_>, tenant_id: &TenantId) -> RowsResult
 /// Adds a marker to the revocation feed, which means that the next change revokes a login that had
 /// already ended. The login had either been revoked before, or had expired together with all its
 /// access tokens. `clients_know` means that the login's OAuth clients need no further logout event.
-pub(crate) fn record_already_ended(ctx: &mut Context<'_>, tenant_id: &TenantId, clients_know: bool) {
+pub(crate) fn record_already_ended(
+    ctx: &mut Context<'_>,
+    tenant_id: &TenantId,
+    clients_know: bool,
+) {
     ctx.changes.push((tenant_id.clone(), Change::WasOver { clients_know }));
 }
 

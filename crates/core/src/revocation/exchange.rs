@@ -178,7 +178,8 @@ pub(super) fn has_suspended_ancestor(
         let subject = Suspendable::Subject(ancestor.subject.clone());
         let client = Suspendable::Client(ancestor.client.clone());
         is_suspended |= ancestor.suspended.is_some()
-            || (ancestor.subject != row.subject && suspension::has_row(tables, tenant_id, &subject)?)
+            || (ancestor.subject != row.subject
+                && suspension::has_row(tables, tenant_id, &subject)?)
             || (ancestor.client != row.client && suspension::has_row(tables, tenant_id, &client)?);
         Ok(())
     })?;

@@ -169,7 +169,10 @@ impl Predicate {
 }
 
 /// Returns all active predicates, oldest first.
-pub(crate) fn load_active(tables: &dyn ReadTables, tenant_id: &TenantId) -> RowsResult<Vec<Predicate>> {
+pub(crate) fn load_active(
+    tables: &dyn ReadTables,
+    tenant_id: &TenantId,
+) -> RowsResult<Vec<Predicate>> {
     let (from, to) = keys::tenant_range(kind::PREDICATE, tenant_id);
     let rows = tables.scan(&from, &to, limits::PREDICATES_MAX)?;
     rows.iter().map(|(_, row)| decode_row(row)).collect()
@@ -296,6 +299,10 @@ pub(super) fn begin(
     tenant::store(ctx, tenant_id, &tenant_row)?;
 
     let no_family = None;
-    ctx.event(tenant_id, no_family, EventKind::Predicate { matching: Box::new(command.matching.clone()) });
+    ctx.event(
+        tenant_id,
+        no_family,
+        EventKind::Predicate { matching: Box::new(command.matching.clone()) },
+    );
     Ok(())
 }

@@ -270,7 +270,11 @@ pub(super) fn start_for_views(ctx: &mut Context<'_>) -> RowsResult<()> {
 
 /// Returns whether a change resumes a family that is still suspended through an ancestor. A view
 /// stores only one suspension per family, so this change would wrongly lift both.
-fn stays_suspended(tables: &dyn ReadTables, tenant_id: &TenantId, change: &Change) -> RowsResult<bool> {
+fn stays_suspended(
+    tables: &dyn ReadTables,
+    tenant_id: &TenantId,
+    change: &Change,
+) -> RowsResult<bool> {
     let Change::Resumed { what: Suspendable::Family(family) } = change else { return Ok(false) };
     let exchange = read_row::<Exchange>(tables, &exchange::key(tenant_id, *family))?;
     Ok(exchange.is_some_and(|exchange| exchange.is_suspended))
@@ -351,7 +355,10 @@ fn begin_tenant_backfill(ctx: &mut Context<'_>, tenant_id: &TenantId) -> RowsRes
 }
 
 /// Returns the tenant's unfinished scan for ended logins that the sweep must continue next, if any.
-fn next_pending(tables: &dyn ReadTables, tenant_id: &TenantId) -> RowsResult<Option<PendingReport>> {
+fn next_pending(
+    tables: &dyn ReadTables,
+    tenant_id: &TenantId,
+) -> RowsResult<Option<PendingReport>> {
     let (from, to) = keys::tenant_range(kind::REPORT, tenant_id);
     tables.scan(&from, &to, 1)?.first().map(|(_, row)| decode_row(row)).transpose()
 }
@@ -363,7 +370,8 @@ pub(super) fn views_pending_since(
     tenant_id: &TenantId,
 ) -> RowsResult<Option<UnixMs>> {
     // Reports for views sort first, so it is enough to look at the next report.
-    let for_views = next_pending(tables, tenant_id)?.filter(|report| report.purpose == Purpose::Views);
+    let for_views =
+        next_pending(tables, tenant_id)?.filter(|report| report.purpose == Purpose::Views);
     Ok(for_views.map(|report| report.at))
 }
 

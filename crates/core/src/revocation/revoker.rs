@@ -46,7 +46,9 @@ pub fn revoker(
 /// Stores the caller of a command that has just revoked or suspended something. Must be called
 /// before the command's changes are moved to the feed.
 pub(crate) fn record(ctx: &mut Context<'_>, command: &Command, reply: &Reply) -> RowsResult<()> {
-    let (Some(identity), Some(tenant_id)) = (&command.caller, &command.tenant) else { return Ok(()) };
+    let (Some(identity), Some(tenant_id)) = (&command.caller, &command.tenant) else {
+        return Ok(());
+    };
 
     // Most revocations queue a feed entry in `ctx.changes`. Those by predicate or grant may not, so
     // they are recognised by their reply.

@@ -83,7 +83,8 @@ impl Spared {
                 // client's families. Sparing the whole session would reactivate that part. So spare
                 // only the families that the earlier cutoff spared, too.
                 partly_revoked_sessions.push(session_id);
-                previously_spared_families = cutoff.spared.families.iter().map(|(family, _)| *family).collect();
+                previously_spared_families =
+                    cutoff.spared.families.iter().map(|(family, _)| *family).collect();
             } else {
                 exempt_logins.sessions.push((session_id.clone(), loaded_session.row.created));
             }
@@ -99,7 +100,9 @@ impl Spared {
             let Some(loaded) = family::load(rows, family)? else { continue };
             let Some(session) = &loaded.row.session else { continue };
             let exception_count = exempt_logins.families.len() + exempt_logins.sessions.len();
-            if partly_revoked_sessions.contains(&session) && exception_count < limits::EXCEPTIONS_MAX {
+            if partly_revoked_sessions.contains(&session)
+                && exception_count < limits::EXCEPTIONS_MAX
+            {
                 exempt_logins.try_spare(rows, matching, earlier_cutoff.as_ref(), family, loaded)?;
             }
         }

@@ -140,7 +140,11 @@ pub(crate) fn has_row(
 
 /// Replaces a subject's suspension with one that starts now and has no reason. An erasure only
 /// removes rows that are older than itself, so this keeps the subject suspended through an erasure.
-pub(crate) fn renew(ctx: &mut Context<'_>, tenant_id: &TenantId, target: &Suspendable) -> RowsResult<()> {
+pub(crate) fn renew(
+    ctx: &mut Context<'_>,
+    tenant_id: &TenantId,
+    target: &Suspendable,
+) -> RowsResult<()> {
     let suspension_row = Suspended { position: ctx.position, at: ctx.now, reason: None };
     ctx.write(kind_and_key(tenant_id, target).1, &suspension_row)
 }

@@ -303,9 +303,10 @@ fn sweep_rows(
     let tenant_id = &tenant.id;
     let oldest_predicate = pass.oldest_predicate();
     let (source, kind) = match oldest_predicate.stage {
-        Stage::Records => {
-            (CandidateSource::for_login_records(tenant_id, &oldest_predicate.matching), kind::RECORD)
-        }
+        Stage::Records => (
+            CandidateSource::for_login_records(tenant_id, &oldest_predicate.matching),
+            kind::RECORD,
+        ),
         Stage::Families => {
             (CandidateSource::for_families(tenant_id, &oldest_predicate.matching), kind::FAMILY)
         }

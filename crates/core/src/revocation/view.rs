@@ -133,9 +133,12 @@ pub fn next_revocation_sweep(
         let predicate =
             first_key(kind::PREDICATE)?.and_then(|key| keys::revocation::parse_active(&key));
         let report_tenant = first_key(kind::REPORT)?.and_then(|key| keys::parse_tenant(&key));
-        let due_sweeps =
-            predicate.into_iter().chain(report_tenant.map(|tenant_id| (tenant_id, report::SWEEP_SENTINEL)));
-        let Some((tenant, revocation)) = due_sweeps.min_by_key(|(tenant_id, _)| keys::tenant(tenant_id)) else {
+        let due_sweeps = predicate
+            .into_iter()
+            .chain(report_tenant.map(|tenant_id| (tenant_id, report::SWEEP_SENTINEL)));
+        let Some((tenant, revocation)) =
+            due_sweeps.min_by_key(|(tenant_id, _)| keys::tenant(tenant_id))
+        else {
             continue;
         };
 
@@ -298,7 +301,13 @@ impl LoginMatchCounter {
     }
 
     /// Counts a matching family or session if the revocation applies to it.
-    fn add(&mut self, roots: &Roots<'_>, is_live: bool, revoked_by: Option<&RevokedBy>, ends_at: UnixMs) {
+    fn add(
+        &mut self,
+        roots: &Roots<'_>,
+        is_live: bool,
+        revoked_by: Option<&RevokedBy>,
+        ends_at: UnixMs,
+    ) {
         self.matched_count += u64::from(self.applies_to(roots, is_live, revoked_by, ends_at));
     }
 
@@ -317,9 +326,9 @@ impl LoginMatchCounter {
                 let is_spared = self.spared.as_ref().is_some_and(|spared| spared.spares(roots));
                 is_live && !is_spared
             }
-            MatchScope::Applied(revocation) => {
-                revoked_by.is_some_and(|revoked_by| revoked_by.position == *revocation && revoked_by.at < ends_at)
-            }
+            MatchScope::Applied(revocation) => revoked_by.is_some_and(|revoked_by| {
+                revoked_by.position == *revocation && revoked_by.at < ends_at
+            }),
         }
     }
 

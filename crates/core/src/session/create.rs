@@ -40,16 +40,20 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateSes
     // expired. Its row may still exist, if the sweep has not removed it yet.
     let key = keys::session(&tenant.id, &command.session);
     let old_bytes = ctx.tables.get(&key)?;
-    let old_session = old_bytes
-        .as_ref()
-        .map(|bytes| super::read(tenant, &command.session, bytes))
-        .transpose()?;
+    let old_session =
+        old_bytes.as_ref().map(|bytes| super::read(tenant, &command.session, bytes)).transpose()?;
     let old_session_ended_at = old_session
         .as_ref()
         .map(|old| outliving::last_end(old.own_revocation.as_ref(), old.ends_at()));
-    let is_old_session_retained = old_session.as_ref().is_some_and(|old| ctx.now < old.forgotten_at());
+    let is_old_session_retained =
+        old_session.as_ref().is_some_and(|old| ctx.now < old.forgotten_at());
     if is_old_session_retained
-        || outliving::is_id_reserved(ctx, tenant, Root::Session(&command.session), old_session_ended_at)?
+        || outliving::is_id_reserved(
+            ctx,
+            tenant,
+            Root::Session(&command.session),
+            old_session_ended_at,
+        )?
     {
         return Err(Refusal::AlreadyExists.into());
     }

@@ -18,7 +18,12 @@ pub(crate) fn prefix(tenant_id: &TenantId, device: &DeviceId) -> Vec<u8> {
 
 /// Returns the key of a session's index entry. Returns `None` if the session has no device, or if
 /// the cluster's feature level predates this index.
-fn key(level: Level, tenant_id: &TenantId, session: &SessionId, row: &SessionRow) -> Option<Vec<u8>> {
+fn key(
+    level: Level,
+    tenant_id: &TenantId,
+    session: &SessionId,
+    row: &SessionRow,
+) -> Option<Vec<u8>> {
     if level < Level::OF_COMPLETE_FEED {
         return None;
     }

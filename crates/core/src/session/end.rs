@@ -33,8 +33,14 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
 
     let clients_max = limits::NOTIFIED_CLIENTS_MAX;
     let cursor = None;
-    let (clients, has_more_clients) =
-        index::clients(ctx.tables, tenant_id, &command.session, loaded.row.created, cursor, clients_max)?;
+    let (clients, has_more_clients) = index::clients(
+        ctx.tables,
+        tenant_id,
+        &command.session,
+        loaded.row.created,
+        cursor,
+        clients_max,
+    )?;
 
     // A suspended session doesn't count as already ended, because the suspension can be lifted.
     let ended_by = loaded.ended(ctx.now);
@@ -76,7 +82,11 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
         }
     }
 
-    Ok(Done::SessionEnded(SessionEnded { already: had_already_ended, clients, more: has_more_clients }))
+    Ok(Done::SessionEnded(SessionEnded {
+        already: had_already_ended,
+        clients,
+        more: has_more_clients,
+    }))
 }
 
 /// Adds an already ended session to the feed for views. Stream receivers are not notified again.

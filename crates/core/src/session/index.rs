@@ -143,7 +143,8 @@ pub(super) fn clients(
 ) -> RowsResult<(Vec<ClientId>, bool)> {
     let prefix = keys::session_index(tenant_id, SessionIndex::Clients, session.as_str());
     let after = after.map(ClientId::as_str);
-    let (listed_ids, has_more) = page(tables, &prefix, after, limit, |row| row.session == creation_position)?;
+    let (listed_ids, has_more) =
+        page(tables, &prefix, after, limit, |row| row.session == creation_position)?;
     Ok((listed_ids.iter().filter_map(|id| ClientId::new(id).ok()).collect(), has_more))
 }
 

@@ -72,7 +72,8 @@ fn delivered_position(ctx: &Context<'_>, tenant_id: &TenantId) -> RowsResult<Pos
     for (stream_id, stored) in stream::list_for_tenant(ctx.tables, tenant_id)? {
         // The row under `keys::heard` holds the stream's acknowledgements.
         if stored.stream.status != Status::Disabled
-            && let Some(progress) = read_row::<Acknowledged>(ctx.tables, &keys::heard(tenant_id, &stream_id))?
+            && let Some(progress) =
+                read_row::<Acknowledged>(ctx.tables, &keys::heard(tenant_id, &stream_id))?
         {
             delivered_through = delivered_through.min(progress.through.last_complete_command());
         }

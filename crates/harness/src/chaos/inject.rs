@@ -256,7 +256,10 @@ impl Injector<'_> {
             Err(error) => return Err(error.context(location)),
         };
 
-        ensure!(all_flips_detected, "a flipped bit was not reported: {location}; the node {outcome}");
+        ensure!(
+            all_flips_detected,
+            "a flipped bit was not reported: {location}; the node {outcome}"
+        );
         let effect = format!("{flip_count} bits, all reported; with {location}, it {outcome}");
         Ok(InjectedFault { times: flip_count, ..InjectedFault::new(vec![node], effect) })
     }

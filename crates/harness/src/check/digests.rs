@@ -38,6 +38,8 @@ pub(super) fn check(nodes: &[NodeView], report: &mut CheckReport) {
 /// Returns the newest log position at which every node reported a digest.
 pub fn common_position(nodes: &[NodeView]) -> Option<Position> {
     let (first, others) = nodes.split_first()?;
-    let is_common = |position: &&Position| others.iter().all(|node_view| node_view.digests.contains_key(*position));
+    let is_common = |position: &&Position| {
+        others.iter().all(|node_view| node_view.digests.contains_key(*position))
+    };
     first.digests.keys().rev().find(is_common).copied()
 }

@@ -57,11 +57,12 @@ fn check_successes(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
 
     for rotation in &trace.family.rotations {
         let Some(successor) = rotation.seen.successor() else { continue };
-        let violated_revocation = acknowledged_revocations.iter().find(|(revocation_position, call)| {
-            let was_applied_later = successor.position > *revocation_position;
-            let was_sent_later = rotation.call.invoked > call.returned;
-            was_applied_later || was_sent_later
-        });
+        let violated_revocation =
+            acknowledged_revocations.iter().find(|(revocation_position, call)| {
+                let was_applied_later = successor.position > *revocation_position;
+                let was_sent_later = rotation.call.invoked > call.returned;
+                was_applied_later || was_sent_later
+            });
         if let Some((revocation_position, _)) = violated_revocation {
             let detail = format!(
                 "revoked at {revocation_position}, yet generation {} got a successor made at {}",
@@ -110,11 +111,9 @@ fn has_cause_in_history(
     let began_before_refusal =
         |call: Call| refused_call.is_none_or(|refused| call.invoked < refused.returned);
     if cause == RevocationCause::Reuse {
-        return trace
-            .family
-            .rotations
-            .iter()
-            .any(|rotation| rotation.caller == Caller::Thief && began_before_refusal(rotation.call));
+        return trace.family.rotations.iter().any(|rotation| {
+            rotation.caller == Caller::Thief && began_before_refusal(rotation.call)
+        });
     }
     if cause == RevocationCause::CodeReplay {
         let Some(code) = trace.code else { return false };
@@ -128,6 +127,8 @@ fn has_cause_in_history(
     trace.revocations.iter().any(|revocation| {
         revocation.target.cause() == cause
             && began_before_refusal(revocation.call)
-            && revocation.acknowledged.is_none_or(|revocation_position| revocation_position == position)
+            && revocation
+                .acknowledged
+                .is_none_or(|revocation_position| revocation_position == position)
     })
 }

@@ -87,7 +87,9 @@ impl Operation for Family {
                     None | Some(RotateOutcome::Superseded { .. } | RotateOutcome::Revoked) => {
                         with_newest_token(presented + 1, None)
                     }
-                    Some(RotateOutcome::Rotated(digest)) => with_newest_token(presented + 1, Some(digest)),
+                    Some(RotateOutcome::Rotated(digest)) => {
+                        with_newest_token(presented + 1, Some(digest))
+                    }
                     Some(_) => Vec::new(),
                 }
             }

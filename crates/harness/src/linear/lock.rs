@@ -68,7 +68,9 @@ impl Operation for Lock {
                 (Some(AcquireOutcome::Granted(fence)), None) if fence > lock.fence => {
                     vec![LockState { held_by: Some((holder, Some(fence))), fence }]
                 }
-                (Some(AcquireOutcome::HeldBy(reported_holder)), Some((actual_holder, _))) => unchanged_if(actual_holder == reported_holder),
+                (Some(AcquireOutcome::HeldBy(reported_holder)), Some((actual_holder, _))) => {
+                    unchanged_if(actual_holder == reported_holder)
+                }
                 (Some(_), _) => Vec::new(),
                 // The outcome of the `Acquire` is unknown, and the lock is free. If the call takes
                 // effect now, its caller holds the lock with a fence that is not yet known.
@@ -78,7 +80,8 @@ impl Operation for Lock {
                 (None, Some(_)) => vec![lock.clone()],
             },
             Self::Release { holder, held } => {
-                let is_holder = lock.held_by.is_some_and(|(actual_holder, _)| actual_holder == holder);
+                let is_holder =
+                    lock.held_by.is_some_and(|(actual_holder, _)| actual_holder == holder);
                 match held {
                     Some(held) if held != is_holder => Vec::new(),
                     _ if is_holder => released_state(),

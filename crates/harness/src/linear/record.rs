@@ -120,9 +120,10 @@ impl Operation for Record {
                     Some((_, value)) => Ok(value),
                 };
                 let record_after = match record.version_and_value {
-                    Some((version, _)) if result.is_ok() => {
-                        Register { version_and_value: Some((version + 1, EMPTY_VALUE)), consumed: true }
-                    }
+                    Some((version, _)) if result.is_ok() => Register {
+                        version_and_value: Some((version + 1, EMPTY_VALUE)),
+                        consumed: true,
+                    },
                     _ => record.clone(),
                 };
                 (answer.is_none_or(|observed| observed == result), record_after)

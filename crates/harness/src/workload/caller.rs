@@ -173,8 +173,10 @@ impl Caller {
             FamilyStatus::Active => self.families.push(family),
             FamilyStatus::Ended if self.workload.is_stopped() => {}
             FamilyStatus::Ended => {
-                let new =
-                    self.workload.create_family(self.client(USUAL_CLIENT), family.tenant, family.roots).await;
+                let new = self
+                    .workload
+                    .create_family(self.client(USUAL_CLIENT), family.tenant, family.roots)
+                    .await;
                 if let Ok(family) = new {
                     self.families.push(family);
                 }
@@ -216,7 +218,13 @@ impl Caller {
         }
 
         let (outcome, successor) = rotate(self.client(ALTERNATE_CLIENT)).await;
-        recorder.record_rotation(invoked_at, &family.key, token.generation(), owner, outcome.clone());
+        recorder.record_rotation(
+            invoked_at,
+            &family.key,
+            token.generation(),
+            owner,
+            outcome.clone(),
+        );
         apply_response(family, outcome, successor)
     }
 
@@ -293,7 +301,8 @@ impl Caller {
             (theft.await, None)
         };
 
-        let owner_status = rotation.map(|(outcome, token)| apply_response(&mut family, outcome, token));
+        let owner_status =
+            rotation.map(|(outcome, token)| apply_response(&mut family, outcome, token));
         let (theft_response, _) = theft;
         let status = match theft_response {
             // The thief's call has an unknown outcome, so it may have revoked the family. The
@@ -319,7 +328,8 @@ impl Caller {
         let invoked_at = self.workload.recorder.invoke();
         let token = by_token.then_some(&family.token);
         let position =
-            calls::revoke_family(self.client(USUAL_CLIENT), &family.key, token, &family.roots).await;
+            calls::revoke_family(self.client(USUAL_CLIENT), &family.key, token, &family.roots)
+                .await;
         self.workload.recorder.record_revocation(invoked_at, target, position);
         if position.is_some() { FamilyStatus::Ended } else { FamilyStatus::Active }
     }
@@ -360,7 +370,8 @@ async fn rotate_and_record(
 ) -> (ObservedRotation, Option<RefreshToken>) {
     let invoked_at = workload.recorder.invoke();
     let tenant = &workload.tenants[family.tenant];
-    let (outcome, successor) = calls::rotate(client, tenant, token, &family.roots, request_id).await;
+    let (outcome, successor) =
+        calls::rotate(client, tenant, token, &family.roots, request_id).await;
     workload.recorder.record_rotation(
         invoked_at,
         &family.key,

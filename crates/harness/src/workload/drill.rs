@@ -184,6 +184,9 @@ async fn kill_and_restart(
     for victim in nodes_to_kill {
         cluster.wait_node_ready(victim, Instant::now() + RECOVERY_TIMEOUT).await?;
     }
-    notify(DrillProgress::Recovered { node: node_names, unavailable: recorder.stop_gap_measurement() });
+    notify(DrillProgress::Recovered {
+        node: node_names,
+        unavailable: recorder.stop_gap_measurement(),
+    });
     Ok(())
 }

@@ -57,7 +57,8 @@ async fn contend_for_lock(workload: &Workload, number: usize) {
         sleep(LEASE_POLL_INTERVAL).await;
         let lease_request = NewLease::new(&lock).ttl(LEASE_TTL).wait(QUEUE_TIMEOUT);
         // Acquiring may fail while nodes are being killed. The next iteration tries again.
-        let Ok(Acquisition::Granted(lease)) = tenant.acquire(lease_request, CALL_TIMEOUT).await else {
+        let Ok(Acquisition::Granted(lease)) = tenant.acquire(lease_request, CALL_TIMEOUT).await
+        else {
             continue;
         };
 

@@ -388,7 +388,8 @@ fn add_partial_failures(problems: &mut Vec<Problem>, status: &Status, config: &N
     for voter in suspects {
         let Some(symptoms) = &voter.health.symptoms else { continue };
         for link in &symptoms.broken_links {
-            let is_explained = has_problem(problems, voter.id) || has_problem(problems, link.node_id);
+            let is_explained =
+                has_problem(problems, voter.id) || has_problem(problems, link.node_id);
             if link.broken_ms >= millis(symptom_timeout) && !is_explained {
                 problems.push(Problem::MemberCutOff { node: voter.id, peer: link.node_id });
             }

@@ -200,7 +200,9 @@ async fn verify_and_repair(
         (None, None) => return Ok(None),
         (None, Some(error)) => restart_would_fail(&error, LOG_ADVICE),
         (Some(UnrepairedDamage::Base(error)), _) => restart_would_fail(&error, BASE_ADVICE),
-        (Some(UnrepairedDamage::Redo(_)), Some(error)) => restart_would_fail(&error, REPLACEMENT_ADVICE),
+        (Some(UnrepairedDamage::Redo(_)), Some(error)) => {
+            restart_would_fail(&error, REPLACEMENT_ADVICE)
+        }
         (Some(UnrepairedDamage::Redo(error)), None) => {
             Trouble::new(TroubleKind::FileDamaged, error_chain(&error), REDO_ADVICE)
         }

@@ -104,7 +104,8 @@ async fn sweep_step(
     };
 
     // While many predicates are pending, the sweep doesn't slow down for clients.
-    let should_slow_down = has_spent_budget(&reply, rows_max) || (writes.is_busy() && !has_many_pending);
+    let should_slow_down =
+        has_spent_budget(&reply, rows_max) || (writes.is_busy() && !has_many_pending);
     let delay_factor = if should_slow_down { BUSY_DELAY_FACTOR } else { 1 };
     StepOutcome::Continue { delay_factor }
 }

@@ -54,7 +54,9 @@ pub(super) fn accept(listener: TcpListener, names: Arc<MemberNames>) -> Connecti
     // Limit the connections whose callers have not yet identified themselves as nodes to a small
     // share of the process's file descriptors.
     let file_limit = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
-    let capacity = (file_limit / FILE_LIMIT_DIVISOR).clamp(UNIDENTIFIED_CONNECTIONS_MIN, UNIDENTIFIED_CONNECTIONS_MAX) as usize;
+    let capacity = (file_limit / FILE_LIMIT_DIVISOR)
+        .clamp(UNIDENTIFIED_CONNECTIONS_MIN, UNIDENTIFIED_CONNECTIONS_MAX)
+        as usize;
     let connections = OpenConnections::new(capacity, capacity, UNIDENTIFIED_BYTES_MAX);
 
     let incoming = futures::stream::unfold((listener, names, connections), |state| async move {

@@ -56,7 +56,9 @@ pub fn uses_dns_discovery(expected_node_count: usize, join: &[String]) -> bool {
     let is_host_name =
         |entry: &String| split_host_port(entry).is_some_and(|(host, _)| !is_ip_address(host));
     match join {
-        [single] if expected_node_count > 1 => single.starts_with(SRV_PREFIX) || is_host_name(single),
+        [single] if expected_node_count > 1 => {
+            single.starts_with(SRV_PREFIX) || is_host_name(single)
+        }
         _ => join.iter().any(|entry| entry.starts_with(SRV_PREFIX)),
     }
 }
@@ -146,7 +148,10 @@ mod tests {
     use super::*;
 
     fn uses_discovery(expected_node_count: usize, join: &[&str]) -> bool {
-        uses_dns_discovery(expected_node_count, &join.iter().map(ToString::to_string).collect::<Vec<_>>())
+        uses_dns_discovery(
+            expected_node_count,
+            &join.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        )
     }
 
     /// A resolver that hangs on names that begin with `stuck`.

@@ -137,9 +137,9 @@ impl Reads {
 
             match response {
                 Some((node, VoteCheck::Confirmed)) => {
-                    if leader_state
-                        .is_quorum(|id| *id == node || is_already_counted(id) || confirmed_by.contains(id))
-                    {
+                    if leader_state.is_quorum(|id| {
+                        *id == node || is_already_counted(id) || confirmed_by.contains(id)
+                    }) {
                         return VoteCheck::Confirmed;
                     }
                     confirmed_by.push(node);

@@ -173,8 +173,10 @@ impl Reads {
             let sent_at = Instant::now();
             let current = leadership.borrow_and_update().clone();
             let deadline = sent_at + ROUND_TIMEOUT.max(self.replica.config().timers.election_max);
-            let attempt =
-                tokio::time::timeout_at(deadline, self.try_read_index(&current, vote_counter, deadline));
+            let attempt = tokio::time::timeout_at(
+                deadline,
+                self.try_read_index(&current, vote_counter, deadline),
+            );
             let result = tokio::select! {
                 biased;
                 result = attempt => result,
@@ -183,7 +185,8 @@ impl Reads {
             };
 
             if let Ok(Some(index)) = result {
-                let leader_reached_quorum = current.is_leader() || vote_counter == VoteCounter::Leader;
+                let leader_reached_quorum =
+                    current.is_leader() || vote_counter == VoteCounter::Leader;
                 self.rounds.fetch_add(1, Ordering::Relaxed);
                 self.replica.stage_latencies().read.add(start.elapsed());
                 if leader_reached_quorum {
@@ -236,11 +239,12 @@ impl Reads {
                     .vote_count_failed_at
                     .lock()
                     .is_none_or(|at| at.elapsed() > VOTE_COUNT_BACKOFF);
-                let leadership_to_confirm = if vote_counter == VoteCounter::Reader && may_query_voters {
-                    followed_leader
-                } else {
-                    None
-                };
+                let leadership_to_confirm =
+                    if vote_counter == VoteCounter::Reader && may_query_voters {
+                        followed_leader
+                    } else {
+                        None
+                    };
                 // Box this large future. Otherwise it would enlarge the enclosing future, which is
                 // copied even on a leader, where this branch never runs.
                 Box::pin(self.request_read_index(*leader, member, leadership_to_confirm, deadline))

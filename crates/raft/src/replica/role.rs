@@ -119,8 +119,9 @@ impl Replica {
                 addresses.update_from_log(membership.nodes());
                 // This node's own address may have changed since it was written to the log.
                 addresses.record_move(id, join_handler.member());
-                let members =
-                    membership.nodes().map(|(id, logged_member)| (*id, current_address(*id, logged_member)));
+                let members = membership
+                    .nodes()
+                    .map(|(id, logged_member)| (*id, current_address(*id, logged_member)));
 
                 let unsaved_vote = heartbeat_vote.filter(|vote| *vote > latest_metrics.vote);
                 known_vote = unsaved_vote.unwrap_or(latest_metrics.vote);

@@ -130,7 +130,9 @@ impl ApplyWatchdog {
             if let Some(applying_file) = replay.as_mut() {
                 applying_file.write(None);
             }
-            if let Some(applying_file) = replay.take_if(|applying_file| index >= applying_file.last_index) {
+            if let Some(applying_file) =
+                replay.take_if(|applying_file| index >= applying_file.last_index)
+            {
                 self.is_replaying.store(false, Ordering::Relaxed);
                 // A leftover file is harmless: it only makes the next start record short commands
                 // in the file, too.

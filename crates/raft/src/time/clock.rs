@@ -131,7 +131,11 @@ impl TimestampState {
 
     /// Computes and stores the median of the voters' wall clocks. Returns `None` unless a majority
     /// of each voter set in `voter_sets` has reported recently.
-    fn update_median(&mut self, voter_sets: &[BTreeSet<NodeId>], uptime: Duration) -> Option<UnixMs> {
+    fn update_median(
+        &mut self,
+        voter_sets: &[BTreeSet<NodeId>],
+        uptime: Duration,
+    ) -> Option<UnixMs> {
         let is_fresh = |node: &NodeId| self.fresh_report(*node, uptime).is_some();
         if voter_sets.is_empty() || !voter_sets.iter().all(|config| is_majority(config, is_fresh)) {
             return None;
@@ -256,9 +260,9 @@ impl TimestampSource {
         // Initialize the cluster's clock if necessary, and steer it towards the voters' time.
         let voter_time = inner.update_median(voter_sets, uptime);
         if let Some(voter_time) = voter_time {
-            let cluster = inner
-                .cluster
-                .or_else(|| inner.initial_cluster_clock(voter_sets, last_applied_time, uptime, timed_out));
+            let cluster = inner.cluster.or_else(|| {
+                inner.initial_cluster_clock(voter_sets, last_applied_time, uptime, timed_out)
+            });
             inner.cluster = cluster.map(|cluster| cluster.corrected(voter_time, uptime));
         }
         if !timed_out && (voter_time.is_none() || inner.cluster.is_none()) {
@@ -498,7 +502,8 @@ mod tests {
         /// Simulates a new entry that all nodes apply, and returns its timestamp.
         fn stamp_entry(&mut self) -> UnixMs {
             let leader = &self.nodes[&self.leader];
-            let stamp = leader.next_timestamp(&self.voter_sets(), self.last_applied_time, self.now());
+            let stamp =
+                leader.next_timestamp(&self.voter_sets(), self.last_applied_time, self.now());
             self.last_applied_time = stamp.expect("the leader knows the time");
             self.last_applied_time
         }

@@ -20,7 +20,8 @@ const HEAVY_TIME_SHARE_DIVISOR: u128 = 16;
 /// costs, so it doesn't reflect reads from disk or a busy machine.
 #[must_use]
 pub fn timed_work(static_cost: Work, elapsed: Duration) -> Work {
-    let divisor = if static_cost > Work::HEAVY { HEAVY_TIME_SHARE_DIVISOR } else { TIME_SHARE_DIVISOR };
+    let divisor =
+        if static_cost > Work::HEAVY { HEAVY_TIME_SHARE_DIVISOR } else { TIME_SHARE_DIVISOR };
     // With a divisor of 6, running for 1/6 s uses up one second of the tenant's rate limit.
     let work = elapsed.as_nanos() * divisor * u128::from(WORK_PER_SECOND.0) / 1_000_000_000;
     static_cost.max(Work(u64::try_from(work).unwrap_or(u64::MAX)))

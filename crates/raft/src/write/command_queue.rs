@@ -245,7 +245,8 @@ impl CommandQueue {
     /// is true and an identical rotation is already pending, the command is not queued, but waits
     /// for that rotation's result.
     pub(crate) fn push(&self, mut pending: PendingCommand, collapse_duplicates: bool) {
-        let key = if collapse_duplicates { RotationKey::from_command(&pending.command) } else { None };
+        let key =
+            if collapse_duplicates { RotationKey::from_command(&pending.command) } else { None };
         let mut queue = self.queue.lock();
         if let Err(error) = queue.admit(&pending, key.as_ref()) {
             drop(queue);

@@ -58,7 +58,8 @@ fn status(progress: &StartProgress, started_at: UnixMs) -> pb::GetStatusResponse
     // These are the node's cluster id and node id, if it has them yet.
     let assigned_ids = startup.identity;
     pb::GetStatusResponse {
-        cluster_id: assigned_ids.map_or_else(Bytes::new, |ids| Bytes::copy_from_slice(&ids.cluster.0)),
+        cluster_id: assigned_ids
+            .map_or_else(Bytes::new, |ids| Bytes::copy_from_slice(&ids.cluster.0)),
         node_id: assigned_ids.map_or(0, |ids| ids.node),
         why_not_ready: progress.not_ready_reason(),
         version: release::name().to_owned(),

@@ -80,7 +80,8 @@ impl MessageReader {
             return Ok(None);
         }
 
-        let mut bytes = Vec::with_capacity(self.unread_bytes.len().clamp(HEADER_BYTES, INITIAL_CAPACITY_MAX));
+        let mut bytes =
+            Vec::with_capacity(self.unread_bytes.len().clamp(HEADER_BYTES, INITIAL_CAPACITY_MAX));
         self.fill(&mut bytes, HEADER_BYTES).await?;
         let len = self.parse_length(&bytes)?;
 

@@ -344,9 +344,10 @@ impl Watcher {
         // Check whether a sweep is still running, and only then send the events. In this order, if
         // the heartbeat response reports that no sweep is running, the watcher has already received
         // all events of the last sweep.
-        let (is_sweep_running, applied_position) = read_state(&self.services.node, |tables, meta| {
-            Ok((feed::is_incomplete(tables, &self.tenant)?, meta.position))
-        })?;
+        let (is_sweep_running, applied_position) =
+            read_state(&self.services.node, |tables, meta| {
+                Ok((feed::is_incomplete(tables, &self.tenant)?, meta.position))
+            })?;
         self.send_new_events(point.position.max(applied_position)).await?;
 
         let node = &self.services.node;

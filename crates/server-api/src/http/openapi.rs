@@ -213,7 +213,10 @@ fn fixed_paths() -> Map<String, Value> {
                 readiness_responses,
             ),
         ),
-        ("/metrics", describe_get_endpoint("metrics", "Metrics, for Prometheus.", metrics_responses)),
+        (
+            "/metrics",
+            describe_get_endpoint("metrics", "Metrics, for Prometheus.", metrics_responses),
+        ),
         ("/openapi.json", describe_get_endpoint("openapi", "This document.", document_response)),
         (super::server_sent_events::PATH, watch_path()),
     ];

@@ -41,7 +41,8 @@ impl Problem {
     pub fn unknown_path(path: &str) -> Self {
         let hint = "/openapi.json lists all paths";
         // Only short paths in plain ASCII are repeated in the message.
-        let is_safe_to_echo = path.len() <= ECHOED_PATH_BYTES_MAX && path.bytes().all(|b| b.is_ascii_graphic());
+        let is_safe_to_echo =
+            path.len() <= ECHOED_PATH_BYTES_MAX && path.bytes().all(|b| b.is_ascii_graphic());
         let displayed_path = if is_safe_to_echo { path } else { "this path" };
         let message = format!("there is nothing at {displayed_path}: {hint}");
         Self::new(StatusCode::NOT_FOUND, Code::Unimplemented, reason::NOT_FOUND, message)

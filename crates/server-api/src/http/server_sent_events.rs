@@ -332,7 +332,13 @@ impl EventWatch {
         // and the caller can't rely on its copy of the revocations until that event arrives.
         Ok((
             cursor,
-            Self { requests, responses, started_at, next_probe_at: started_at, has_sent_since_probe: true },
+            Self {
+                requests,
+                responses,
+                started_at,
+                next_probe_at: started_at,
+                has_sent_since_probe: true,
+            },
         ))
     }
 

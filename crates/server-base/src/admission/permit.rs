@@ -49,7 +49,12 @@ impl Permit {
         limit_guard: Option<Arc<InFlightGuard>>,
         entry: Option<AuditEntry>,
     ) -> Self {
-        Self { caller_id, _limit_guard: limit_guard, audit_entry: entry.map(Arc::new), revoker: None }
+        Self {
+            caller_id,
+            _limit_guard: limit_guard,
+            audit_entry: entry.map(Arc::new),
+            revoker: None,
+        }
     }
 
     pub(super) fn with_revoker(self, revoker: Option<Arc<str>>) -> Self {

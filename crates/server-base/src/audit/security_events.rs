@@ -45,7 +45,9 @@ impl EventLog {
         let kind = match &event.kind {
             // If the erasure of a subject caused the event, log it without details, because they
             // would be personal data.
-            EventKind::Cutoff { .. } if event.erases => log_event!(info, event, "cutoff", erases = true),
+            EventKind::Cutoff { .. } if event.erases => {
+                log_event!(info, event, "cutoff", erases = true)
+            }
             EventKind::Resumed { .. } if event.erases => {
                 log_event!(info, event, "resumed", erases = true)
             }

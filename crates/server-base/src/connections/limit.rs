@@ -172,7 +172,8 @@ impl PermitClaim {
 
 impl ConnectionLimit {
     pub fn new(settings: &ConnectionLimitSettings) -> Self {
-        let ConnectionLimitSettings { connections_max, excess_max, unread_bytes_max, .. } = *settings;
+        let ConnectionLimitSettings { connections_max, excess_max, unread_bytes_max, .. } =
+            *settings;
         let capacity = connections_max + excess_max;
         let open_connections =
             OpenConnections::new(capacity, excess_max, settings.unidentified_bytes_max);

@@ -24,7 +24,8 @@ pub(super) fn proxy_for(
 
     let scheme_variable =
         if uri.scheme_str() == Some("https") { "HTTPS_PROXY" } else { "HTTP_PROXY" };
-    let Some((name, proxy_url)) = read_variable(scheme_variable).or_else(|| read_variable("ALL_PROXY"))
+    let Some((name, proxy_url)) =
+        read_variable(scheme_variable).or_else(|| read_variable("ALL_PROXY"))
     else {
         return Ok(None);
     };

@@ -167,7 +167,9 @@ fn normalize(text: &str) -> String {
         let consumed_bytes = match first {
             '%' if is_hex(1..3) => 3,
             '\\' if rest[1..].starts_with('u') && is_hex(2..6) => 6,
-            '&' => rest.bytes().take(HTML_ESCAPE_BYTES_MAX).position(|byte| byte == b';').unwrap_or(1),
+            '&' => {
+                rest.bytes().take(HTML_ESCAPE_BYTES_MAX).position(|byte| byte == b';').unwrap_or(1)
+            }
             _ => first.len_utf8(),
         };
 

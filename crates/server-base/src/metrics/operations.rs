@@ -60,7 +60,8 @@ impl OperationCounters {
 
     /// Returns the counter for `outcome`, which is [`SUCCESS_OUTCOME`] or a refusal's code.
     fn counter(&self, kind: Kind, outcome: usize) -> &AtomicU64 {
-        &self.outcome_counters[kind as usize * COUNTERS_PER_KIND + outcome.min(COUNTERS_PER_KIND - 1)]
+        &self.outcome_counters
+            [kind as usize * COUNTERS_PER_KIND + outcome.min(COUNTERS_PER_KIND - 1)]
     }
 
     fn count_one(&self, response: &Response) {

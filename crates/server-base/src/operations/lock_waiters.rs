@@ -276,7 +276,9 @@ impl LockWaiters {
     /// Handles a notice from the state machine about a lock.
     pub(crate) fn handle_notice(&self, notice: LeaseNotice) {
         match notice {
-            LeaseNotice::Settled { place: queued_at, reply } => self.reply_to_waiters(queued_at, &reply),
+            LeaseNotice::Settled { place: queued_at, reply } => {
+                self.reply_to_waiters(queued_at, &reply)
+            }
             LeaseNotice::Changed { tenant, lock } => {
                 let mut tables = self.tables.lock();
                 let key = (tenant, lock);

@@ -23,7 +23,8 @@ impl<Owner: Ord + Clone> PerOwnerSemaphores<Owner> {
     /// Acquires `units` permits from the owner's semaphore. If `units` exceeds the semaphore's
     /// size, acquires all of its permits.
     pub async fn acquire(&self, owner: &Owner, units: u32) -> OwnedSemaphorePermit {
-        let permit = self.semaphore(owner).acquire_many_owned(units.min(self.permits_per_owner)).await;
+        let permit =
+            self.semaphore(owner).acquire_many_owned(units.min(self.permits_per_owner)).await;
         permit.expect("the semaphore is never closed")
     }
 

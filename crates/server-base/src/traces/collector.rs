@@ -68,7 +68,8 @@ impl Collector {
         };
 
         let disables_tracing = |(name, disabling_value)| {
-            read_variable(name).is_some_and(|(_, value)| value.eq_ignore_ascii_case(disabling_value))
+            read_variable(name)
+                .is_some_and(|(_, value)| value.eq_ignore_ascii_case(disabling_value))
         };
         if DISABLING_VARIABLES.into_iter().any(disables_tracing) {
             return Ok(None);
@@ -121,7 +122,8 @@ fn parse_endpoint((name, url): Variable, protocol: Option<Variable>) -> Result<U
     } else {
         format!("{}/v1/traces{query}", base.trim_end_matches('/'))
     };
-    parse_http_url(&full_url).ok_or_else(|| format!("{name} must begin with http:// or https:// and a host"))
+    parse_http_url(&full_url)
+        .ok_or_else(|| format!("{name} must begin with http:// or https:// and a host"))
 }
 
 /// Reads `name=value,name=value`, whose values are percent-encoded.

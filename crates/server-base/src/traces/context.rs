@@ -65,7 +65,8 @@ impl Trace {
         // The standard forbids a trace id or parent id of all zeros.
         let id = hex::decode_array(id).filter(|id| *id != [0; 16])?;
         let parent = hex::decode_array(parent).filter(|parent: &[u8; 8]| *parent != [0; 8])?;
-        let is_sampled = hex::decode_array(flags).is_some_and(|[flags]: [u8; 1]| flags & SAMPLED_FLAG == SAMPLED_FLAG);
+        let is_sampled = hex::decode_array(flags)
+            .is_some_and(|[flags]: [u8; 1]| flags & SAMPLED_FLAG == SAMPLED_FLAG);
         Some(Self { id, parent, is_sampled })
     }
 }

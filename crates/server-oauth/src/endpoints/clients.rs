@@ -53,7 +53,11 @@ impl ClientCredentials {
     }
 
     /// Returns whether the credentials match `client`.
-    fn matches_configured(&self, client: &GatewayClient, certificate_names: Option<&Names>) -> bool {
+    fn matches_configured(
+        &self,
+        client: &GatewayClient,
+        certificate_names: Option<&Names>,
+    ) -> bool {
         // A presented secret must match. Without one, the caller needs the configured certificate,
         // unless the client is public.
         let is_valid = match (&self.secret, &client.secret_sha256, &client.certificate) {

@@ -95,7 +95,8 @@ impl GlobalRevocationCaller {
             return Ok(candidates.any(|other| other.keys.is_some() && other.keys != caller.keys));
         }
 
-        let is_other_than_caller = |id: &str| self.client.as_ref().is_none_or(|caller| caller.id != id);
+        let is_other_than_caller =
+            |id: &str| self.client.as_ref().is_none_or(|caller| caller.id != id);
         if candidates.any(|other| is_other_than_caller(&other.id)) {
             return Ok(true);
         }
@@ -103,7 +104,8 @@ impl GlobalRevocationCaller {
         let stored_clients = admin::stored_clients(&endpoints.dispatcher.services().node, None)?;
         let mut tenant_clients =
             stored_clients.iter().filter(|(client_tenant, _, _)| client_tenant == tenant);
-        Ok(tenant_clients
-            .any(|(_, id, other)| other.client.revoke == Reach::Any && is_other_than_caller(id.as_str())))
+        Ok(tenant_clients.any(|(_, id, other)| {
+            other.client.revoke == Reach::Any && is_other_than_caller(id.as_str())
+        }))
     }
 }

@@ -63,7 +63,8 @@ impl Claims {
         token_client: &str,
         request: &ClientRequest,
     ) -> Result<bool, OAuthError> {
-        let is_allowed = request.client.introspect == Reach::Any || request.client.id == token_client;
+        let is_allowed =
+            request.client.introspect == Reach::Any || request.client.id == token_client;
         let is_visible = is_allowed && self.is_meant_for(&request.client.kind);
         Ok(is_visible && self.is_current(form, request).await?)
     }

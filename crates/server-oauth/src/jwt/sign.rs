@@ -175,9 +175,11 @@ fn pkcs8_to_stored_form(
 
     // An RSA key may serve two algorithms. Any other key must match the requested one exactly.
     match (declared_algorithm, requested_algorithm.unwrap_or(declared_algorithm)) {
-        (Algorithm::RS256 | Algorithm::PS256, _) => {
-            pkcs1_to_stored_form(info.private_key.as_bytes(), declared_algorithm, requested_algorithm)
-        }
+        (Algorithm::RS256 | Algorithm::PS256, _) => pkcs1_to_stored_form(
+            info.private_key.as_bytes(),
+            declared_algorithm,
+            requested_algorithm,
+        ),
         (declared, requested) if declared != requested => {
             Err(algorithm_mismatch_error(declared, requested))
         }

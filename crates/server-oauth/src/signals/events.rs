@@ -158,7 +158,8 @@ impl SecurityEvent {
     pub(crate) fn fields(&self) -> Map<String, Value> {
         let mut fields = self.details.clone();
         if !self.event.contains("/ssf/") && !self.subject.is_null() {
-            let must_wrap_user = self.subject["format"] == "iss_sub" && self.event.contains("/caep/");
+            let must_wrap_user =
+                self.subject["format"] == "iss_sub" && self.event.contains("/caep/");
             let subject = if must_wrap_user {
                 json!({ "format": "complex", "user": self.subject })
             } else {

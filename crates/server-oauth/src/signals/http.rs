@@ -28,13 +28,13 @@ pub fn routes(transmitter: Arc<Transmitter>) -> Router {
     let stream = receiver_route(MethodFilter::GET, read)
         .merge(receiver_route(MethodFilter::POST, create))
         .merge(receiver_route(MethodFilter::PATCH, |receiver| {
- let replace_all = false;
- update_stream(receiver, replace_all)
- }))
+            let replace_all = false;
+            update_stream(receiver, replace_all)
+        }))
         .merge(receiver_route(MethodFilter::PUT, |receiver| {
- let replace_all = true;
- update_stream(receiver, replace_all)
- }))
+            let replace_all = true;
+            update_stream(receiver, replace_all)
+        }))
         .merge(receiver_route(MethodFilter::DELETE, delete));
 
     let status = receiver_route(MethodFilter::GET, read_status);

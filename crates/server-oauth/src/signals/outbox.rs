@@ -482,7 +482,8 @@ impl Outbox {
     pub(crate) fn is_last_attempt(&self, item: &PendingEvent, now: UnixMs) -> bool {
         let has_accepted_later_event =
             self.acknowledged.ahead.last().is_some_and(|last| *last > item.position);
-        self.is_full() || (has_accepted_later_event && now.since(item.occurred_at) > REFUSED_RETRY_WINDOW)
+        self.is_full()
+            || (has_accepted_later_event && now.since(item.occurred_at) > REFUSED_RETRY_WINDOW)
     }
 
     /// Returns the time of the oldest undelivered event.

@@ -403,8 +403,14 @@ impl PushDelivery {
             let response = self.send_event(&outbox, item, now(), delivery_state).await?;
             let Some(response) = response else { continue };
             let is_event_specific = false;
-            let outcome =
-                self.handle_response(&outbox, item, now(), response, is_event_specific, delivery_state);
+            let outcome = self.handle_response(
+                &outbox,
+                item,
+                now(),
+                response,
+                is_event_specific,
+                delivery_state,
+            );
             round.record(outcome);
 
             if round.settled_count - stored_count >= batch_size {
@@ -478,8 +484,14 @@ impl PushDelivery {
             // event.
             let is_event_specific =
                 slow_call.is_some_and(|call| call.accepted_before < delivery_state.accepted_count);
-            let outcome =
-                self.handle_response(outbox, item, now(), response, is_event_specific, delivery_state);
+            let outcome = self.handle_response(
+                outbox,
+                item,
+                now(),
+                response,
+                is_event_specific,
+                delivery_state,
+            );
             round.record(outcome);
         }
     }

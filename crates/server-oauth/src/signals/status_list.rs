@@ -116,7 +116,8 @@ impl StatusLists {
     ) -> Result<Option<StatusListResponse>, Failure> {
         // Check that the list exists first, so that requests for arbitrary numbers can't fill the
         // cache.
-        let index_allocation = read_state(&services.node, |rows, _| tracked::load_slots(rows, tenant))?;
+        let index_allocation =
+            read_state(&services.node, |rows, _| tracked::load_slots(rows, tenant))?;
         if !index_allocation.has_list(number) {
             return Ok(None);
         }

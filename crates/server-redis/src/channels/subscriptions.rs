@@ -102,9 +102,18 @@ impl Subscriptions {
         Ok(())
     }
 
-    pub(super) fn add(&mut self, kind: TopicKind, name: Bytes, mailbox: &Arc<Mailbox>, subscribed_after: u64) {
+    pub(super) fn add(
+        &mut self,
+        kind: TopicKind,
+        name: Bytes,
+        mailbox: &Arc<Mailbox>,
+        subscribed_after: u64,
+    ) {
         let listeners = self.by_kind[kind as usize].entry(name).or_default();
-        listeners.insert(mailbox.connection_id, Subscription { mailbox: Arc::clone(mailbox), subscribed_after });
+        listeners.insert(
+            mailbox.connection_id,
+            Subscription { mailbox: Arc::clone(mailbox), subscribed_after },
+        );
     }
 
     pub(super) fn remove(&mut self, kind: TopicKind, name: &[u8], mailbox: &Mailbox) {

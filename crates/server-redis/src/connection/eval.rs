@@ -57,7 +57,8 @@ impl RedisConnectionState {
     pub(super) fn can_extend_batch(&self, commands: &[Vec<Bytes>]) -> bool {
         let has_no_transaction_or_guards =
             self.transaction.is_none() && self.watched_keys.absent_key_guards(self.db).is_empty();
-        let has_high_commit_latency = self.server.services.get().is_some_and(|services| services.node.is_far());
+        let has_high_commit_latency =
+            self.server.services.get().is_some_and(|services| services.node.is_far());
         has_high_commit_latency
             && has_no_transaction_or_guards
             && is_eval(&commands[0])

@@ -160,7 +160,15 @@ impl RedisConnectionState {
                 let mut cursor = 0;
                 loop {
                     let includes_suspended = false;
-let page = redis::page(rows, now, tenant, db, cursor, SAMPLE_ROWS, includes_suspended)?;
+                    let page = redis::page(
+                        rows,
+                        now,
+                        tenant,
+                        db,
+                        cursor,
+                        SAMPLE_ROWS,
+                        includes_suspended,
+                    )?;
                     key_count += page.keys.len();
                     expiring_key_count += page.expiring;
                     cursor = page.next;

@@ -348,7 +348,8 @@ impl RedisConnectionState {
         writes: bool,
     ) -> GuardedResult {
         let services = self.server.services()?;
-        let propose_as_log_entry = |run| propose(permit, services, &self.server.subjects, tenant, run);
+        let propose_as_log_entry =
+            |run| propose(permit, services, &self.server.subjects, tenant, run);
         if writes {
             check_not_stalled(&services.node, self.received_at)?;
             // `PUBLISH` replies with the number of subscribers on this node.

@@ -70,7 +70,7 @@ impl RedisConnectionState {
         while done_count < keys.len() {
             let key_chunk = &keys[done_count..keys.len().min(done_count + part_size)];
             let unused_random_seed = 0;
-let command = spec.parse(key_chunk, unused_random_seed)?;
+            let command = spec.parse(key_chunk, unused_random_seed)?;
             match self.run_part(&permit, &tenant, command, key_chunk, spec.writes).await {
                 Ok(RedisAnswer::Int(count)) => sum += count,
                 Ok(RedisAnswer::List(part_values)) => {

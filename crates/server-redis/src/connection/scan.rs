@@ -62,7 +62,8 @@ impl KeyScanner<'_> {
             let page =
                 redis::page(rows, now, tenant, db, cursor, rows_max, filter.includes_suspended)?;
 
-            let bytes: usize = page.keys.iter().map(|(name, _)| name.len().max(ASSUMED_NAME_BYTES_MIN)).sum();
+            let bytes: usize =
+                page.keys.iter().map(|(name, _)| name.len().max(ASSUMED_NAME_BYTES_MIN)).sum();
             let allowance = Work::pattern(FREE_STEPS_PER_BYTE * bytes);
             let budget = Budget::new(Work::STEP.max(allowance));
 

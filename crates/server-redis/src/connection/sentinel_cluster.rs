@@ -155,11 +155,14 @@ impl RedisConnectionState {
             }
             // redis-py searches this list for its configured master name.
             "masters" => RedisAnswer::List(
-                MASTER_NAMES.map(|name| local.to_sentinel_entry(name, "master", other_node_count)).into(),
+                MASTER_NAMES
+                    .map(|name| local.to_sentinel_entry(name, "master", other_node_count))
+                    .into(),
             ),
             "sentinels" => {
-                let other_sentinels =
-                    others.iter().map(|node| node.to_sentinel_entry(&node.id, "sentinel", other_node_count));
+                let other_sentinels = others
+                    .iter()
+                    .map(|node| node.to_sentinel_entry(&node.id, "sentinel", other_node_count));
                 RedisAnswer::List(other_sentinels.collect())
             }
             "slaves" | "replicas" => RedisAnswer::List(Vec::new()),

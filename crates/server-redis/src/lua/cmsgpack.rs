@@ -186,8 +186,9 @@ fn unpack_values(
 ) -> mlua::Result<MultiValue> {
     let data = data.as_bytes();
     let unpacks_all_values = (count, offset) == (0, 0);
-    let unread_bytes =
-        data.get(offset..).ok_or_else(|| arguments.argument_error("the offset is beyond the input"))?;
+    let unread_bytes = data
+        .get(offset..)
+        .ok_or_else(|| arguments.argument_error("the offset is beyond the input"))?;
 
     let mut unpacker = MessagePackDecoder { unread_bytes, arguments };
     let mut results = MultiValue::new();

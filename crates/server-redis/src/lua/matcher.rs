@@ -104,7 +104,9 @@ impl<'a> Matcher<'a> {
         let last_start = if is_anchored { from } else { self.text.len() };
         for start in from..=last_start {
             self.captures.clear();
-            if let Some(end) = self.match_items(start, PatternCursor { offset: 0, repetition_index: 0 })? {
+            if let Some(end) =
+                self.match_items(start, PatternCursor { offset: 0, repetition_index: 0 })?
+            {
                 match_range = Some(start..end);
                 break;
             }

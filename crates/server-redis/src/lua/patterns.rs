@@ -109,7 +109,8 @@ impl Patterns {
             let mut matcher = Matcher::new(text, pattern, &budget);
             // In `gmatch`, a leading `^` is not an anchor.
             let is_anchored = false;
-            let Some(pattern_match) = Match::next(lua, &mut matcher, text, from.get(), is_anchored)?
+            let Some(pattern_match) =
+                Match::next(lua, &mut matcher, text, from.get(), is_anchored)?
             else {
                 return Ok(MultiValue::new());
             };

@@ -56,7 +56,11 @@ impl App {
         // Bind both ports first, so that a port conflict is reported before the data directory is
         // opened.
         let Ports { client_addr, client_socket, peer_addr, peer_listener } =
-            if simulated_clients.is_some() { Ports::unbound(&config) } else { Ports::bind(&config)? };
+            if simulated_clients.is_some() {
+                Ports::unbound(&config)
+            } else {
+                Ports::bind(&config)?
+            };
 
         let mut node_config = config.node_config(client_addr, peer_addr);
         if !config.encryption_keys.is_empty() {
@@ -69,10 +73,15 @@ impl App {
 
         let metrics = Arc::new(Metrics { started: clock.wall(), ..Metrics::default() });
         let node_encryption_keys = node_config.encryption_keys.clone();
-        let backups = Backups::new(&config.backup_settings(), &config.data_dir, node_encryption_keys, &metrics)
-            .map_err(|(key, problem)| config::ConfigError::Invalid {
-                faults: vec![config::InvalidSetting { key, problem }],
-            })?;
+        let backups = Backups::new(
+            &config.backup_settings(),
+            &config.data_dir,
+            node_encryption_keys,
+            &metrics,
+        )
+        .map_err(|(key, problem)| config::ConfigError::Invalid {
+            faults: vec![config::InvalidSetting { key, problem }],
+        })?;
 
         let events = build_event_fanout(&config, &metrics, &clock, simulated_clients.is_some());
         let seams = Seams {

@@ -241,8 +241,12 @@ impl Components {
         let http_client = HttpClient::new(&config.receiver_hosts, &config.outgoing_tls_authorities);
         let token_keys = self.token_keys.clone();
         let status_list_ttl = Duration::from_secs(config.status_list_ttl_s);
-        let transmitter =
-            Transmitter::new(Arc::clone(&dispatcher), token_keys.clone(), http_client, status_list_ttl);
+        let transmitter = Transmitter::new(
+            Arc::clone(&dispatcher),
+            token_keys.clone(),
+            http_client,
+            status_list_ttl,
+        );
 
         services.node.set_relay_handler(Box::new(RelayedCalls {
             dispatcher: Arc::downgrade(&dispatcher),

@@ -137,7 +137,8 @@ impl BackupStorage {
 
                 // Download the backup again, to check that the bucket returns what was uploaded.
                 let made_at = created_backup.header.made_at;
-                let matches_upload = move |backup: &VerifiedBackup| backup.header.made_at == made_at;
+                let matches_upload =
+                    move |backup: &VerifiedBackup| backup.header.made_at == made_at;
                 (created_backup, self.verify(node, name, keys, matches_upload).await?)
             }
         };

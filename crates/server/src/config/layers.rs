@@ -125,7 +125,8 @@ pub(super) fn most_similar_name<'k>(
     key: &str,
     known: impl IntoIterator<Item = &'k str>,
 ) -> Option<&'k str> {
-    let alias_target = COMMON_ALIASES.iter().find(|(name, _)| *name == key).map(|(_, alias_target)| *alias_target);
+    let alias_target =
+        COMMON_ALIASES.iter().find(|(name, _)| *name == key).map(|(_, alias_target)| *alias_target);
     // Rank the names by edit distance. The target of a common alias counts as an exact match.
     let ranked_names = known.into_iter().map(|known| match alias_target {
         Some(alias_target) if alias_target == known => (0, known),

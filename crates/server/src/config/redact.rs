@@ -12,7 +12,8 @@ impl Config {
         let mut effective_config = self.clone().with_timers_set();
         // The name of a file or variable is harmless, but a command line may contain a secret.
         for key in &mut effective_config.encryption_keys {
-            let is_file_or_variable = ["file:", "env:"].iter().any(|prefix| key.starts_with(prefix));
+            let is_file_or_variable =
+                ["file:", "env:"].iter().any(|prefix| key.starts_with(prefix));
             if !is_file_or_variable && key != "off" {
                 let kind = key.split_once(':').map_or("", |(kind, _)| kind);
                 *key = format!("{kind}:…");

@@ -50,7 +50,8 @@ mod tests {
         // accepted beyond the limit and those that are still closing.
         for descriptor_limit in [128, 256, 512, 1_024, 1 << 20] {
             assert!(
-                connections_max(4_096, descriptor_limit) + 2 * excess_connections_max(descriptor_limit)
+                connections_max(4_096, descriptor_limit)
+                    + 2 * excess_connections_max(descriptor_limit)
                     <= descriptor_limit - descriptor_limit / 4,
                 "{descriptor_limit}"
             );

@@ -12,7 +12,10 @@ use std::{fmt, io};
 
 use jeton_core::text::hex;
 
-use super::{KEY_BYTES, SCRYPT_BLOCK_SIZE, SCRYPT_PARALLELISM, Passphrase, SALT_OFFSET, cipher_error, has_encryption_magic};
+use super::{
+    KEY_BYTES, Passphrase, SALT_OFFSET, SCRYPT_BLOCK_SIZE, SCRYPT_PARALLELISM, cipher_error,
+    has_encryption_magic,
+};
 
 const SALT_PREFIX: &[u8] = b"key:";
 /// The scrypt cost of deriving a key's id. With this cost, the id gives an attacker no shortcut:
@@ -29,7 +32,9 @@ impl KeyId {
     /// # Errors
     /// If scrypt fails.
     pub fn from_key(key: &Passphrase) -> io::Result<Self> {
-        let params = scrypt::Params::new(SCRYPT_COST, SCRYPT_BLOCK_SIZE, SCRYPT_PARALLELISM, KEY_BYTES).map_err(cipher_error)?;
+        let params =
+            scrypt::Params::new(SCRYPT_COST, SCRYPT_BLOCK_SIZE, SCRYPT_PARALLELISM, KEY_BYTES)
+                .map_err(cipher_error)?;
         let mut id = [0; 4];
         scrypt::scrypt(&key.0, b"jeton/key-id/1", &params, &mut id).map_err(cipher_error)?;
         Ok(Self(id))

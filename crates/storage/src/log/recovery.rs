@@ -340,9 +340,13 @@ impl SegmentReplay {
         };
         // The segments on disk must reach back to the first entry that has not been purged.
         let (oldest_sequence, first_stored_index) = self.index.oldest().unwrap_or((1, None));
-        if !self.metadata.is_empty() && first_stored_index.is_none_or(|index| index > self.metadata.first) {
-            return Err(self
-                .missing_segment_error(oldest_sequence.saturating_sub(1), "it contained unpurged entries"));
+        if !self.metadata.is_empty()
+            && first_stored_index.is_none_or(|index| index > self.metadata.first)
+        {
+            return Err(self.missing_segment_error(
+                oldest_sequence.saturating_sub(1),
+                "it contained unpurged entries",
+            ));
         }
 
         self.rewrite_unsynced_tail()?;

@@ -112,7 +112,11 @@ impl SegmentAllocator {
     /// Requests a segment that [`SegmentAllocator::take`] will return later.
     pub fn prepare(self: &Arc<Self>, sequence: u64) {
         let mut state = self.state.lock();
-        if state.preallocated_segment.as_ref().is_none_or(|(ready_sequence, _)| *ready_sequence != sequence) {
+        if state
+            .preallocated_segment
+            .as_ref()
+            .is_none_or(|(ready_sequence, _)| *ready_sequence != sequence)
+        {
             state.requested_sequence = Some(sequence);
             drop(state);
             self.wake();
@@ -128,7 +132,11 @@ impl SegmentAllocator {
     /// writer has already taken that segment.
     pub fn replace_blank(self: &Arc<Self>, sequence: u64) -> bool {
         let mut state = self.state.lock();
-        if state.preallocated_segment.take_if(|(ready_sequence, _)| *ready_sequence == sequence).is_none() {
+        if state
+            .preallocated_segment
+            .take_if(|(ready_sequence, _)| *ready_sequence == sequence)
+            .is_none()
+        {
             return false;
         }
         state.requested_sequence = Some(sequence);
@@ -179,8 +187,9 @@ impl SegmentAllocator {
     pub fn take(&self, sequence: u64) -> Result<SegmentFile, LogError> {
         let mut state = self.state.lock();
         loop {
-            if let Some((_, file)) =
-                state.preallocated_segment.take_if(|(ready_sequence, _)| *ready_sequence == sequence)
+            if let Some((_, file)) = state
+                .preallocated_segment
+                .take_if(|(ready_sequence, _)| *ready_sequence == sequence)
             {
                 return Ok(file);
             }

@@ -64,7 +64,11 @@ impl<T> Default for Directory<T> {
 ///
 /// `hints` and `hint` are order-preserving prefixes of the items and of the key. On a tie,
 /// `is_at_or_before(index)` must compare the full item with the key.
-fn find_floor_index<H: Ord>(hints: &[H], hint: &H, is_at_or_before: impl Fn(usize) -> bool) -> usize {
+fn find_floor_index<H: Ord>(
+    hints: &[H],
+    hint: &H,
+    is_at_or_before: impl Fn(usize) -> bool,
+) -> usize {
     let mut from = 0;
     let mut to = hints.len();
     while from < to {
@@ -138,9 +142,7 @@ impl<T> Directory<T> {
             // index's memory would be unused.
             group.parts.reserve_exact(GROUP_PARTS_MAX / 8);
         }
-        group
-            .part_hints
-            .insert(index, leading_bytes_as_u32(&lower_bound[group.prefix_len..]));
+        group.part_hints.insert(index, leading_bytes_as_u32(&lower_bound[group.prefix_len..]));
         group.lower_bounds.insert(index, lower_bound);
         group.parts.insert(index, part);
 
@@ -201,9 +203,7 @@ impl<T> Directory<T> {
 
         let group = &mut self.groups[group_index];
         // Recompute the hints only if the shared prefix or the number of parts has changed.
-        if group.prefix_len != prefix_len
-            || group.part_hints.len() != group.lower_bounds.len()
-        {
+        if group.prefix_len != prefix_len || group.part_hints.len() != group.lower_bounds.len() {
             group.prefix_len = prefix_len;
             group.part_hints = group
                 .lower_bounds

@@ -156,8 +156,13 @@ impl State {
     fn remove_replaced_files(&self, index: u64) -> Result<(), StateError> {
         let disk = self.inner.location.disk.as_ref();
         let dir = &self.inner.location.dir;
-        let StateFiles { redo_indexes, base_indexes, indexes: indexed_bases, incoming_base_indexes, .. } =
-            list_state_files(disk, dir)?;
+        let StateFiles {
+            redo_indexes,
+            base_indexes,
+            indexes: indexed_bases,
+            incoming_base_indexes,
+            ..
+        } = list_state_files(disk, dir)?;
 
         for base in indexed_bases {
             remove(disk, &index_path(dir, base))?;

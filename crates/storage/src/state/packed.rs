@@ -161,7 +161,10 @@ impl PackedRows {
     /// If the key is longer than [`KEY_BYTES_MAX`]; the state machine has no such key.
     fn write(&mut self, offset: usize, row: &Row<'_>) -> RowPointer {
         assert!(row.key_len() <= KEY_BYTES_MAX, "a key of {} bytes", row.key_len());
-        assert!(row.write_number >> WRITE_NUMBER_BITS == 0, "the write counter has overflowed: restart the node");
+        assert!(
+            row.write_number >> WRITE_NUMBER_BITS == 0,
+            "the write counter has overflowed: restart the node"
+        );
 
         let suffix_len = row.key_len() - self.prefix_len;
         let mut output = &mut self.bytes[offset..];
@@ -174,7 +177,8 @@ impl PackedRows {
         output.put_slice(&row.tail[self.prefix_len.saturating_sub(row.head.len())..]);
         output.put_slice(row.value.unwrap_or_default());
 
-        let leading_bytes = leading_bytes_as_u32(&self.bytes[offset + ROW_HEADER_BYTES..][..suffix_len]);
+        let leading_bytes =
+            leading_bytes_as_u32(&self.bytes[offset + ROW_HEADER_BYTES..][..suffix_len]);
         RowPointer {
             leading_bytes,
             offset: u32::try_from(offset).expect("a piece is far below 4 GiB"),

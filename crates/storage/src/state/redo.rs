@@ -247,7 +247,8 @@ impl RedoFile {
 impl Ord for RedoFile {
     fn cmp(&self, other: &Self) -> Ordering {
         // Keys are compared in reverse, because `BinaryHeap` puts its greatest element on top.
-        let key_order = other.key_prefix.cmp(&self.key_prefix).then_with(|| other.key().cmp(self.key()));
+        let key_order =
+            other.key_prefix.cmp(&self.key_prefix).then_with(|| other.key().cmp(self.key()));
         key_order.then(self.index.cmp(&other.index))
     }
 }

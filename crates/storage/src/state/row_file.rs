@@ -657,8 +657,9 @@ pub(super) fn check_frame(frame: &Bytes) -> Result<(), RowsError> {
 /// Checks a frame and returns its rows, uncompressed.
 pub(super) fn rows_in_frame(frame: &Bytes) -> Result<Bytes, RowsError> {
     let frame_header = FrameHeader::decode(frame).map_err(RowsError::Damaged)?;
-    let payload =
-        frame_header.decode_payload(frame.slice(FRAME_HEADER_BYTES..)).map_err(RowsError::Damaged)?;
+    let payload = frame_header
+        .decode_payload(frame.slice(FRAME_HEADER_BYTES..))
+        .map_err(RowsError::Damaged)?;
     if frame_header.kind == ROWS_FRAME {
         Ok(payload)
     } else {

@@ -94,18 +94,20 @@ impl RedisAnswer {
         const OVERHEAD_BYTES: usize = 8;
 
         let total_size = |replies: &[Self]| replies.iter().map(Self::estimated_size).sum::<usize>();
-        OVERHEAD_BYTES + match self {
-            Self::Text(text) => text.len(),
-            Self::Word(message)
-            | Self::Error(RedisError::Message(message) | RedisError::OverLimit { words: message, .. }) => {
-                message.len()
+        OVERHEAD_BYTES
+            + match self {
+                Self::Text(text) => text.len(),
+                Self::Word(message)
+                | Self::Error(
+                    RedisError::Message(message) | RedisError::OverLimit { words: message, .. },
+                ) => message.len(),
+                Self::List(replies) | Self::Set(replies) => total_size(replies),
+                Self::Map(pairs) | Self::Pairs(pairs) => pairs
+                    .iter()
+                    .map(|(key, value)| key.estimated_size() + value.estimated_size())
+                    .sum(),
+                _ => 0,
             }
-            Self::List(replies) | Self::Set(replies) => total_size(replies),
-            Self::Map(pairs) | Self::Pairs(pairs) => {
-                pairs.iter().map(|(key, value)| key.estimated_size() + value.estimated_size()).sum()
-            }
-            _ => 0,
-        }
     }
 }
 

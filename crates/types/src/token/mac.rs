@@ -38,7 +38,10 @@ fn token_mac(
     let generation = generation.0.to_be_bytes();
     // Identifiers have at most 256 bytes, so the length fits into a `u16`.
     let tenant_len = (tenant.len() as u16).to_be_bytes();
-    Mac(first_bytes(&finish_hmac(keyed_hmac, &[DOMAIN, &tenant_len, tenant, &family.0, &generation, &digest.0])))
+    Mac(first_bytes(&finish_hmac(
+        keyed_hmac,
+        &[DOMAIN, &tenant_len, tenant, &family.0, &generation, &digest.0],
+    )))
 }
 
 /// Computes the HMAC-SHA256 of the concatenated parts.

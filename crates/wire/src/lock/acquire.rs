@@ -64,7 +64,10 @@ impl Wire<v1::LockGrant> for Granted {
 ///
 /// `Done::Queued` needs no encoding, because it is never sent to the caller. The node keeps the
 /// call open, and responds when the wait for the lock is over.
-pub(crate) fn encode_response(done: Done, _issued_token_mac: Option<&Mac>) -> Result<v1::AcquireResponse, Failure> {
+pub(crate) fn encode_response(
+    done: Done,
+    _issued_token_mac: Option<&Mac>,
+) -> Result<v1::AcquireResponse, Failure> {
     let Done::Granted(granted) = done else { return Err(reply_mismatch()) };
     let outcome = Outcome::Granted(granted.to_wire());
     Ok(v1::AcquireResponse { outcome: Some(outcome), ..Default::default() })

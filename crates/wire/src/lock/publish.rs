@@ -42,7 +42,10 @@ pub(crate) fn decode_request(request: v1::PublishRequest) -> Result<Write, Viola
 }
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
-pub(crate) fn encode_response(done: Done, _issued_token_mac: Option<&Mac>) -> Result<v1::PublishResponse, Failure> {
+pub(crate) fn encode_response(
+    done: Done,
+    _issued_token_mac: Option<&Mac>,
+) -> Result<v1::PublishResponse, Failure> {
     let Done::Published = done else { return Err(reply_mismatch()) };
     Ok(v1::PublishResponse::default())
 }

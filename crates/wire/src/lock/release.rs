@@ -33,7 +33,10 @@ pub(crate) fn decode_request(request: v1::ReleaseRequest) -> Result<Write, Viola
 }
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
-pub(crate) fn encode_response(done: Done, _issued_token_mac: Option<&Mac>) -> Result<v1::ReleaseResponse, Failure> {
+pub(crate) fn encode_response(
+    done: Done,
+    _issued_token_mac: Option<&Mac>,
+) -> Result<v1::ReleaseResponse, Failure> {
     let Done::Released = done else { return Err(reply_mismatch()) };
     Ok(v1::ReleaseResponse::default())
 }

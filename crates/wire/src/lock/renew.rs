@@ -33,7 +33,10 @@ pub(crate) fn decode_request(request: v1::RenewRequest) -> Result<Write, Violati
 }
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
-pub(crate) fn encode_response(done: Done, _issued_token_mac: Option<&Mac>) -> Result<v1::RenewResponse, Failure> {
+pub(crate) fn encode_response(
+    done: Done,
+    _issued_token_mac: Option<&Mac>,
+) -> Result<v1::RenewResponse, Failure> {
     let Done::Renewed { lost } = done else { return Err(reply_mismatch()) };
     Ok(v1::RenewResponse { lost, ..Default::default() })
 }

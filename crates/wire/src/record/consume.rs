@@ -89,7 +89,10 @@ impl Wire<v1::ConsumedRecord> for ConsumedRecord {
 }
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
-pub(crate) fn encode_response(done: Done, _issued_token_mac: Option<&Mac>) -> Result<v1::ConsumeResponse, Failure> {
+pub(crate) fn encode_response(
+    done: Done,
+    _issued_token_mac: Option<&Mac>,
+) -> Result<v1::ConsumeResponse, Failure> {
     let Done::Consumed(record) = done else { return Err(reply_mismatch()) };
     // `First` means that this caller was the first to consume the record.
     let outcome = Outcome::First(record.to_wire());

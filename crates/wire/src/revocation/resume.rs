@@ -34,7 +34,10 @@ pub(crate) fn decode_request(request: v1::ResumeRequest) -> Result<Write, Violat
 }
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
-pub(crate) fn encode_response(done: Done, _issued_token_mac: Option<&Mac>) -> Result<v1::ResumeResponse, Failure> {
+pub(crate) fn encode_response(
+    done: Done,
+    _issued_token_mac: Option<&Mac>,
+) -> Result<v1::ResumeResponse, Failure> {
     let Done::Resumed { already } = done else { return Err(reply_mismatch()) };
     Ok(v1::ResumeResponse { already, ..Default::default() })
 }

@@ -38,7 +38,10 @@ pub(crate) fn decode_request(request: v1::SuspendRequest) -> Result<Write, Viola
 }
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
-pub(crate) fn encode_response(done: Done, _issued_token_mac: Option<&Mac>) -> Result<v1::SuspendResponse, Failure> {
+pub(crate) fn encode_response(
+    done: Done,
+    _issued_token_mac: Option<&Mac>,
+) -> Result<v1::SuspendResponse, Failure> {
     let Done::Suspended { already } = done else { return Err(reply_mismatch()) };
     Ok(v1::SuspendResponse { already, ..Default::default() })
 }

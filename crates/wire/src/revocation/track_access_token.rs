@@ -40,7 +40,13 @@ pub(crate) fn decode_request(request: v1::TrackAccessTokenRequest) -> Result<Wri
 
     // A token without any identifying claim could never be matched by a revocation.
     let borrowed_claims = claims.as_claims();
-    let ids = [borrowed_claims.jti, borrowed_claims.subject, borrowed_claims.client, borrowed_claims.device, borrowed_claims.session];
+    let ids = [
+        borrowed_claims.jti,
+        borrowed_claims.subject,
+        borrowed_claims.client,
+        borrowed_claims.device,
+        borrowed_claims.session,
+    ];
     if ids.iter().all(Option::is_none) && borrowed_claims.family.is_none() {
         let problem = "name nothing that could be revoked: send the token's subject and client, or \
                        its family";

@@ -75,7 +75,11 @@ impl<T: Connection> RpcClient<T> {
     }
 
     /// Makes a unary call.
-    pub fn unary<Req, Resp>(&self, path: &'static str, request: Request<Req>) -> ResponseFuture<Resp>
+    pub fn unary<Req, Resp>(
+        &self,
+        path: &'static str,
+        request: Request<Req>,
+    ) -> ResponseFuture<Resp>
     where
         Req: Message,
         Resp: Message + Name + Default + 'static,

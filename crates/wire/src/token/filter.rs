@@ -44,7 +44,11 @@ impl Wire<Option<v1::FamilyFilter>> for FamilyQuery {
         // Validate the number and sizes of the attributes.
         command::attributes("attributes", &query.attributes)?;
 
-        let filters_by_id = query.subject.is_some() || query.client.is_some() || query.device.is_some() || query.session.is_some() || query.grant.is_some();
+        let filters_by_id = query.subject.is_some()
+            || query.client.is_some()
+            || query.device.is_some()
+            || query.session.is_some()
+            || query.grant.is_some();
         if !filters_by_id {
             let problem = "names no root: name a subject, client, device, session or grant";
             return Err(Violation::new("", problem));

@@ -117,10 +117,14 @@ pub fn estimated_size(view: &FamilyView) -> usize {
     const OTHER_FIELDS_BYTES: usize = 256;
 
     let attributes_size = |pairs: &[(Arc<str>, Arc<str>)]| {
-        pairs.iter().map(|(name, value)| name.len() + value.len() + ATTRIBUTE_OVERHEAD_BYTES).sum::<usize>()
+        pairs
+            .iter()
+            .map(|(name, value)| name.len() + value.len() + ATTRIBUTE_OVERHEAD_BYTES)
+            .sum::<usize>()
     };
     let device_len = view.device.as_ref().map_or(0, |device| device.as_str().len());
-    OTHER_FIELDS_BYTES + view.subject.as_str().len()
+    OTHER_FIELDS_BYTES
+        + view.subject.as_str().len()
         + view.client.as_str().len()
         + device_len
         + attributes_size(&view.attributes)

@@ -35,7 +35,10 @@ pub(crate) fn decode_request(request: v1::TouchRequest) -> Result<Write, Violati
 }
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
-pub(crate) fn encode_response(done: Done, _issued_token_mac: Option<&Mac>) -> Result<v1::TouchResponse, Failure> {
+pub(crate) fn encode_response(
+    done: Done,
+    _issued_token_mac: Option<&Mac>,
+) -> Result<v1::TouchResponse, Failure> {
     let refusal = match done {
         Done::Touched => None,
         // The family already has a newer token, so the presented token is reported as spent.

@@ -24,7 +24,9 @@ impl Copier<'_> {
         let is_new = |change: &&ChangedKey<'_>| {
             change.previous.state == CopyState::Missing && change.previous.last_seen_pass == 0
         };
-        for ChangedKey { key, value_hash: new_hash, subject, previous } in changes.iter().filter(is_new) {
+        for ChangedKey { key, value_hash: new_hash, subject, previous } in
+            changes.iter().filter(is_new)
+        {
             let subject_hash = subject.as_ref().map(|user| user_hash(&key.name, user.as_str()));
             let copy = TrackedRedisKey {
                 value_hash: *new_hash,
@@ -98,7 +100,9 @@ impl Copier<'_> {
         let names: Vec<_> = journaled_keys.iter().map(|(key, _)| &key.name).collect();
         let copy_exists = self.target.has_keys(&names).await?;
         for ((key, journal_entry), has_copy) in journaled_keys.into_iter().zip(copy_exists) {
-            if let Some(known) = self.reconcile_key(key, page.shard, journal_entry, has_copy, counts) {
+            if let Some(known) =
+                self.reconcile_key(key, page.shard, journal_entry, has_copy, counts)
+            {
                 self.known_keys.insert(key.name.clone(), known);
             }
         }
@@ -122,7 +126,10 @@ impl Copier<'_> {
                 // Record the user for the copy only if the value in Redis hasn't changed since it
                 // was copied. Otherwise the copy holds an older value, which may name no user.
                 let has_same_value = value_hash(key, value) == journal_entry.value_hash;
-                updates.push((journal_entry, has_same_value.then(|| user_hash(&key.name, subject.as_str()))));
+                updates.push((
+                    journal_entry,
+                    has_same_value.then(|| user_hash(&key.name, subject.as_str())),
+                ));
             }
         }
 
@@ -158,8 +165,8 @@ impl Copier<'_> {
 
         // A restart may have rolled Redis back to older data. So treat Redis as newer than the copy
         // only if Redis hasn't restarted since the key was copied, or if `--again` is set.
-        let is_same_redis_process =
-            journal_entry.incarnation.is_some() && journal_entry.incarnation == self.incarnation(shard);
+        let is_same_redis_process = journal_entry.incarnation.is_some()
+            && journal_entry.incarnation == self.incarnation(shard);
         let is_source_trusted = self.recreates_copies || is_same_redis_process;
 
         // Expiry times are measured over the network, so two runs of the import never get exactly
@@ -219,14 +226,18 @@ impl Copier<'_> {
         }
 
         // In all remaining cases, the key's copy no longer exists in the cluster.
-        let was_recreated_in_redis = journal_entry.stage == KeyImportStage::Deleted && is_source_trusted;
+        let was_recreated_in_redis =
+            journal_entry.stage == KeyImportStage::Deleted && is_source_trusted;
         if self.recreates_copies || was_recreated_in_redis {
             return None;
         }
 
         // The key disappeared from the cluster before its expiry time, so it must have been deleted
         // or revoked there.
-        if journal_entry.stage == KeyImportStage::Copied && has_same_value && !journal_entry.has_expired(clock.now()) {
+        if journal_entry.stage == KeyImportStage::Copied
+            && has_same_value
+            && !journal_entry.has_expired(clock.now())
+        {
             counts.ended += 1;
             return Some(restored_entry);
         }

@@ -75,7 +75,8 @@ async fn create_records(
             Ok(number)
         }
     };
-    parallel::run_all("creating records", count, parallel::BULK_CALLERS, deadline, create_record).await
+    parallel::run_all("creating records", count, parallel::BULK_CALLERS, deadline, create_record)
+        .await
 }
 
 /// Creates a one-time record under the digest of `name`, with `name` as its value.

@@ -95,7 +95,8 @@ impl LoadReport {
 
         let build_series = |name, latency: fn(&LoadSummary) -> u64| {
             let to_point = |LoadStepResult { figures, .. }: &LoadStepResult| {
-                let throughput = (figures.ops_per_s / throughput_precision).round() * throughput_precision;
+                let throughput =
+                    (figures.ops_per_s / throughput_precision).round() * throughput_precision;
                 (throughput, as_f64(latency(figures)) / 1_000.0)
             };
             Series { name, points: self.steps.iter().map(to_point).collect() }

@@ -178,9 +178,11 @@ pub async fn rotate_outside_families(
         }
 
         let family = &mut families[number];
-        let enters_revoked_range = state.is_revoked() && sequence.is_multiple_of(ROTATIONS_PER_MOVE);
+        let enters_revoked_range =
+            state.is_revoked() && sequence.is_multiple_of(ROTATIONS_PER_MOVE);
         let host_number = u32::try_from(number)?;
-        let ip = if enters_revoked_range { inside_ip(host_number) } else { outside_ip(host_number) };
+        let ip =
+            if enters_revoked_range { inside_ip(host_number) } else { outside_ip(host_number) };
 
         let started_at = state.elapsed();
         if family.rotate(&tenant, &ip).await? {

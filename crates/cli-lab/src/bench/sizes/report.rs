@@ -64,7 +64,8 @@ impl SizeReport {
         let to_millis = |us: u64| as_f64(us) / 1_000.0;
         let p99 = to_millis(median(&self.steady_rounds, |round| round.p99_us));
         let max_latency_ms = to_millis(slowest_round.max_us);
-        let host_stall_ms = to_millis(slowest_round.stall_us.max(slowest_round.disk_stall_us.unwrap_or(0)));
+        let host_stall_ms =
+            to_millis(slowest_round.stall_us.max(slowest_round.disk_stall_us.unwrap_or(0)));
         Some(format!(
             "At the steady rate, {} families had a p99 of {p99:.1} ms. The longest wait was \
              {max_latency_ms:.0} ms, in a turn in which machine or disk paused for \
@@ -77,7 +78,8 @@ impl SizeReport {
     /// per-node counts of either checkpoints or snapshot (base) files.
     fn min_file_count(&self, files_per_node: fn(&LoadSummary) -> &Vec<u32>) -> u32 {
         let nodes = self.rounds.first().map_or(0, |round| files_per_node(round).len());
-        let node_total = |node: usize| self.rounds.iter().map(|round| files_per_node(round)[node]).sum();
+        let node_total =
+            |node: usize| self.rounds.iter().map(|round| files_per_node(round)[node]).sum();
         (0..nodes).map(node_total).min().unwrap_or_default()
     }
 

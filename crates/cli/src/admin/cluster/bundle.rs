@@ -20,12 +20,18 @@ use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::{Format, Printout};
 
 /// Writes the status and diagnostics of every node to the new directory `bundle_dir`.
-pub async fn run(connection: &Connection, bundle_dir: &Path, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(
+    connection: &Connection,
+    bundle_dir: &Path,
+    format: Format,
+) -> anyhow::Result<Exit> {
     let (_, check_report) = check::check_endpoints(connection).await;
 
     let endpoints = discover_endpoints(connection).await;
-    let responses =
-        join_all(endpoints.iter().map(|endpoint| fetch_status_and_diagnostics(connection, endpoint))).await;
+    let responses = join_all(
+        endpoints.iter().map(|endpoint| fetch_status_and_diagnostics(connection, endpoint)),
+    )
+    .await;
 
     create_private_dir(bundle_dir)?;
     write_private_file(bundle_dir, "check.json", &Format::Json.text(&check_report)?)?;
@@ -36,7 +42,9 @@ pub async fn run(connection: &Connection, bundle_dir: &Path, format: Format) -> 
     for (endpoint, (status, diagnostics)) in endpoints.iter().zip(responses) {
         let mut errors = Vec::new();
         let node_dir = match &status {
-            Ok(status) if status.node_id != 0 => bundle_dir.join(format!("node-{}", status.node_id)),
+            Ok(status) if status.node_id != 0 => {
+                bundle_dir.join(format!("node-{}", status.node_id))
+            }
             _ => bundle_dir.join(endpoint.replace(['/', ':'], "_")),
         };
         // Two addresses may belong to the same node, whose files have then been written already.

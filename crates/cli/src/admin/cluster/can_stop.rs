@@ -123,7 +123,8 @@ fn why_no_majority_remains(
 
     // During a membership change, Raft needs a majority of both the old and the new voters. The
     // list of members doesn't show these two sets, but the failure tolerance accounts for them.
-    let is_healthy_voter = voters().any(|voter| voter.node_id == node && voter.healthy == Some(true));
+    let is_healthy_voter =
+        voters().any(|voter| voter.node_id == node && voter.healthy == Some(true));
     if is_healthy_voter && status.failure_tolerance == Some(0) {
         return Some("a change of the members needs its vote".to_owned());
     }
@@ -132,7 +133,8 @@ fn why_no_majority_remains(
 
 /// Returns the state of a voter on which the cluster can't rely now, or `None` if it can.
 fn unreliable_state<'a>(voter: &Member, overview: &'a Overview) -> Option<&'a str> {
-    let Some(live_report) = overview.members.iter().find(|state| state.node_id == voter.node_id) else {
+    let Some(live_report) = overview.members.iter().find(|state| state.node_id == voter.node_id)
+    else {
         return Some("removed");
     };
 

@@ -4,7 +4,10 @@ use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::{Connection, TenantFlag};
 use jeton_cli_base::output::{Printout, duration};
 
-pub(super) async fn list(connection: &Connection, tenant_flag: &TenantFlag) -> anyhow::Result<Printout> {
+pub(super) async fn list(
+    connection: &Connection,
+    tenant_flag: &TenantFlag,
+) -> anyhow::Result<Printout> {
     let admin = connect::client(connection).await?.admin();
     let mut locks = Vec::new();
     let mut page_token = String::new();

@@ -65,7 +65,9 @@ pub async fn run(
         };
         let on_expiry = if set_args.keep_expired { OnExpiry::Keep } else { OnExpiry::Hide };
         let settings = RecordKindSettings { on_expiry, attempts: attempt_limits };
-        admin.set_record_kind_with_logins(tenant, &set_args.kind, settings, set_args.logins, timeout).await?;
+        admin
+            .set_record_kind_with_logins(tenant, &set_args.kind, settings, set_args.logins, timeout)
+            .await?;
     }
 
     let kinds = admin.record_kinds_with_logins(tenant, timeout).await?;

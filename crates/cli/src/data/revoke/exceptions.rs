@@ -72,5 +72,8 @@ fn revoked_dependency_warning(args: &RevokeArgs, view: &FamilyView) -> Option<St
     } else {
         return None;
     };
-    Some(format!("The login {} ends if its {dependency} does: to keep that, add {flag}.", view.family))
+    Some(format!(
+        "The login {} ends if its {dependency} does: to keep that, add {flag}.",
+        view.family
+    ))
 }

@@ -91,7 +91,9 @@ pub fn describe_revoker(identity: Option<&str>) -> String {
 pub fn describe_web_session(session: &LoginSummary) -> String {
     // `place` is the record's kind, or the Redis key's database.
     let mut text = format!("The login of {} in {}", session.subject, session.place);
-    for (preposition, name) in [("at", &session.client), ("from", &session.ip), ("on", &session.device)] {
+    for (preposition, name) in
+        [("at", &session.client), ("from", &session.ip), ("on", &session.device)]
+    {
         if !name.is_empty() {
             text += &format!(" {preposition} {name}");
         }

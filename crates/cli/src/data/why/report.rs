@@ -58,9 +58,13 @@ pub fn build_report(
     for session in &listing.web_sessions {
         // The history files a web session's events under a family id. The listing's `session.id` is
         // a prefix of that id.
-        let history_id =
-            events_by_family.keys().find(|history_id| history_id.to_string().starts_with(&session.id)).copied();
-        let events = history_id.and_then(|history_id| events_by_family.remove(&history_id)).unwrap_or_default();
+        let history_id = events_by_family
+            .keys()
+            .find(|history_id| history_id.to_string().starts_with(&session.id))
+            .copied();
+        let events = history_id
+            .and_then(|history_id| events_by_family.remove(&history_id))
+            .unwrap_or_default();
         web_sessions.push(LoginReport {
             json_fields: web_session_to_json(session),
             description: describe_web_session(session),

@@ -57,7 +57,10 @@ pub async fn notes(
     // position matches no listed suspension was suspended individually. Skip logins with a parent,
     // which may have inherited the suspension.
     for login in logins {
-        let Some(Refusal::Revoked(blocked_by) | Refusal::Suspended(blocked_by)) = &login.dead else { continue };
+        let Some(Refusal::Revoked(blocked_by) | Refusal::Suspended(blocked_by)) = &login.dead
+        else {
+            continue;
+        };
         let is_family_suspension = blocked_by.cause == RevocationCause::Suspension
             && login.parent.is_none()
             && suspensions.iter().all(|suspension| suspension.position != blocked_by.position.0);

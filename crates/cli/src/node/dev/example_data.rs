@@ -11,7 +11,8 @@ use jeton_client::{
 use jeton_cli_base::output::print_stderr;
 
 const USERS: [&str; 8] = ["alice", "bob", "carol", "dave", "erin", "frank", "grace", "heidi"];
-const CLIENTS_AND_DEVICES: [(&str, &str); 3] = [("web", "laptop"), ("mobile", "phone"), ("tv", "living room")];
+const CLIENTS_AND_DEVICES: [(&str, &str); 3] =
+    [("web", "laptop"), ("mobile", "phone"), ("tv", "living room")];
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 

@@ -16,7 +16,8 @@ pub(super) fn print_getting_started(endpoints: &[String], secret: &str, pki: Opt
     let mut save_profile_line = String::new();
     let mut endpoint_flag = String::new();
     if endpoints.len() > 1 || pki.is_some() {
-        save_profile_line = format!("  jeton profile set dev{}\n", connection_flags(endpoints, pki));
+        save_profile_line =
+            format!("  jeton profile set dev{}\n", connection_flags(endpoints, pki));
         endpoint_flag.push_str(" --profile dev");
     } else if *endpoint != default_endpoint() {
         endpoint_flag = connection_flags(endpoints, pki);

@@ -87,7 +87,10 @@ fn decode_step(
             });
             Performed::FamilyCreated(Box::new(first_token?))
         }
-        (ResponseContext::OpaqueFamily(family, opaque_token), PartAnswer::CreateFamily(outcome)) => {
+        (
+            ResponseContext::OpaqueFamily(family, opaque_token),
+            PartAnswer::CreateFamily(outcome),
+        ) => {
             let issued = Issued::from_creation(family, outcome, |metadata, position| {
                 opaque_token.to_issued(metadata, position)
             })?;

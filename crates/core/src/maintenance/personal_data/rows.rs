@@ -66,8 +66,11 @@ pub(crate) fn erase_roster(
     candidate: Candidate<'_>,
     _: Position,
 ) -> RowsResult<RowErasureAction> {
-    let families =
-        keys::family_index(candidate.tenant_id, keys::index::SUBJECT, &[candidate.subject.as_str()]);
+    let families = keys::family_index(
+        candidate.tenant_id,
+        keys::index::SUBJECT,
+        &[candidate.subject.as_str()],
+    );
     let after = None;
     let rows_max = 1;
     let has_no_families = index::scan(ctx.tables, &families, after, rows_max)?.is_empty();
@@ -296,5 +299,6 @@ pub(crate) fn owns_predicate(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResu
 pub(crate) fn owns_token(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     // The row without a status list index describes the tenant's list, and not a token.
     let is_bookkeeping_row = keys::tracked_index(row.key).is_none();
-    Ok(!is_bookkeeping_row && decode_row::<Tracked>(row.bytes)?.claims.subject.as_ref() == Some(row.subject))
+    Ok(!is_bookkeeping_row
+        && decode_row::<Tracked>(row.bytes)?.claims.subject.as_ref() == Some(row.subject))
 }

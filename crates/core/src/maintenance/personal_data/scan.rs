@@ -62,7 +62,15 @@ impl<'a> SubjectScan<'a> {
         };
         let is_erasure = true;
         let sources = sources::with_subject_index(tenant_id, subject, is_erasure);
-        Self { tenant_id, subject, is_erasure, sources, progress, unread_rows: None, pending_owner: None }
+        Self {
+            tenant_id,
+            subject,
+            is_erasure,
+            sources,
+            progress,
+            unread_rows: None,
+            pending_owner: None,
+        }
     }
 
     /// Creates the scan for exporting a subject's data. An export that began without the index by
@@ -88,11 +96,23 @@ impl<'a> SubjectScan<'a> {
         let sources = if progress.source >= FIRST_INDEXED_SOURCE {
             sources::with_subject_index(tenant_id, subject, is_erasure)
         } else {
-            let ranges =
-                sources::without_subject_index(tenant_id, subject, is_erasure, level::in_force(tables)?);
+            let ranges = sources::without_subject_index(
+                tenant_id,
+                subject,
+                is_erasure,
+                level::in_force(tables)?,
+            );
             ranges.into_iter().map(RowSource::Rows).collect()
         };
-        Ok(Self { tenant_id, subject, is_erasure, sources, progress, unread_rows: None, pending_owner: None })
+        Ok(Self {
+            tenant_id,
+            subject,
+            is_erasure,
+            sources,
+            progress,
+            unread_rows: None,
+            pending_owner: None,
+        })
     }
 
     /// Returns the subject's next row, or `None` if the scan is complete or `budget` is exhausted.
@@ -160,7 +180,8 @@ impl<'a> SubjectScan<'a> {
         // If the row is a family or session that was found through an index, return its records
         // first, and the row itself afterwards.
         if matches!(source, RowSource::Index(_))
-            && let Some(digest) = subject_row.as_ref().and_then(|(row_key, _)| owner_digest(row_key))
+            && let Some(digest) =
+                subject_row.as_ref().and_then(|(row_key, _)| owner_digest(row_key))
             && let Some(row) = subject_row
         {
             let records_prefix = keys::subject::entries(self.tenant_id, digest, kind::RECORD);
@@ -182,8 +203,11 @@ impl<'a> SubjectScan<'a> {
         let (first, to) = keys::range(pending_owner.records_prefix.clone());
         // Use the saved cursor only if it points into the records of this family or session. It may
         // belong to another family or session, which has been removed since the previous step.
-        let after =
-            self.progress.after_record.take().filter(|key| key.starts_with(&pending_owner.records_prefix));
+        let after = self
+            .progress
+            .after_record
+            .take()
+            .filter(|key| key.starts_with(&pending_owner.records_prefix));
         let from = after.map_or(first, |after| keys::successor(&after));
 
         let Some((entry, _)) = tables.scan(&from, &to, 1)?.pop() else {
@@ -227,7 +251,12 @@ impl<'a> SubjectScan<'a> {
         subject_row: SubjectRow,
     ) -> RowsResult<Option<SubjectRow>> {
         let (key, bytes) = subject_row;
-        let row = Candidate { tenant_id: self.tenant_id, subject: self.subject, key: &key, bytes: &bytes };
+        let row = Candidate {
+            tenant_id: self.tenant_id,
+            subject: self.subject,
+            key: &key,
+            bytes: &bytes,
+        };
         let belongs_to_subject = match entry {
             // A record may be indexed up to three times: under its subject, its session and its
             // family. To avoid duplicates, an export returns the record only for the first of these

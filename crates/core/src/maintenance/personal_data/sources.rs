@@ -87,7 +87,11 @@ pub(super) fn without_subject_index(
         _ => true,
     };
 
-    SEARCH_ORDER.iter().filter(is_included).flat_map(|kind| ranges(tenant_id, subject, *kind)).collect()
+    SEARCH_ORDER
+        .iter()
+        .filter(is_included)
+        .flat_map(|kind| ranges(tenant_id, subject, *kind))
+        .collect()
 }
 
 /// Returns the indexes and key ranges in which to search for a subject's rows, when the index by
@@ -99,8 +103,9 @@ pub(super) fn with_subject_index(
     is_erasure: bool,
 ) -> Vec<RowSource> {
     let name = subject.as_str();
-    let index_source =
-        |kind| RowSource::Index(keys::subject::entries(tenant_id, NameDigest::from_subject(name), kind));
+    let index_source = |kind| {
+        RowSource::Index(keys::subject::entries(tenant_id, NameDigest::from_subject(name), kind))
+    };
 
     let sources_for_kind = |kind: &u8| match *kind {
         // An erasure changes none of these rows.
@@ -134,7 +139,9 @@ pub(super) fn with_subject_index(
 fn ranges(tenant_id: &TenantId, subject: &SubjectId, kind: u8) -> Vec<KeyRange> {
     let name = subject.as_str();
     match kind {
-        kind::SESSION_INDEX => vec![range(keys::session_index(tenant_id, SessionIndex::BySubject, name))],
+        kind::SESSION_INDEX => {
+            vec![range(keys::session_index(tenant_id, SessionIndex::BySubject, name))]
+        }
         kind::SUSPENSION => vec![range(keys::suspension(tenant_id, suspension::SUBJECT, name))],
         kind::REAUTHENTICATION => vec![range(keys::reauthentication(tenant_id, name))],
         kind::FAMILY_INDEX => {

@@ -29,12 +29,16 @@ pub(super) fn erase(
     let SubjectCursor { source, after, .. } = cursor.clone().unwrap_or_default();
     let is_erasure = true;
     let sources = sources::without_subject_index(tenant_id, subject, is_erasure, ctx.level);
-    let Some((range_start, range_end)) = sources.get(usize::from(source)) else { return Ok((0, None)) };
+    let Some((range_start, range_end)) = sources.get(usize::from(source)) else {
+        return Ok((0, None));
+    };
 
     // Resume just after the cursor's key, but never before the start of the range.
-    let from = after.map(|after| keys::successor(&after)).unwrap_or_default().max(range_start.clone());
+    let from =
+        after.map(|after| keys::successor(&after)).unwrap_or_default().max(range_start.clone());
     let rows_max = (*rows_max).clamp(1, limits::SWEEP_ROWS_MAX) as usize;
-    let rows = if from < *range_end { ctx.tables.scan(&from, range_end, rows_max)? } else { Vec::new() };
+    let rows =
+        if from < *range_end { ctx.tables.scan(&from, range_end, rows_max)? } else { Vec::new() };
 
     let mut subject_rows = Vec::new();
     let mut subject_bytes = 0;

@@ -55,11 +55,13 @@ impl NameSearch {
         let Some(seek_key) = self.seek_key.take() else { return Ok(None) };
         let (_, index_end) = keys::range(self.index_prefix.clone());
         let rows = tables.scan(&seek_key, &index_end, 1)?;
-        let name = rows.first().and_then(|(key, _)| keys::take_text(&key[self.index_prefix.len()..]));
+        let name =
+            rows.first().and_then(|(key, _)| keys::take_text(&key[self.index_prefix.len()..]));
         let Some((name, _)) = name else { return Ok(None) };
 
         // Builds the key at which the names of length `len` that start with `text` begin.
-        let key = |len: usize, text| [&self.index_prefix[..], &(len as u16).to_be_bytes(), text].concat();
+        let key =
+            |len: usize, text| [&self.index_prefix[..], &(len as u16).to_be_bytes(), text].concat();
         let text = name.as_bytes();
         let name_prefix = self.name_prefix.as_slice();
         if text.starts_with(name_prefix) {
@@ -82,7 +84,11 @@ impl NameSearch {
 ///
 /// # Errors
 /// If the rows can't be read.
-pub fn clients(tables: &dyn ReadTables, tenant_id: &TenantId, limit: usize) -> RowsResult<Vec<ClientId>> {
+pub fn clients(
+    tables: &dyn ReadTables,
+    tenant_id: &TenantId,
+    limit: usize,
+) -> RowsResult<Vec<ClientId>> {
     let mut search = NameSearch::new(keys::family_index(tenant_id, index::CLIENT, &[]), "");
     let mut client_ids = Vec::new();
     while client_ids.len() < limit && !search.is_done() {

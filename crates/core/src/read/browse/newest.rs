@@ -58,7 +58,8 @@ impl ReverseScan {
         let window_start = self.before_position.saturating_sub(self.window_width);
         // Limit the number of rows, unless the scan window covers only a single position. Such a
         // window can't be narrowed, so all its rows must be read at once.
-        let rows_max = if self.before_position - window_start > 1 { STEP_ROWS_MAX + 1 } else { usize::MAX };
+        let rows_max =
+            if self.before_position - window_start > 1 { STEP_ROWS_MAX + 1 } else { usize::MAX };
 
         let mut window_rows = Vec::new();
         for prefix in &self.prefixes {

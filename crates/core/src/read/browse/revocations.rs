@@ -53,7 +53,10 @@ impl RevocationListing {
     #[must_use]
     pub fn new(tenant_id: &TenantId, before: Position) -> Self {
         let kinds = [kind::PREDICATE, kind::REVOCATION, kind::FEED];
-        Self(ReverseScan::new(kinds.map(|kind| keys::tenant_range(kind, tenant_id).0).into(), before))
+        Self(ReverseScan::new(
+            kinds.map(|kind| keys::tenant_range(kind, tenant_id).0).into(),
+            before,
+        ))
     }
 
     /// Returns the next batch of revocations, which may be empty. Also returns the log position to
@@ -85,7 +88,8 @@ impl RevocationListing {
 
             let FeedRow { at, changes, .. } = decode_row(&value)?;
             for change in changes.into_iter().take(CHANGES_PER_COMMAND_MAX) {
-                revocations.extend(revocation_from_change(tables, now, tenant_id, position, at, change)?);
+                revocations
+                    .extend(revocation_from_change(tables, now, tenant_id, position, at, change)?);
             }
         }
         Ok((revocations, self.0.cursor()))

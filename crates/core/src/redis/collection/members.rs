@@ -291,7 +291,11 @@ impl Members<'_> {
 
     /// Updates the collection's size after `old` was removed from the `members` tree. Also removes
     /// the member's entry from the `ordered` tree, unless `keeps_ordered_entry` is set.
-    fn record_removal(&mut self, old: &Member, keeps_ordered_entry: bool) -> Result<(), CommandAbort> {
+    fn record_removal(
+        &mut self,
+        old: &Member,
+        keeps_ordered_entry: bool,
+    ) -> Result<(), CommandAbort> {
         self.is_changed = true;
         self.collection.bytes -= member_bytes(self.collection.kind, old);
         if old.number > 0 && !keeps_ordered_entry {

@@ -320,7 +320,9 @@ impl Subtree {
 
         let page = self.page_mut(reader)?;
         match page {
-            MemberPage::Leaf(leaf) => removed.extend(leaf.drain(leaf_indexes(leaf, first_rank, ranks))),
+            MemberPage::Leaf(leaf) => {
+                removed.extend(leaf.drain(leaf_indexes(leaf, first_rank, ranks)))
+            }
             MemberPage::Branch(subtrees) => {
                 for (index, first_rank) in overlapping_subtrees(subtrees, first_rank, ranks) {
                     subtrees[index].remove(reader, first_rank, ranks, removed, freed)?;
@@ -560,7 +562,11 @@ impl Tree {
 
     /// Allocates numbers for the new pages, and appends all changed and removed pages to `changes`.
     /// Returns the link to the root page.
-    pub(super) fn write(mut self, last_page_number: &mut u64, changes: &mut PageChanges) -> PageLink {
+    pub(super) fn write(
+        mut self,
+        last_page_number: &mut u64,
+        changes: &mut PageChanges,
+    ) -> PageLink {
         for &number in &self.freed_page_numbers {
             if number != UNSTORED_PAGE {
                 changes.push((number, None));

@@ -25,11 +25,11 @@ impl Draft<'_> {
             return Err(RedisError::WrongType.into());
         }
 
-        let collection = match self.cached_keys.get_mut(key_name).and_then(|cached| cached.key.as_mut())
-        {
-            Some(key) => key.unpack(),
-            None => self.empty_collection.insert(Collection::new(kind, [])),
-        };
+        let collection =
+            match self.cached_keys.get_mut(key_name).and_then(|cached| cached.key.as_mut()) {
+                Some(key) => key.unpack(),
+                None => self.empty_collection.insert(Collection::new(kind, [])),
+            };
         Ok(collection.open(&*self.source, &self.budget, self.now))
     }
 
@@ -82,7 +82,8 @@ impl Draft<'_> {
             return Ok(None);
         }
 
-        let may_exceed = check_value_size(self.members(key_name, kind)?.bytes() + added_bytes_max).is_err();
+        let may_exceed =
+            check_value_size(self.members(key_name, kind)?.bytes() + added_bytes_max).is_err();
         if may_exceed { self.copy(key_name) } else { Ok(None) }
     }
 

@@ -143,7 +143,11 @@ impl Draft<'_> {
             return Ok(());
         }
 
-        if new_expiry.at <= self.now { self.log_out(name) } else { self.mark_changed_if_protected(name) }
+        if new_expiry.at <= self.now {
+            self.log_out(name)
+        } else {
+            self.mark_changed_if_protected(name)
+        }
     }
 
     /// Handles a new expiry for fields of a suspended session. An expiry in the past counts as
@@ -165,7 +169,8 @@ impl Draft<'_> {
             shortens_expiry(when, (field.number > 0).then_some(UnixMs(field.number)), new_expiry.at)
         });
         if new_expiry.at <= self.now {
-            return self.handle_field_changes(name, shortened_fields.iter().map(|field| &field.name));
+            return self
+                .handle_field_changes(name, shortened_fields.iter().map(|field| &field.name));
         }
         if shortened_fields.is_empty() { Ok(()) } else { self.mark_changed_if_protected(name) }
     }

@@ -175,7 +175,10 @@ impl OwnerAssignment<'_> {
         // `closes_name` is set by `names=unique`: even a logout or an expiry then blocks the key
         // name. `has_unique_name` below is weaker: it only lengthens the block after a revocation.
         let closes_name = rules.closes_name();
-        if closes_name && content != PathContent::Nothing && self.has_user_field_expired(name, &rules)? {
+        if closes_name
+            && content != PathContent::Nothing
+            && self.has_user_field_expired(name, &rules)?
+        {
             return Ok(false);
         }
 
@@ -314,7 +317,11 @@ impl OwnerAssignment<'_> {
     }
 
     /// Returns whether the stored hash still exists, but the field that named its user has expired.
-    fn has_user_field_expired(&self, name: &[u8], rules: &KeyRules<'_>) -> Result<bool, CommandAbort> {
+    fn has_user_field_expired(
+        &self,
+        name: &[u8],
+        rules: &KeyRules<'_>,
+    ) -> Result<bool, CommandAbort> {
         if !self.paged_sessions.contains(name)
             || !self.former_owners.contains_key(name)
             || self.adopted.contains_key(name)

@@ -301,7 +301,8 @@ fn revoked_by(rows: TenantRows<'_>, owner: &KeyOwner) -> RowsResult<Option<Revok
 
 fn owner_digest(key_name: &[u8], subject: &SubjectId) -> [u8; 16] {
     // A zero byte separates the two parts unambiguously, because no subject contains one.
-    let digest = Sha256::new().chain_update(subject.as_str()).chain_update([0]).chain_update(key_name);
+    let digest =
+        Sha256::new().chain_update(subject.as_str()).chain_update([0]).chain_update(key_name);
     *digest.finalize().first_chunk().expect("a SHA-256 digest is longer than 16 bytes")
 }
 
@@ -321,7 +322,8 @@ pub(in crate::redis) fn write_tombstone_if_ended(
         return Ok(());
     }
 
-    let RedisKey { tenant: tenant_id, db, name, .. } = RedisKey::parse(row_key).expect("a valid row key");
+    let RedisKey { tenant: tenant_id, db, name, .. } =
+        RedisKey::parse(row_key).expect("a valid row key");
     let Some(tenant) = ctx.tenant(&tenant_id)? else { return Ok(()) };
     let name = head.name(name);
 

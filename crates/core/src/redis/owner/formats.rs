@@ -98,7 +98,8 @@ impl<'a> RemainingInput<'a> {
 
     /// Consumes the input through the next `delimiter`, and returns the bytes before it.
     fn take_until(&mut self, delimiter: u8) -> Option<&'a [u8]> {
-        let bytes_before_delimiter = self.take(self.0.iter().position(|byte| *byte == delimiter)?)?;
+        let bytes_before_delimiter =
+            self.take(self.0.iter().position(|byte| *byte == delimiter)?)?;
         self.read_byte()?;
         Some(bytes_before_delimiter)
     }

@@ -75,7 +75,8 @@ pub fn report(
     let tombstone = EndedKey::load(database.rows, db, key_name, head.as_ref())?;
     let any_subject = None;
     let has_unique_name = rules.has_unique_name(any_subject);
-    let are_writes_blocked = tombstone.is_late_save(database.rows, key_name, any_subject, has_unique_name)?
-        || rules.closes_name() && tombstone.blocks_name(database, key_name, head.as_ref())?;
+    let are_writes_blocked =
+        tombstone.is_late_save(database.rows, key_name, any_subject, has_unique_name)?
+            || rules.closes_name() && tombstone.blocks_name(database, key_name, head.as_ref())?;
     Ok(if are_writes_blocked { OwnerReport::Ended } else { OwnerReport::Absent })
 }

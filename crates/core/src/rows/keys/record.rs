@@ -54,7 +54,11 @@ pub(crate) fn index_entry(
 
 /// Returns the row key at which to start a scan for records that expire at `expires_at` or later.
 /// The index by expiry only lists records that are kept until `CollectExpired` deletes them.
-pub(crate) fn collectable_from(tenant: &TenantId, kind: &RecordKind, expires_at: UnixMs) -> Vec<u8> {
+pub(crate) fn collectable_from(
+    tenant: &TenantId,
+    kind: &RecordKind,
+    expires_at: UnixMs,
+) -> Vec<u8> {
     let mut key = kind_prefix(row::RECORD_INDEX, tenant, kind);
     key.push(BY_EXPIRY);
     key.extend_from_slice(&expires_at.0.to_be_bytes());

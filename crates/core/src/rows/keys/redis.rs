@@ -97,7 +97,11 @@ pub(crate) fn parse_flush(key: &[u8]) -> Option<(TenantId, u8)> {
 
 /// Returns the row key of one page of a large collection. The pair is the collection's id: the log
 /// position of the command that created it, and an ordinal within that command.
-pub(crate) fn page(tenant: &TenantId, (created, ordinal): (Position, u64), page_number: u64) -> Vec<u8> {
+pub(crate) fn page(
+    tenant: &TenantId,
+    (created, ordinal): (Position, u64),
+    page_number: u64,
+) -> Vec<u8> {
     super::redis_page(tenant, created, ordinal, page_number)
 }
 

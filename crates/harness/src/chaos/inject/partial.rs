@@ -89,7 +89,10 @@ impl Injector<'_> {
         if nodes.is_empty() {
             nodes.extend(0..cluster.len());
         }
-        Ok(InjectedFault::new(nodes.into_iter().collect(), format!("{effects}; {availability_summary}")))
+        Ok(InjectedFault::new(
+            nodes.into_iter().collect(),
+            format!("{effects}; {availability_summary}"),
+        ))
     }
 
     /// Checks the invariants for `duration`. Returns a description of what the cluster did.
@@ -136,7 +139,8 @@ impl Injector<'_> {
     }
 
     fn fault_duration(&self, fault: Fault) -> Duration {
-        let percent_of_run = |percent: u32| FAULT_DURATION_MAX.min(self.plan.duration * percent / 100);
+        let percent_of_run =
+            |percent: u32| FAULT_DURATION_MAX.min(self.plan.duration * percent / 100);
         match fault {
             _ if self.expects_no_alarm() => self.plan.duration,
             Fault::Double => percent_of_run(DOUBLE_FAULT_PERCENT),

@@ -182,7 +182,8 @@ async fn run_stream(
         for pb::ForwardedPlace { tag, entry, place: offset_in_entry } in message.places {
             let entry = entry
                 .ok_or_else(|| PeerCallError::malformed(address, "a log location has no log id"))?;
-            let location = CommandLocation { entry: log_id_from_pb(entry), offset: offset_in_entry as usize };
+            let location =
+                CommandLocation { entry: log_id_from_pb(entry), offset: offset_in_entry as usize };
             Arc::clone(sink).on_appended(tag, location);
         }
 

@@ -223,9 +223,10 @@ impl Lanes {
             urgent_commands_max = cheap_commands_max - reserved_slots;
         }
 
-        for (class, slots) in
-            [(CommandClass::Urgent, urgent_commands_max), (CommandClass::Ordinary, cheap_commands_max)]
-        {
+        for (class, slots) in [
+            (CommandClass::Urgent, urgent_commands_max),
+            (CommandClass::Ordinary, cheap_commands_max),
+        ] {
             while let Some(pending) =
                 self.pop_if(class, |next| batch.has_capacity(next, slots, cheap_bytes_max))
             {

@@ -82,7 +82,8 @@ async fn list_thefts(
             break;
         }
         if let Some(Kind::Reused(reuse)) = &event.kind {
-            list.events.push(with_affected_login(reader, event, summarize_theft(event, reuse)).await?);
+            list.events
+                .push(with_affected_login(reader, event, summarize_theft(event, reuse)).await?);
         }
     }
     Ok(list)

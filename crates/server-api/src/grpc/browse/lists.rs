@@ -218,7 +218,8 @@ async fn list_web_sessions(
         let query = reader.read_step(|rows, _| {
             let owner = (&reader.tenant, subject);
             let offset_and_limit = (session_offset, PAGE_ITEMS);
-            let (sessions, more) = browse::web_sessions(rows, reader.now, owner, store, offset_and_limit)?;
+            let (sessions, more) =
+                browse::web_sessions(rows, reader.now, owner, store, offset_and_limit)?;
             for session in sessions {
                 list.items.push(reader.summarize_web_session(rows, subject.as_str(), session)?);
             }

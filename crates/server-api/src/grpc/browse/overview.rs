@@ -162,7 +162,8 @@ fn summarize_health(status: &Status, members: &[pb::MemberState]) -> (pb::Severi
     let has_problem = |predicate: fn(&Problem) -> bool| status.problems.iter().any(predicate);
     // `counted` means that the member has reported its own state, so it is reachable. The severity
     // `Unspecified` means healthy.
-    let no_member_is_serving = !members.iter().any(|state| state.counted && state.severity() != Critical);
+    let no_member_is_serving =
+        !members.iter().any(|state| state.counted && state.severity() != Critical);
     let voters = || status.members.iter().zip(members).filter(|(member, _)| member.voter);
     let reachable_voters = voters().filter(|(_, state)| state.counted).count();
     let has_majority = reachable_voters * 2 > voters().count();

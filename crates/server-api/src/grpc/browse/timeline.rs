@@ -161,8 +161,13 @@ async fn read_login_records(
         let query = reader.read_step(|rows, _| {
             let owner = (&reader.tenant, subject);
             let offset_and_limit = (skipped, PAGE_ITEMS);
-            let (sessions, has_more) =
-                browse::web_sessions(rows, reader.now, owner, WebSessionStore::Records, offset_and_limit)?;
+            let (sessions, has_more) = browse::web_sessions(
+                rows,
+                reader.now,
+                owner,
+                WebSessionStore::Records,
+                offset_and_limit,
+            )?;
             for session in sessions {
                 // The history lists a login record under an id that takes the place of a family id.
                 let id = FamilyId(session.history_id);

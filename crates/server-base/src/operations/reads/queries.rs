@@ -112,7 +112,10 @@ pub(super) fn check_access(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> Rea
 /// Returns the earliest issue time that an access token of this cluster can have
 /// ([`Node::token_horizon`]). Skips that lookup and returns `None` if none of `tokens` was issued
 /// before the cluster was formed.
-fn token_horizon_if_needed(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> Result<Option<UnixMs>, ReadError> {
+fn token_horizon_if_needed(
+    rows: &RowReader<'_>,
+    tokens: &[AccessClaims],
+) -> Result<Option<UnixMs>, ReadError> {
     let node = rows.reads.node;
     let formed_at = node.formed_at();
     if !tokens.iter().any(|token| forming::predates(&token.as_claims(), formed_at)) {
@@ -257,7 +260,10 @@ fn session_bytes(view: &SessionView) -> usize {
     const SESSION_OVERHEAD_BYTES: usize = 256;
     const ATTRIBUTE_OVERHEAD_BYTES: usize = 8;
 
-    let pairs = view.attributes.iter().map(|(name, value)| name.len() + value.len() + ATTRIBUTE_OVERHEAD_BYTES);
+    let pairs = view
+        .attributes
+        .iter()
+        .map(|(name, value)| name.len() + value.len() + ATTRIBUTE_OVERHEAD_BYTES);
     let device = view.device.as_ref().map_or(0, |device| device.as_str().len());
     let names = view.session.as_str().len() + view.subject.as_str().len() + device;
     SESSION_OVERHEAD_BYTES + names + pairs.sum::<usize>()

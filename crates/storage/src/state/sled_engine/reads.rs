@@ -26,7 +26,8 @@ impl Database {
         key: &[u8],
         mode: ReadMode,
     ) -> Result<Option<Bytes>, RowsError> {
-        if let Some(row) = rows.read_table().get(key).filter(|row| row.write_number > last_checkpointed_write)
+        if let Some(row) =
+            rows.read_table().get(key).filter(|row| row.write_number > last_checkpointed_write)
         {
             return Ok(row.value.map(Bytes::copy_from_slice));
         }

@@ -128,7 +128,13 @@ fn parse_range(args: &mut Args<'_>) -> Parsed {
     Ok(TextCommand::Range { name: args.text()?, from: args.int()?, to: args.int()? }.into())
 }
 
-fn build_set(name: Bytes, value: Bytes, end: EndChange, when: SetWhen, answer: SetAnswer) -> Parsed {
+fn build_set(
+    name: Bytes,
+    value: Bytes,
+    end: EndChange,
+    when: SetWhen,
+    answer: SetAnswer,
+) -> Parsed {
     Ok(TextCommand::Set(SetText { name, value, end, when, answer }).into())
 }
 

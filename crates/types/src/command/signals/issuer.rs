@@ -99,7 +99,8 @@ impl SetIssuer {
 
 /// Checks that `url` is a usable HTTP or HTTPS URL.
 pub(crate) fn check_url(field: &str, url: &str) -> Result<(), Violation> {
-    let Some(after_scheme) = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://")) else {
+    let Some(after_scheme) = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"))
+    else {
         return Err(Violation::new(field, "must begin with https://"));
     };
     let authority = after_scheme.split(['/', '?']).next().unwrap_or_default();

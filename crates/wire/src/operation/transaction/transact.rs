@@ -166,7 +166,10 @@ fn decode_part(pb: v1::TransactOperation) -> Result<(Part, Option<Mac>), Violati
 /// Always returns an internal error. A transaction's response can't be encoded without its list of
 /// operations, so call [`encode_response_with_parts`] instead. This function exists because the
 /// table of operations requires it for every write.
-pub(crate) fn encode_response(_: Done, _issued_token_mac: Option<&Mac>) -> Result<v1::TransactResponse, Failure> {
+pub(crate) fn encode_response(
+    _: Done,
+    _issued_token_mac: Option<&Mac>,
+) -> Result<v1::TransactResponse, Failure> {
     Err(internal_error("cannot encode a transaction's response without its operations"))
 }
 

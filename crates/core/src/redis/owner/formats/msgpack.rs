@@ -117,7 +117,9 @@ fn read_header<'a>(input: &mut RemainingInput<'a>) -> Option<ValueHeader<'a>> {
 
     let (is_text, content_len) = match tag {
         // Integers, maps and arrays whose value or length is part of the tag.
-        POSITIVE_FIXINT..=POSITIVE_FIXINT_MAX | NEGATIVE_FIXINT..=NEGATIVE_FIXINT_MAX => return Some(ValueHeader::Number(tag.cast_signed().into())),
+        POSITIVE_FIXINT..=POSITIVE_FIXINT_MAX | NEGATIVE_FIXINT..=NEGATIVE_FIXINT_MAX => {
+            return Some(ValueHeader::Number(tag.cast_signed().into()));
+        }
         FIXMAP..=FIXMAP_MAX => return Some(ValueHeader::Map(usize::from(tag - FIXMAP))),
         FIXARRAY..=FIXARRAY_MAX => return Some(ValueHeader::Array(usize::from(tag - FIXARRAY))),
         // Arrays and maps with a separate length.

@@ -13,7 +13,10 @@ enum PickleItem<'a> {
     NoValue,
     Text(&'a [u8]),
     /// An integer: its bytes, the least significant first, and whether it is signed.
-    Number { bytes: &'a [u8], is_signed: bool },
+    Number {
+        bytes: &'a [u8],
+        is_signed: bool,
+    },
     /// A dictionary, with its unique id.
     Dict(usize),
     /// An instance of a class, which may have entries like a dictionary.
@@ -147,8 +150,10 @@ impl<'a> PickleMachine<'a> {
         Some(match item {
             PickleItem::NoValue => PathContent::Nothing,
             PickleItem::Text(text) => PathContent::from_text(text),
-            PickleItem::Number { bytes, is_signed } => decode_integer(bytes.iter().rev(), is_signed)
-                .map_or(PathContent::NoId, PathContent::from_number),
+            PickleItem::Number { bytes, is_signed } => {
+                decode_integer(bytes.iter().rev(), is_signed)
+                    .map_or(PathContent::NoId, PathContent::from_number)
+            }
             PickleItem::Dict(_) | PickleItem::Object(_) | PickleItem::Opaque => PathContent::NoId,
         })
     }
@@ -168,7 +173,9 @@ impl<'a> PickleMachine<'a> {
             op::POP | op::APPEND | op::BUILD => return self.pop(1),
             op::POP_MARK | op::APPENDS | op::ADDITEMS => return self.pop_mark(),
             op::SETITEM => return self.set_items(self.stack.len().checked_sub(2)?),
-            op::SETITEMS => return self.mark_stack_offsets.pop().and_then(|mark| self.set_items(mark)),
+            op::SETITEMS => {
+                return self.mark_stack_offsets.pop().and_then(|mark| self.set_items(mark));
+            }
             op::BINPUT => return self.memoize(read_length(input, 1)?),
             op::LONG_BINPUT => return self.memoize(read_length(input, 4)?),
             op::MEMOIZE => return self.memoize(self.memo.len()),
@@ -181,7 +188,9 @@ impl<'a> PickleMachine<'a> {
             op::TUPLE1 | op::BINPERSID => self.pop(1).map(|()| PickleItem::Opaque)?,
             op::TUPLE2 | op::STACK_GLOBAL => self.pop(2).map(|()| PickleItem::Opaque)?,
             op::TUPLE3 => self.pop(3).map(|()| PickleItem::Opaque)?,
-            op::TUPLE | op::LIST | op::OBJ | op::FROZENSET => self.pop_mark().map(|()| PickleItem::Opaque)?,
+            op::TUPLE | op::LIST | op::OBJ | op::FROZENSET => {
+                self.pop_mark().map(|()| PickleItem::Opaque)?
+            }
             _ => read_constant(opcode, input)?,
         };
 
@@ -233,10 +242,16 @@ impl<'a> PickleMachine<'a> {
 fn read_constant<'a>(opcode: u8, input: &mut RemainingInput<'a>) -> Option<PickleItem<'a>> {
     Some(match opcode {
         op::NONE | op::NEWFALSE => PickleItem::NoValue,
-        op::NEWTRUE | op::EMPTY_LIST | op::EMPTY_TUPLE | op::EMPTY_SET | op::NEXT_BUFFER => PickleItem::Opaque,
-        op::SHORT_BINUNICODE | op::SHORT_BINBYTES | op::SHORT_BINSTRING => PickleItem::Text(read_prefixed(input, 1)?),
+        op::NEWTRUE | op::EMPTY_LIST | op::EMPTY_TUPLE | op::EMPTY_SET | op::NEXT_BUFFER => {
+            PickleItem::Opaque
+        }
+        op::SHORT_BINUNICODE | op::SHORT_BINBYTES | op::SHORT_BINSTRING => {
+            PickleItem::Text(read_prefixed(input, 1)?)
+        }
         op::BINUNICODE | op::BINBYTES | op::BINSTRING => PickleItem::Text(read_prefixed(input, 4)?),
-        op::BINUNICODE8 | op::BINBYTES8 | op::BYTEARRAY8 => PickleItem::Text(read_prefixed(input, 8)?),
+        op::BINUNICODE8 | op::BINBYTES8 | op::BYTEARRAY8 => {
+            PickleItem::Text(read_prefixed(input, 8)?)
+        }
         op::BININT1 => PickleItem::Number { bytes: input.take(1)?, is_signed: false },
         op::BININT2 => PickleItem::Number { bytes: input.take(2)?, is_signed: false },
         op::BININT => PickleItem::Number { bytes: input.take(4)?, is_signed: true },
@@ -246,7 +261,9 @@ fn read_constant<'a>(opcode: u8, input: &mut RemainingInput<'a>) -> Option<Pickl
         op::BINFLOAT => input.take(8).map(|_| PickleItem::Opaque)?,
         op::EXT1..=op::EXT4 => input.take(1 << (opcode - op::EXT1)).map(|_| PickleItem::Opaque)?,
         // Skip two lines: the module and the name within it.
-        op::GLOBAL => input.take_until(b'\n').and(input.take_until(b'\n')).map(|_| PickleItem::Opaque)?,
+        op::GLOBAL => {
+            input.take_until(b'\n').and(input.take_until(b'\n')).map(|_| PickleItem::Opaque)?
+        }
         _ => return None,
     })
 }
