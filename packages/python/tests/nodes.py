@@ -122,9 +122,10 @@ class Cluster:
 
 
 @contextmanager
-def _run_jeton(*arguments: str) -> Iterator[subprocess.Popen[str]]:
+def _run_dev(*flags: str) -> Iterator[subprocess.Popen[str]]:
+    command = [binary(), "dev", "--control", "--listen=127.0.0.1:0", *flags]
     pipe = subprocess.PIPE
-    with subprocess.Popen([binary(), *arguments], stdin=pipe, stdout=pipe, text=True) as process:
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True) as process:
         try:
             yield process
         finally:
@@ -139,11 +140,15 @@ def _read_response(process: subprocess.Popen[str]) -> Any:
 
 
 @contextmanager
-def cluster(size: int) -> Iterator[Cluster]:
-    """Runs a cluster with temporary data and the tenants `default` and `acme`."""
-    with _run_jeton("dev", "--control", "--listen=127.0.0.1:0", f"--nodes={size}") as process:
+def cluster(size: int, *flags: str) -> Iterator[Cluster]:
+    """Runs `jeton dev` with `flags`, temporary data, and the tenants `default` and `acme`."""
+    with _run_dev(f"--nodes={size}", *flags) as process:
         nodes = Cluster(process)
-        for node in _read_response(process)["nodes"]:
+        description = _read_response(process)
+        for field in ("tls_ca", "tls_cert", "tls_key"):
+            if description.get(field):
+                nodes.environment[f"JETON_{field.upper()}"] = description[field]
+        for node in description["nodes"]:
             nodes.nodes.append(Node(nodes, node["address"], Path(node["log"]).parent, node["pid"]))
         nodes.expect("tenant", "create", "acme", "--rotations-per-s", "0")
         yield nodes
@@ -152,41 +157,5 @@ def cluster(size: int) -> Iterator[Cluster]:
 @contextmanager
 def dev_node() -> Iterator[str]:
     """Runs one node with the tenant `default`, and yields its address."""
-    with _run_jeton("dev", "--control", "--listen=127.0.0.1:0") as process:
+    with _run_dev() as process:
         yield _read_response(process)["nodes"][0]["address"]
-
-
-_SECURED_CONFIG = """
-data_dir = "{folder}/data"
-client_listen = "{endpoint}"
-peer_listen = "127.0.0.1:{peer_port}"
-client_tls = "require"
-client_tls_certificate = "{folder}/node/cert.pem"
-client_tls_key = "{folder}/node/key.pem"
-client_tls_authorities = "{folder}/node/ca.pem"
-access_control = true
-access_operators = ["admin.example.com"]
-log_filter = "warn"
-"""
-
-
-@contextmanager
-def secured_node(folder: Path) -> Iterator[Cluster]:
-    """Runs `jeton server` with TLS and access control, as an operator sets it up.
-
-    The certificates are in `folder`. The node accepts no commands of `jeton dev --control`.
-    """
-    pki(folder, "authority")
-    pki(folder, "node", "node.example.com", "127.0.0.1", "--to", "node")
-    pki(folder, "client", "admin.example.com", "--to", "admin")
-    endpoint = f"127.0.0.1:{free_port()}"
-    config = _SECURED_CONFIG.format(folder=folder, endpoint=endpoint, peer_port=free_port())
-    (folder / "jeton.toml").write_text(config)
-    with _run_jeton("server", f"--config={folder}/jeton.toml") as process:
-        nodes = Cluster(process)
-        nodes.nodes.append(Node(nodes, endpoint, folder / "data", process.pid))
-        for name, file in {"CA": "ca", "CERT": "cert", "KEY": "key"}.items():
-            nodes.environment[f"JETON_TLS_{name}"] = str(folder / f"admin/{file}.pem")
-        nodes.wait_ready()
-        nodes.expect("tenant", "create", "acme")
-        yield nodes

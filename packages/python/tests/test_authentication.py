@@ -8,19 +8,20 @@ from pathlib import Path
 
 import pytest
 from harnesses import Harness
-from nodes import Cluster, pki, secured_node
+from nodes import Cluster, cluster, pki
 
 import jeton
 
 
 @pytest.fixture(scope="module")
-def guarded_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with secured_node(tmp_path_factory.mktemp("secured")) as nodes:
+def guarded_nodes() -> Iterator[Cluster]:
+    with cluster(1, "--tls", "--set=access_control=true") as nodes:
         yield nodes
 
 
 def folder(nodes: Cluster) -> Path:
-    return nodes.nodes[0].folder.parent
+    """Returns the temporary directory of the certificate authority."""
+    return Path(nodes.environment["JETON_TLS_CA"]).parent
 
 
 async def use_all(acme: jeton.Tenant) -> None:
@@ -38,9 +39,9 @@ def test_client_certificate_authenticates_the_caller(
 ) -> None:
     home = folder(guarded_nodes)
     name = f"{type(harness).__name__.lower()}.example.com"
-    pki(home, "client", name, "--to", name)
+    pki(home, "client", name, "--authority", ".", "--to", name)
     guarded_nodes.expect("access", "grant", name, "auth-server", "--certificate", name)
-    tls = jeton.Tls(home / "pki/ca.pem", home / name / "cert.pem", home / name / "key.pem")
+    tls = jeton.Tls(home / "ca.pem", home / name / "cert.pem", home / name / "key.pem")
 
     # Enable strict certificate verification, which is the default from Python 3.13 on.
     strict = tls.context()
@@ -60,7 +61,7 @@ def test_api_key_authenticates_and_can_be_rotated(harness: Harness, guarded_node
     key = home / f"{name}.key"
     guarded_nodes.expect("access", "grant", name, "auth-server", "--tenant", "acme")
     guarded_nodes.expect("access", "key", "add", name, "--to", str(key))
-    tls = jeton.Tls(home / "pki/ca.pem", server_name="node.example.com")
+    tls = jeton.Tls(home / "ca.pem", server_name="node-1")
 
     async def scenario() -> None:
         async with harness.client(guarded_nodes.endpoints, tls=tls, api_key_file=key) as client:
@@ -88,7 +89,7 @@ def test_authentication_errors_name_the_missing_credential(
         async with harness.client(guarded_nodes.endpoints, timeout=2, **options) as client:  # type: ignore[arg-type]
             await client.tenant("acme").position()
 
-    tls = jeton.Tls(folder(guarded_nodes) / "pki/ca.pem")
+    tls = jeton.Tls(folder(guarded_nodes) / "ca.pem")
     with pytest.raises(jeton.Denied, match="has access control"):
         harness.run(call(tls=tls))
 

@@ -2,73 +2,42 @@
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
-import { once } from "node:events";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
-import { connect, createServer } from "node:net";
-import { tmpdir } from "node:os";
+import { connect } from "node:net";
 import { join } from "node:path";
+import { createInterface } from "node:readline";
 import { setTimeout as pause } from "node:timers/promises";
 
 import { chromium } from "playwright-core";
 
 const TIMEOUT_MS = 30_000;
 const axe = readFileSync(createRequire(import.meta.url).resolve("axe-core"), "utf8");
-const folder = mkdtempSync(join(tmpdir(), "jeton-console-"));
-let nodes = [];
-process.on("exit", () => {
-  for (const node of nodes) node.kill("SIGKILL");
-  rmSync(folder, { recursive: true, force: true, maxRetries: 10 });
-});
 for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
 
-const usedPorts = new Set();
-
-/** Returns a free port below the ephemeral range, so that no outgoing connection takes it. */
-async function freePort() {
-  const port = 10_000 + Math.floor(Math.random() * 20_000);
-  if (usedPorts.has(port)) return freePort();
-  usedPorts.add(port);
-  const server = createServer().listen(port, "127.0.0.1");
-  return once(server, "listening").then(() => once(server.close(), "close").then(() => port), freePort);
+/** Starts three nodes, which stop when this process exits. Returns their description. */
+async function startNodes() {
+  const args = ["dev", "--control", "--nodes=3", "--listen=127.0.0.1:0", "--set=access_control=true", "--set=redis_subjects=user"];
+  const dev = spawn(process.env.JETON, args, { stdio: ["pipe", "pipe", "inherit"] });
+  for await (const line of createInterface(dev.stdout)) return JSON.parse(line);
+  throw new Error("jeton dev has exited: see its standard error");
 }
 
-const address = `127.0.0.1:${await freePort()}`;
-const addresses = [address, `127.0.0.1:${await freePort()}`, `127.0.0.1:${await freePort()}`];
-const peers = [await freePort(), await freePort(), await freePort()].map((port) => `127.0.0.1:${port}`);
+const cluster = await startNodes();
+const addresses = cluster.nodes.map((node) => node.address);
+const [address] = addresses;
 
-/** Starts or restarts the nodes. `jeton dev` can't enable access control at a restart. */
-async function start(...extraFlags) {
-  const all = ["--log-filter=off", "--console=true", "--bootstrap-expect=3", `--join=${peers}`, "--redis-subjects=user", ...extraFlags];
-  nodes = addresses.map((endpoint, index) => {
-    const flags = [`--data-dir=${join(folder, `data-${index}`)}`, `--client-listen=${endpoint}`, `--peer-listen=${peers[index]}`];
-    return spawn(process.env.JETON, ["server", ...flags, ...all], { stdio: ["ignore", "inherit", "inherit"] });
-  });
-  const deadline = Date.now() + TIMEOUT_MS;
-  const ready = (endpoint) => fetch(`http://${endpoint}/readyz`).then((response) => response.ok, () => false);
-  while ((await Promise.all(addresses.map(ready))).includes(false)) {
-    assert(Date.now() < deadline, "the nodes did not become ready");
-    await pause(50);
-  }
-}
-
+/** Runs a command with the certificate that has all roles, and returns its output. */
 function jeton(...args) {
-  const env = { ...process.env, JETON_ENDPOINTS: address };
+  const env = { JETON_ENDPOINTS: address, JETON_TLS_CA: cluster.tls_ca, JETON_TLS_CERT: cluster.tls_cert, JETON_TLS_KEY: cluster.tls_key };
   return execFileSync(process.env.JETON, args, { env, encoding: "utf8" }).trim();
 }
 
-// Create the first API keys before enabling access control.
-await start();
 for (const tenant of ["acme", "empty"]) jeton("tenant", "create", tenant);
 jeton("access", "grant", "helpdesk", "support", "--tenant", "acme");
 jeton("access", "grant", "server", "auth-server");
 jeton("access", "grant", "root", "operator");
-const [helpdesk, server, root] = ["helpdesk", "server", "root"].map((name) => {
-  jeton("access", "key", "add", name, "--to", join(folder, name));
-  return readFileSync(join(folder, name), "utf8").trim();
-});
-await Promise.all(nodes.map((node) => node.kill("SIGTERM") && once(node, "exit")));
-await start("--access-control=true");
+const [helpdesk, server, root] = ["helpdesk", "server", "root"].map((name) => JSON.parse(jeton("access", "key", "add", name, "--output=json")).key);
 
 /** Calls the second node, while the first one serves the console. */
 async function call(method, message) {
@@ -90,7 +59,7 @@ for (const from of [ip, "203.0.113.7"]) await call("TokenService/Rotate", { clie
 const bobToken = await logIn({ subject: "bob", client: "web" });
 await logIn({ subject: "carol", client: "web" });
 await call("RevocationService/Suspend", { what: { subject: "carol" }, reason: "suspected fraud" });
-jeton("record", "put", "web_session", "w", "--lifetime=1d", "--subject", subject, "--tenant=acme", "--api-key-file", join(folder, "server"));
+jeton("record", "put", "web_session", "w", "--lifetime=1d", "--subject", subject, "--tenant=acme");
 const redis = connect(Number(address.split(":")[1]), "127.0.0.1");
 redis.write(`AUTH acme ${server}\r\nSET sess:cookie '${JSON.stringify({ user: subject })}' EX 3600\r\nQUIT\r\n`);
 assert.equal((await redis.toArray()).join(""), "+OK\r\n".repeat(3));
@@ -244,7 +213,7 @@ await visit("Settings");
 await row(/^acme/).waitFor();
 await checkPage("settings");
 await visit("Security");
-await row(/^1 on no TLS no TLS off/i).waitFor();
+await row(/^1 on .*\d.* no TLS off/i).waitFor();
 await row(/ support in acme Key 1 never expires/).waitFor();
 await checkPage("security");
 assert.equal(await link("People").count(), 0, "operators see no people");
@@ -253,13 +222,13 @@ assert.equal(await link("People").count(), 0, "operators see no people");
 await button("Sign out").click();
 await signIn(helpdesk);
 await visit("Cluster");
-nodes[2].kill("SIGKILL");
+process.kill(cluster.nodes[2].pid, "SIGKILL");
 await waitForText("The cluster serves, but needs attention.");
 await waitForText(/It can't lose another node, because of node \d\./);
 await row(/unreachable/i).waitFor();
 await waitForText("jeton cluster remove");
 await checkPage("degraded");
-nodes[1].kill("SIGKILL");
+process.kill(cluster.nodes[1].pid, "SIGKILL");
 await waitForText("Logins, refreshes and logouts fail");
 await row(/not serving/i).waitFor();
 await waitForText("jeton recover");

@@ -55,10 +55,15 @@ test("repeated rotations of many families keep succeeding while leaders are kill
 });
 
 test("a client waits for a cluster that is still starting", async () => {
-  const cluster = await Cluster.start(3, { waits: false });
+  const cluster = await Cluster.start();
   const client = new Client({ endpoints: cluster.endpoints, timeoutMs: 60_000 });
   try {
-    const response = await client.tenant("nobody").locks.get("l");
+    for (const index of cluster.endpoints.keys()) {
+      await cluster.kill(index);
+    }
+
+    const call = client.tenant("nobody").locks.get("l");
+    const [response] = await Promise.all([call, cluster.revive()]);
     assert(response.outcome === "refused" && response.refusal.code === "TENANT_UNKNOWN");
   } finally {
     client.close();

@@ -2,9 +2,8 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { copyFile, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { copyFile, readFile, writeFile } from "node:fs/promises";
+import { dirname, join } from "node:path";
 import { after, before, test } from "node:test";
 import { promisify } from "node:util";
 
@@ -23,11 +22,7 @@ let cluster: Cluster;
 
 /** Runs `jeton` in the certificate folder, with an operator's credentials for calls to the cluster. */
 async function jeton(...args: string[]): Promise<string> {
-  const env = {
-    JETON_ENDPOINTS: cluster.endpoints.join(","),
-    ...{ JETON_TLS_CA: "admin/ca.pem", JETON_TLS_CERT: "admin/cert.pem" },
-    JETON_TLS_KEY: "admin/key.pem",
-  };
+  const env = { JETON_ENDPOINTS: cluster.endpoints.join(","), ...cluster.credentials };
   const { stdout } = await promisify(execFile)(binary(), args, { cwd: dir, env });
   return stdout.trim();
 }
@@ -43,35 +38,17 @@ async function client(options: Partial<ConnectOptions>): Promise<Client> {
 }
 
 before(async () => {
-  dir = await mkdtemp(join(tmpdir(), "jeton-pki-"));
-  const pki = async (...args: string[]): Promise<unknown> =>
-    await promisify(execFile)(binary(), ["pki", ...args], { cwd: dir });
-  await pki("authority");
+  cluster = await Cluster.start(3, ["--tls", "--set=access_control=true"]);
+  dir = dirname(cluster.credentials["JETON_TLS_CA"] ?? assert.fail());
 
-  // All three nodes share one certificate. TLS between nodes needs a distinct certificate for each
-  // node, so this test enables TLS only for clients.
-  await pki("node", "node.example.com", "127.0.0.1", "--to", "node");
-  await pki("client", "admin.example.com", "--to", "admin");
-  await pki("client", "web.example.com", "--to", "web");
-  const { caFile, certFile, keyFile } = files("node");
-  const tls = ["--client-tls", "require", "--client-tls-certificate", certFile];
-  tls.push("--client-tls-key", keyFile, "--client-tls-authorities", caFile);
-  const access = ["--access-control", "true", "--access-operators", "admin.example.com"];
-  cluster = await Cluster.start(3, { waits: false, args: [...tls, ...access] });
-  await until("an operator gets an answer", async () => {
-    return await jeton("tenant", "create", "acme").then(
-      () => true,
-      () => false,
-    );
-  });
-
+  await jeton("pki", "client", "web.example.com", "--authority", ".", "--to", "web");
+  await jeton("tenant", "create", "acme");
   await jeton("access", "grant", "web", "auth-server", "--tenant", "acme");
   await jeton("access", "key", "add", "web", "--to", "web.key");
 });
 
 after(async () => {
   await cluster[Symbol.asyncDispose]();
-  await rm(dir, { recursive: true, force: true });
 });
 
 /** Exercises pipelined calls, separate streams, and routing between nodes. */
@@ -95,14 +72,14 @@ async function assertCallsAndStreamsWork(client: Client): Promise<void> {
 }
 
 test("an API key authenticates calls and streams", async () => {
-  const tls = { ca: await readFile(files("admin").caFile) };
+  const tls = { ca: await readFile(files("web").caFile) };
   await assertCallsAndStreamsWork(await client({ tls, apiKeyFile: join(dir, "web.key") }));
   await assertCallsAndStreamsWork(
     await client({ tls, apiKey: await readFile(join(dir, "web.key"), "utf8") }),
   );
   // With `serverName`, the client verifies the certificate against this name instead of the
   // endpoint's address.
-  const named = { ...tls, serverName: "node.example.com" };
+  const named = { ...tls, serverName: "localhost" };
   await assertCallsAndStreamsWork(await client({ tls: named, apiKeyFile: join(dir, "web.key") }));
 });
 
@@ -115,7 +92,7 @@ test("a registered client certificate authenticates calls and streams", async ()
 });
 
 test("bad credentials get UNAUTHENTICATED, and a missing role gets PERMISSION_DENIED", async () => {
-  const tls = { caFile: files("admin").caFile };
+  const tls = { caFile: files("web").caFile };
   const own = { tls, apiKeyFile: join(dir, "web.key") };
   await assert.rejects(client({ tls }), { reason: "UNAUTHENTICATED" });
   await assert.rejects(client({ tls, apiKey: "jkey_nobodys" }), { reason: "UNAUTHENTICATED" });
@@ -133,7 +110,7 @@ test("bad credentials get UNAUTHENTICATED, and a missing role gets PERMISSION_DE
 test("the client switches to the new key in its file when the old key is rejected", async () => {
   const file = join(dir, "renewed.key");
   await copyFile(join(dir, "web.key"), file);
-  const tls = { caFile: files("admin").caFile };
+  const tls = { caFile: files("web").caFile };
   const renewed = await client({ tls, apiKeyFile: file });
   const old = await client({ tls, apiKey: await readFile(file, "utf8") });
   const send = async (client: Client): Promise<string> =>

@@ -6,10 +6,8 @@
 
 import { spawn, type ChildProcessByStdio } from "node:child_process";
 import { once } from "node:events";
-import { mkdtemp, rm } from "node:fs/promises";
 import * as net from "node:net";
-import { tmpdir } from "node:os";
-import { dirname, join } from "node:path";
+import { dirname } from "node:path";
 import { createInterface } from "node:readline";
 import type { Readable, Writable } from "node:stream";
 
@@ -28,23 +26,19 @@ export function binary(): string {
 /** Settings of a tenant, as the API names them. */
 export type TenantSettings = Readonly<Record<string, string | number | boolean>>;
 
-/** Options for tests that need `jeton server`. Such nodes can't be killed or restarted. */
-export interface ServerOptions {
-  /** Always `false`: with these options, `Cluster.start` doesn't wait until the nodes are ready. */
-  readonly waits: false;
-  /** Additional flags for every node. */
-  readonly args?: readonly string[];
-}
-
 /** One line of the output of `jeton dev --control`. */
 interface ControlResponse {
   readonly nodes: readonly { readonly address: string; readonly log: string }[];
   readonly leader?: string;
+  readonly tls_ca: string | null;
+  readonly tls_cert?: string;
+  readonly tls_key?: string;
 }
 
 interface RunningNodes {
   readonly endpoints: readonly string[];
   readonly dir: string;
+  readonly credentials: NodeJS.ProcessEnv;
   readonly control: (command: string) => Promise<ControlResponse>;
   readonly stop: () => Promise<void>;
 }
@@ -61,10 +55,14 @@ export class Cluster implements AsyncDisposable {
     this.#nodes = nodes;
   }
 
-  /** Starts `count` nodes. Without options, it waits until all nodes are ready. */
-  static async start(count = 3, options?: ServerOptions): Promise<Cluster> {
-    const nodes = options === undefined ? startDev(count) : startServers(count, options);
-    return new Cluster(await nodes);
+  /** Starts `count` nodes with further `flags` of `jeton dev`, and waits until all are ready. */
+  static async start(count = 3, flags: readonly string[] = []): Promise<Cluster> {
+    return new Cluster(await startDev(count, flags));
+  }
+
+  /** The `JETON_TLS_*` variables with which `jeton` reaches the nodes as their operator. */
+  get credentials(): NodeJS.ProcessEnv {
+    return this.#nodes.credentials;
   }
 
   /** The client addresses of all nodes. */
@@ -137,9 +135,9 @@ export async function dev(): Promise<{ address: string; stop: () => Promise<void
   return { address: endpoints[0] ?? "", stop };
 }
 
-async function startDev(count: number): Promise<RunningNodes> {
+async function startDev(count: number, extraFlags: readonly string[] = []): Promise<RunningNodes> {
   const flags = ["--listen=127.0.0.1:0", `--nodes=${String(count)}`, "--log-filter=info"];
-  const child = spawnJeton("dev", "--control", ...flags);
+  const child = spawnJeton("dev", "--control", ...flags, ...extraFlags);
   const lines = createInterface(child.stdout)[Symbol.asyncIterator]();
   const readResponse = async (): Promise<ControlResponse> => {
     const line = await lines.next();
@@ -149,10 +147,11 @@ async function startDev(count: number): Promise<RunningNodes> {
     return JSON.parse(line.value) as ControlResponse;
   };
 
-  const { nodes } = await readResponse();
+  const { nodes, tls_ca: ca, tls_cert: cert, tls_key: key } = await readResponse();
   return {
     endpoints: nodes.map(({ address }) => address),
     dir: dirname(dirname(nodes[0]?.log ?? "")),
+    credentials: { JETON_TLS_CA: ca ?? undefined, JETON_TLS_CERT: cert, JETON_TLS_KEY: key },
     control: async (command) => {
       child.stdin.write(`${command}\n`);
       return await readResponse();
@@ -163,36 +162,12 @@ async function startDev(count: number): Promise<RunningNodes> {
   };
 }
 
-async function startServers(count: number, { args = [] }: ServerOptions): Promise<RunningNodes> {
-  const dir = await mkdtemp(join(tmpdir(), "jeton-client-"));
-  const endpoints = (await freePorts(count * 2)).map((port) => `127.0.0.1:${String(port)}`);
-  const peers = endpoints.splice(count);
-  const children = endpoints.map((address, index) => {
-    const flags = ["--data-dir", join(dir, String(index)), "--log-filter", "error"];
-    flags.push("--client-listen", address, "--peer-listen", peers[index] ?? "");
-    flags.push("--bootstrap-expect", String(count), "--join", peers.join(","));
-    return spawnJeton("server", ...flags, ...args);
-  });
-
-  return {
-    endpoints,
-    dir,
-    control: () => {
-      throw new Error("only nodes that were started without options accept commands");
-    },
-    stop: async () => {
-      await Promise.all(children.map(stopProcess));
-      await rm(dir, { recursive: true, force: true });
-    },
-  };
-}
-
 type JetonProcess = ChildProcessByStdio<Writable, Readable, null>;
 
 /** Starts the binary without the tests' `JETON*` variables, which would configure the nodes. */
 function spawnJeton(...args: string[]): JetonProcess {
   const inherited = Object.entries(process.env).filter(([name]) => !name.startsWith("JETON"));
-  const env = { ...Object.fromEntries(inherited), JETON_ENDS_WITH_STDIN: "1" };
+  const env = Object.fromEntries(inherited);
   return spawn(binary(), args, { env, stdio: ["pipe", "pipe", "inherit"] });
 }
 

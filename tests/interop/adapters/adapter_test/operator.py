@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from lib.dev import DevCluster
 from lib.sandbox import Failed
 
 CALL_TIMEOUT_S = 60
@@ -27,26 +28,25 @@ def read_written_part(file: Path) -> bytes:
 @dataclass
 class Operator:
     binary: Path
-    # Contains the operator's certificate in operator/, and the data directories node-N/.
-    directory: Path
-    endpoint: str
+    cluster: DevCluster
     tenant: str = "default"
 
-    def jeton(self, *arguments: str) -> Any:
-        """Runs a command, and returns its JSON output."""
-        environment = {
-            "JETON_ENDPOINTS": self.endpoint,
+    def environment(self) -> dict[str, str]:
+        """Returns the environment variables of the operator's commands."""
+        return {
+            "JETON_ENDPOINTS": ",".join(self.cluster.clients),
             "JETON_TENANT": self.tenant,
-            "JETON_TLS_CA": "operator/ca.pem",
-            "JETON_TLS_CERT": "operator/cert.pem",
-            "JETON_TLS_KEY": "operator/key.pem",
+            **self.cluster.credentials,
             "JETON_OUTPUT": "json",
             "JETON_TIMEOUT": f"{CALL_TIMEOUT_S}s",
         }
+
+    def jeton(self, *arguments: str) -> Any:
+        """Runs a command, and returns its JSON output."""
         result = subprocess.run(
             [self.binary, *arguments],
-            cwd=self.directory,
-            env=environment,
+            cwd=self.cluster.directory,
+            env=self.environment(),
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
@@ -58,12 +58,12 @@ class Operator:
 
     def browse(self, operation: str, **fields: str) -> Any:
         """Calls an operation of the console's BrowseService."""
-        files = self.directory / "operator"
+        files = self.cluster.credentials
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        tls.load_verify_locations(files / "ca.pem")
-        tls.load_cert_chain(files / "cert.pem", files / "key.pem")
+        tls.load_verify_locations(files["JETON_TLS_CA"])
+        tls.load_cert_chain(files["JETON_TLS_CERT"], files["JETON_TLS_KEY"])
         request = urllib.request.Request(
-            f"https://{self.endpoint}/admin/v1/BrowseService/{operation}",
+            f"https://{self.cluster.clients[0]}/admin/v1/BrowseService/{operation}",
             json.dumps({"tenant": self.tenant, **fields}).encode(),
             {"Content-Type": "application/json"},
         )
@@ -73,7 +73,7 @@ class Operator:
     def find_on_disk(self, texts: set[str]) -> set[str]:
         """Returns the texts that occur in the nodes' files."""
         found: set[str] = set()
-        for file in self.directory.glob("node-*/**/*"):
+        for file in self.cluster.directory.glob("node-*/data/**/*"):
             try:
                 content = read_written_part(file) if file.is_file() else b""
             except FileNotFoundError:

@@ -35,7 +35,7 @@ class Stage:
             self.stock = builds.installation("stock")
             self._dump = builds.cached("database", self._initialize_database) / "dump.sql"
             self.extended = build.result()
-        self.nodes = Nodes(self.sandbox, binary)
+        self.nodes = Nodes(cleanup, self.sandbox, binary)
 
     def deployment(self, name: str, size: int = 1) -> Deployment:
         """Returns a deployment with a new database and a new tenant. No server runs yet."""
@@ -65,6 +65,7 @@ class Stage:
         folder.mkdir()
         for log in self.sandbox.path.glob("*.log"):
             shutil.copy(log, folder)
+        self.nodes.copy_logs(folder)
         return folder
 
     def _initialize_database(self, folder: Path) -> None:

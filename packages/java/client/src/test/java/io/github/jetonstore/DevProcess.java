@@ -5,6 +5,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import io.github.jetonstore.json.JsonObject;
 import java.io.IOException;
 import java.io.UncheckedIOException;
+import java.nio.file.Path;
 import java.util.List;
 
 /**
@@ -13,14 +14,14 @@ import java.util.List;
  */
 final class DevProcess implements AutoCloseable {
   private final Process process;
-  private final List<JsonObject> nodes;
+  private final JsonObject description;
 
   /** Starts the nodes, and waits until they are ready. */
   DevProcess(List<String> flags) throws IOException {
     ProcessBuilder builder = jeton("dev", "--control", "--listen=127.0.0.1:0");
     builder.command().addAll(flags);
     process = builder.start();
-    nodes = readResponse().objects("nodes");
+    description = readResponse();
   }
 
   /**
@@ -42,7 +43,12 @@ final class DevProcess implements AutoCloseable {
 
   /** Returns the address and process id that each node had at the start. */
   List<JsonObject> nodes() {
-    return nodes;
+    return description.objects("nodes");
+  }
+
+  /** Returns the file that a field of the first response names, such as {@code tls_ca}. */
+  Path file(String field) {
+    return Path.of(description.text(field));
   }
 
   /** Sends a command, and returns the response. */
