@@ -161,7 +161,7 @@ impl Clients {
             if !matching_clients.is_empty() {
                 break;
             }
-            let Ok(id) = ClientId::new(&credentials.id) else { break };
+            let Ok(id) = ClientId::new(&credentials.id) else { continue };
             for (client_tenant, _, stored) in find_stored(&id)? {
                 let is_in_tenant = tenant.is_none_or(|tenant| client_tenant.as_str() == tenant);
                 if is_in_tenant && credentials.matches_stored(&stored.client, now) {
