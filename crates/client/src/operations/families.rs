@@ -38,7 +38,8 @@ use crate::transport::retry::RetryPolicy;
 impl Tenant {
     /// Creates a family and issues its first token.
     ///
-    /// # Errors [`Error::Refused`] with `TenantUnknown`, `SessionDead`, `Suspended`,
+    /// # Errors
+    /// [`Error::Refused`] with `TenantUnknown`, `SessionDead`, `Suspended`,
     /// `AlreadyExists`, `CapReached` or `LimitReached`, or with `Revoked` if a revocation after
     /// `authenticated_at` applies to the family. Also fails with the [common
     /// errors](Error#common-errors).

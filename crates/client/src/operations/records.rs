@@ -241,7 +241,8 @@ impl Tenant {
     /// record's current version. Deleting a consumed record doesn't erase the fact that it was
     /// consumed.
     ///
-    /// # Errors [`Error::Refused`] with `VersionMismatch`, or `NotFound` if `version` is given and
+    /// # Errors
+    /// [`Error::Refused`] with `VersionMismatch`, or `NotFound` if `version` is given and
     /// there is no such record, and the [common errors](Error#common-errors).
     pub async fn delete_record(
         &self,

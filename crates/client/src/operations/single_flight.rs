@@ -159,7 +159,8 @@ impl Tenant {
     /// returns its result to each of them. If the lease is lost, the client drops the work's
     /// future.
     ///
-    /// # Errors [`FlightError`]. A result of more than 65,495 bytes (64 KiB once encrypted) is
+    /// # Errors
+    /// [`FlightError`]. A result of more than 65,495 bytes (64 KiB once encrypted) is
     /// [`Error::InvalidArgument`].
     pub async fn single_flight<E>(
         &self,

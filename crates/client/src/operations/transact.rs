@@ -200,7 +200,8 @@ impl Transaction {
 
     /// Sends the transaction and returns its result.
     ///
-    /// # Errors [`Error::InvalidArgument`] contains the path of the field (`then[1].kind`).
+    /// # Errors
+    /// [`Error::InvalidArgument`] contains the path of the field (`then[1].kind`).
     /// [`Error::Refused`] if the transaction as a whole was refused: `NotFound` (it contains a
     /// forged token), `Revoked`, `NameReused` (its request id was used for a different request),
     /// `LimitReached` or `TenantUnknown`. [`Error::RateLimited`] if a family rotates too fast. Also

@@ -190,7 +190,8 @@ mod tests {
                 .collect();
 
             let grace_end =
-                start_after_interruptions(rotated_at, DurationMs(grace_ms), periods.clone()).0 + grace_ms;
+                start_after_interruptions(rotated_at, DurationMs(grace_ms), periods.clone()).0
+                    + grace_ms;
             let is_served =
                 |at: &u64| !periods.iter().any(|period| (period.from.0..period.to.0).contains(at));
             let uninterrupted_ms = (rotated_at.0..grace_end).filter(is_served).count() as u64;

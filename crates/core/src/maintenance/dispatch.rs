@@ -80,15 +80,23 @@ macro_rules! clock {
 macro_rules! is_personal {
     ([nobody] ($($argument:ident)*)) => { Ok(false) };
     ([named $($position:tt)*] ($($argument:ident)*)) => { Ok(true) };
-    ([shown $is_about:ident] ($($argument:ident)*)) => { personal::$is_about($($argument),*) };
-    ([by $is_about:ident $erase:ident] ($($argument:ident)*)) => { personal::$is_about($($argument),*) };
+    ([shown $is_about:ident] ($($argument:ident)*)) => {
+        personal::$is_about($($argument),*)
+    };
+    ([by $is_about:ident $erase:ident] ($($argument:ident)*)) => {
+        personal::$is_about($($argument),*)
+    };
 }
 
 // Decides what an erasure leaves of a row. A `shown` row is exported, but not erased.
 macro_rules! erasure_action {
     ([nobody] $value:tt ($($argument:ident)*)) => { Ok(RowErasureAction::Unchanged) };
-    ([shown $is_about:ident] $value:tt ($($argument:ident)*)) => { Ok(RowErasureAction::Unchanged) };
-    ([named |$row:ident| $position:expr] [$type:ty] ($ctx:ident $candidate:ident $cutoff:ident)) => {{
+    ([shown $is_about:ident] $value:tt ($($argument:ident)*)) => {
+        Ok(RowErasureAction::Unchanged)
+    };
+    (
+        [named |$row:ident| $position:expr] [$type:ty] ($ctx:ident $candidate:ident $cutoff:ident)
+    ) => {{
         let $row: $type = decode_row($candidate.bytes)?;
         Ok(if $position < $cutoff { RowErasureAction::Remove } else { RowErasureAction::Unchanged })
     }};

@@ -192,13 +192,13 @@ impl Spared {
     /// Returns whether the login or record with these roots is spared.
     pub(crate) fn spares(&self, roots: &Roots<'_>) -> bool {
         let spares_family = |wanted: FamilyId, accepts_creation: &dyn Fn(Position) -> bool| {
-            self.families.iter().any(|(family, created)| *family == wanted && accepts(*created))
+            self.families.iter().any(|(family, created)| *family == wanted && accepts_creation(*created))
         };
         let spares_session = |accepts_creation: &dyn Fn(Position) -> bool| {
             let is_same_session = |session_id: &SessionId| Some(session_id) == roots.session;
             self.sessions
                 .iter()
-                .any(|(session, created)| is_same_session(session) && accepts(*created))
+                .any(|(session, created)| is_same_session(session) && accepts_creation(*created))
         };
 
         // Ids can be reused, so compare creation positions, too. A family or session is itself

@@ -52,7 +52,7 @@ enum ValueHeader<'a> {
 
 /// Returns whether the value starts with the tag of a map: fixmap, map 16 or map 32.
 pub(super) fn matches_format(value: &[u8]) -> bool {
-    matches!(value.first(), Some(FIXMAP..=FIXMAP_MAX | MAP_16 | MAP_32))
+    matches!(value.first().copied(), Some(FIXMAP..=FIXMAP_MAX | MAP_16 | MAP_32))
 }
 
 /// Returns the content of a msgpack map at `path`, or `None` if the value is malformed.

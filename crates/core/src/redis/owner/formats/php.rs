@@ -111,7 +111,7 @@ fn find_field<'a>(
             return None;
         };
         let value = skip_value(&mut input)?;
-        if field_name(key) == name.as_bytes() {
+        if normalize_key(key) == name.as_bytes() {
             matching_value = Some(value);
         }
     }
