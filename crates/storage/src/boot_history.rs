@@ -73,6 +73,7 @@ impl BootHistory {
 
     /// Durably replaces the `LIVES` file.
     ///
+    /// # Errors
     /// The operating system's error. The file then has either its old or its new content.
     pub fn write(&self, dir: &DataDir) -> io::Result<()> {
         let mut bytes = Vec::new();

@@ -192,7 +192,9 @@ impl Spared {
     /// Returns whether the login or record with these roots is spared.
     pub(crate) fn spares(&self, roots: &Roots<'_>) -> bool {
         let spares_family = |wanted: FamilyId, accepts_creation: &dyn Fn(Position) -> bool| {
-            self.families.iter().any(|(family, created)| *family == wanted && accepts_creation(*created))
+            self.families
+                .iter()
+                .any(|(family, created)| *family == wanted && accepts_creation(*created))
         };
         let spares_session = |accepts_creation: &dyn Fn(Position) -> bool| {
             let is_same_session = |session_id: &SessionId| Some(session_id) == roots.session;

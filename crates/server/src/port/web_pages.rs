@@ -143,6 +143,6 @@ fn is_exempt_path(path: &str) -> bool {
         path_segments[..],
         ["livez" | "readyz" | "openapi.json"]
             | ["oauth2" | ".well-known", ..]
-            | ["t", _tenant, "oauth2" | "jwks.json" | "status-lists", ..]
+            | ["t", _, "oauth2" | "jwks.json" | "status-lists", ..]
     )
 }
