@@ -59,8 +59,15 @@ const NEW_CLUSTER_AGE_MAX: DurationMs = DurationMs::from_secs(3600);
 const COMPARED_TENANTS_MAX: usize = 32;
 
 impl HealthMonitor {
+    /// Returns the creation times of tenants by which a copy recognizes this cluster as its
+    /// original. A cluster that is itself a copy reports none. Otherwise, a staging cluster from
+    /// production's backup could stop production, once that has been recovered too.
+    pub(crate) fn original_tenant_times(&self) -> Vec<UnixMs> {
+        if self.was_restored() { Vec::new() } else { self.tenants_created_at() }
+    }
+
     /// Returns the creation times of the first tenants, or none if the state can't be read.
-    pub(crate) fn tenants_created_at(&self) -> Vec<UnixMs> {
+    fn tenants_created_at(&self) -> Vec<UnixMs> {
         let tenants =
             self.replica.with_view(|rows, _| read::tenants(rows, None, COMPARED_TENANTS_MAX));
         let Ok(Ok(tenants)) = tenants else { return Vec::new() };

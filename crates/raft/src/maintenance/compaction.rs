@@ -405,8 +405,9 @@ impl Compaction {
 
     /// Returns the most log that may be retained for lagging members: half of the available space.
     fn affordable_log_bytes(&self) -> u64 {
-        let free =
-            self.replica.disk().free_bytes(&self.replica.config().data_dir).unwrap_or(u64::MAX);
+        let Ok(free) = self.replica.disk().free_bytes(&self.replica.config().data_dir) else {
+            return RETAINED_LOG_BYTES_MAX;
+        };
         let free =
             free.saturating_sub(self.replica.state().reserved_disk_bytes().load(Ordering::Acquire));
         // The space that the log already occupies counts as available.

@@ -216,7 +216,7 @@ impl PeerHandler for NodeComponents {
             serves: last_ready_at.is_some() && !self.reads.has_lost_readiness() && is_used,
             has_logins: matches!(has_logins, Ok(Ok(true))),
             clusters_seen: self.monitor.clusters_seen(),
-            tenants_created_at: self.monitor.tenants_created_at(),
+            tenants_created_at: self.monitor.original_tenant_times(),
             yielded_to: self.replica.yield_state().older_cluster(),
         }
     }

@@ -68,8 +68,9 @@ impl Replica {
     async fn test_link(&self, node: NodeId, member: &Member) {
         let timeout = self.config.timers.readiness_timeout() / FAILED_TESTS_MAX;
         let large_request = self.peers.test_large_packets(node, member, timeout);
+        // The large request may need a new connection, and then takes three round trips with TLS.
         let small_request =
-            self.peers.measure_round_trip(node, member, Instant::now() + timeout / 2);
+            self.peers.measure_round_trip(node, member, Instant::now() + timeout / 4);
         let (has_passed, small_round_trip) = join(large_request, small_request).await;
 
         let mut failures = self.packet_test_failures.0.lock();
