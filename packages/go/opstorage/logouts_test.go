@@ -48,6 +48,17 @@ func TestLogoutsHold(t *testing.T) {
 		}
 	}
 
+	t.Run("for a subject with colons", func(t *testing.T) {
+		_, tokens := provider.exchange(t, "browser", provider.authorize(t, "browser", "urn:user:7"))
+		token := tokens["access_token"].(string)
+		_, info, _ := provider.call(t, "/userinfo", "", url.Values{"bearer": {token}})
+		if info["sub"] != "urn:user:7" {
+			t.Errorf("userinfo returns %v", info)
+		}
+		provider.call(t, "/revoke", "browser", url.Values{"token": {token}})
+		assertEnded(t, tokens)
+	})
+
 	t.Run("if the client disconnects", func(t *testing.T) {
 		ended := logIn(t, "browser", "openid")
 		revoked := logIn(t, "browser", "openid offline_access")

@@ -6,7 +6,6 @@ import (
 	"crypto/rand"
 	"crypto/subtle"
 	"errors"
-	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -32,7 +31,7 @@ const replayGrace = 5 * time.Second
 
 // Login describes an authenticated user.
 type Login struct {
-	// Subject is the user (`sub`), without a colon.
+	// Subject is the user (`sub`).
 	Subject string
 	// Methods lists the authentication methods (`amr`), such as pwd or otp. Context is the authentication context class
 	// (`acr`).
@@ -42,11 +41,10 @@ type Login struct {
 	At time.Time
 }
 
-// validate checks the subject, and returns the login with At set to now if it was zero. A subject must not contain a
-// colon, because opaque access tokens use the colon as a separator.
+// validate checks the subject, and returns the login with At set to now if it was zero.
 func (l Login) validate() (Login, error) {
-	if l.Subject == "" || strings.Contains(l.Subject, ":") {
-		return l, fmt.Errorf("the subject %q is empty or has a colon: give another name of the user", l.Subject)
+	if l.Subject == "" {
+		return l, errors.New("the subject is empty: set it to the user's id")
 	}
 	if l.At.IsZero() {
 		l.At = time.Now()

@@ -159,7 +159,8 @@ func NewProvider(
 	if value, ok := storage.(interface{ crypto(keyID string) op.Crypto }); ok && config.CryptoKey == [32]byte{} {
 		defaults = append(defaults, op.WithCrypto(value.crypto(config.CryptoKeyId)))
 	}
-	return op.NewProvider(config, storage, issuer, append(defaults, options...)...)
+	options = append(defaults, options...)
+	return op.NewProvider(config, storage, issuer, append(options, escapeSubjects)...)
 }
 
 // Health implements [op.Storage].

@@ -192,8 +192,8 @@ func (s server) authorizeFor(t *testing.T, client, subject, scope string) string
 	}
 
 	user := opstorage.Login{Subject: subject, Methods: []string{"pwd"}}
-	if err := s.storage.Approve(t.Context(), request, opstorage.Login{Subject: "users:" + subject}); err == nil {
-		t.Error("access tokens can't contain this subject")
+	if err := s.storage.Approve(t.Context(), request, opstorage.Login{}); err == nil {
+		t.Error("an empty subject was accepted")
 	}
 	if err := s.storage.Approve(t.Context(), request, user); err != nil {
 		t.Fatal(err)
