@@ -13,7 +13,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 
 import type { Adapter, AdapterSession, VerificationToken } from "@auth/core/adapters";
 
-import { Authentication } from "../authentication.js";
+import { Authentication, BEFORE_ALL_LOGOUTS } from "../authentication.js";
 import { now, sleep } from "../clock.js";
 import { accepted, acceptedOr } from "../refusal.js";
 import { Owners, type OwnerOptions } from "../storage/owners.js";
@@ -50,8 +50,14 @@ const SIGN_OUT_RETRY_TIMEOUT_MS = 600_000;
 const SIGN_OUT_RETRY_INTERVAL_MS = 1_000;
 const PENDING_SIGN_OUTS_MAX = 1_000;
 
-/** The current request's sign-in. Its authentication is removed when the session is created. */
-const signIns = new AsyncLocalStorage<{ authentication?: Authentication | undefined }>();
+/** The sign-in of one request. Its fields are removed when the session is created. */
+interface SignIn {
+  authentication?: Authentication | undefined;
+  /** The session that the browser already has. It ends once the new session is stored. */
+  formerToken?: string | undefined;
+}
+
+const signIns = new AsyncLocalStorage<SignIn>();
 Authentication.locateWith(() => signIns.getStore()?.authentication);
 
 /**
@@ -104,20 +110,29 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
     createSession: async (session) => {
       const signIn = signIns.getStore() ?? {};
       const authentication = signIn.authentication ?? new Authentication(tenant.strict());
+      const { formerToken } = signIn;
       signIn.authentication = undefined;
+      signIn.formerToken = undefined;
 
       // Auth.js shows its adapter no request, so only a function in `origin` can know the address.
       const login = { authentication, origin: await owners.originOf(undefined, undefined) };
       const { sessionToken, expires } = session;
       const text = JSON.stringify(session);
       const put = await sessions.create(sessionToken, text, lifetimeUntil(expires), login);
-      acceptedOr(put, ...LOGIN_REFUSED_CODES);
+      if (acceptedOr(put, ...LOGIN_REFUSED_CODES) === undefined && options.subject) {
+        throw new Error("the user is suspended, or was logged out during the sign-in");
+      }
+      if (formerToken !== undefined) {
+        await endSession(formerToken).catch(() => void retrySignOut(formerToken));
+      }
       return session;
     },
     getSessionAndUser: async (sessionToken) => {
       const { text, suspendedText } = await sessions.readEvenIfSuspended(sessionToken);
-      const isSigningIn = signIns.getStore()?.authentication !== undefined;
-      if (options.subject && suspendedText !== undefined && !isSigningIn) {
+      const signIn = signIns.getStore();
+      if (options.subject && signIn?.authentication !== undefined) {
+        signIn.formerToken = sessionToken;
+      } else if (options.subject && suspendedText !== undefined) {
         // After an error, Auth.js also reports no session, but doesn't delete the cookie.
         throw new Error("the session is suspended");
       }
@@ -139,6 +154,10 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
       return isStored ? session : null;
     },
     deleteSession: async (sessionToken) => {
+      if (signIns.getStore()?.formerToken === sessionToken) {
+        // The sign-in may still be refused, so `createSession` ends this session.
+        return undefined;
+      }
       try {
         return await endSession(sessionToken);
       } catch (error) {
@@ -154,6 +173,11 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
     },
     useVerificationToken: async (presented) => {
       const consumed = await tokens.consume(keyOf(presented));
+      // The sign-in began when the link was sent, so every logout since then applies to it.
+      const sentAt = consumed.outcome === "refused" ? BEFORE_ALL_LOGOUTS : consumed.originPosition;
+      if (options.subject) {
+        signIns.getStore()?.authentication?.continueFrom(sentAt);
+      }
       return consumed.outcome === "refused"
         ? ((await users.useVerificationToken?.(presented)) ?? null)
         : withParsedExpiry(JSON.parse(consumed.text) as VerificationToken);

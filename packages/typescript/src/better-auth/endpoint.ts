@@ -10,6 +10,7 @@ import type { AsyncLocalStorage } from "node:async_hooks";
 import { Authentication } from "../authentication.js";
 import { valueAt, type Owners } from "../storage/owners.js";
 import type { Tenant } from "../tenant.js";
+import { endReplacedSession } from "./replaced-session.js";
 
 /** The parts of better-auth's endpoint context that describe the request. */
 export interface EndpointContext {
@@ -165,7 +166,10 @@ export function createPlugin(tenant: Tenant, owners: Owners, storage: StorageHoo
   const matcher = (): boolean => owners.areNamed;
   const hooks = {
     before: [{ matcher, handler }],
-    after: [{ matcher, handler: (endpoint: object) => correctResponse(endpoint, storage) }],
+    after: [
+      { matcher, handler: (endpoint: object) => correctResponse(endpoint, storage) },
+      { matcher, handler: (endpoint: object) => endReplacedSession(endpoint).then(() => ({})) },
+    ],
   };
   return { id: "jeton", init, hooks };
 }

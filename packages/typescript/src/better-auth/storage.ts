@@ -431,7 +431,7 @@ export class JetonStorage {
         if (isSuspended && onlyRemoves) {
           return;
         }
-        throw error;
+        throw isSuspended && currentAuthentication() ? new LoginRefusedError() : error;
       }
     }
   }
@@ -458,16 +458,18 @@ export class JetonStorage {
 /** Derives the start of the current call's authentication from a read. */
 function noteRead(key: string, { text, found, position }: CurrentValue): void {
   currentAuthentication()?.beginAt(position);
-  if (isVerificationAt("/two-factor/verify-", key) && text !== undefined && found !== undefined) {
+  const continuesSignIn =
+    isVerificationAt("/two-factor/verify-", key) || isVerificationAt("/magic-link/verify", key);
+  if (continuesSignIn && text !== undefined && found !== undefined) {
     currentAuthentication()?.continueFrom(found.record.originPosition);
   }
 }
 
-/** Returns whether a key holds a one-time value of a `POST` to an endpoint under `pathPrefix`. */
+/** Returns whether a key holds a one-time value of a call to an endpoint under `pathPrefix`. */
 function isVerificationAt(pathPrefix: string, key: string): boolean {
   const endpoint = currentEndpoint();
   const isAtPath = String(valueAt(endpoint, "path")).startsWith(pathPrefix);
-  return isAtPath && valueAt(endpoint, "body") !== undefined && key.startsWith("verification:");
+  return isAtPath && key.startsWith("verification:");
 }
 
 /** Returns whether a value is a session. An application may store other values under similar keys. */

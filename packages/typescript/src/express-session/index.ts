@@ -19,7 +19,7 @@ import { Store, type SessionData } from "express-session";
 import { Authentication } from "../authentication.js";
 import { invalid } from "../error.js";
 import type { Put } from "../operations/records.js";
-import { acceptedOr, type Refused } from "../refusal.js";
+import { acceptedOr, RefusedError, type Refused } from "../refusal.js";
 import { LIFETIME_MAX_MS } from "../settings.js";
 import { Owners, valueAt, type OwnerOptions } from "../storage/owners.js";
 import {
@@ -263,8 +263,8 @@ export class JetonStore extends Store {
     guardExpressCookie(request, id, () =>
       saved.then(
         async () => (await this.#sessions.exists(id)) ?? true,
-        // The write may have happened nevertheless.
-        () => true,
+        // Unless the write was refused, it may have happened nevertheless.
+        (error: unknown) => !(error instanceof RefusedError),
       ),
     );
   }
@@ -342,8 +342,9 @@ export class JetonStore extends Store {
     if (subject === oldSubject) {
       await this.#sessions.save(id, text, this.#lifetimeOf(session));
     } else if (this.#freshSessions.has(session)) {
-      acceptedOr(await this.#create(id, session), ...LOGIN_REFUSED_CODES);
+      this.#reportRefusal(session, await this.#create(id, session));
     } else {
+      const wasSuspended = isSuspended(session);
       // Express sends the cookie as soon as `set` returns, so no `await` may precede this line.
       Reflect.deleteProperty(session, "jetonSuspended");
       Reflect.deleteProperty(session, REMOVED_FIELDS);
@@ -352,9 +353,26 @@ export class JetonStore extends Store {
         await this.#refuseOwnerChange(id, subject);
         return;
       }
-      await this.#end(id);
-      acceptedOr(await this.#create(newId, session), ...LOGIN_REFUSED_CODES);
+      if (!wasSuspended) {
+        await this.#end(id);
+      }
+      const put = await this.#create(newId, session);
+      // A refused login leaves the browser its suspended session.
+      if (wasSuspended && put.outcome === "put") {
+        await this.#end(id);
+      }
+      this.#reportRefusal(session, put);
     }
+  }
+
+  /**
+   * Throws if a suspension has refused a new session, and the response can still report it. After
+   * the headers, Express would react to an error by closing the connection.
+   */
+  #reportRefusal(session: SessionData, put: Put | Refused): void {
+    const canReport =
+      this.#authenticationOf(session) && !valueAt(requestOf(session), "res.headersSent");
+    acceptedOr(put, ...LOGIN_REFUSED_CODES.filter((code) => !canReport || code !== "SUSPENDED"));
   }
 
   async #compareAndSet(id: string, generation: string, session: SessionData): Promise<void> {
@@ -419,6 +437,7 @@ export class JetonStore extends Store {
         await this.#previous?.delete(id);
       } else if (!isRewrite) {
         await this.#end(id);
+        this.#reportRefusal(session, put);
       }
       return;
     }
@@ -590,9 +609,16 @@ function storageOf(store: Pick<Store, "get" | "destroy">): PreviousStorage {
 }
 
 function settleCallback(work: Promise<unknown>, callback: Callback): void {
-  work.then(() => {
-    callback(null);
-  }, callback);
+  work.then(
+    () => {
+      callback(null);
+    },
+    (error: unknown) => {
+      // The default error handlers of both frameworks respond with an error's `statusCode`.
+      const isSuspension = error instanceof RefusedError && error.refusal.code === "SUSPENDED";
+      callback(isSuspension ? Object.assign(error, { statusCode: 403 }) : error);
+    },
+  );
 }
 
 function ignore(): void {

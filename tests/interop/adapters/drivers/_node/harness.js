@@ -59,8 +59,8 @@ export class Browser {
 export const site = {
   async logIn(user) {
     const browser = new Browser({ headers: { "x-forwarded-proto": "https" } });
-    const { text } = await browser.open(`/login/${user}`, {});
-    return { access: browser.cookie, secrets: [text] };
+    const { ok, text } = await browser.open(`/login/${user}`, {});
+    return ok ? { access: browser.cookie, secrets: [text] } : REFUSED;
   },
   async me(cookie) {
     const browser = new Browser({ headers: { "x-forwarded-proto": "https", cookie } });

@@ -2,7 +2,7 @@
 
 import { Auth } from "@auth/core";
 
-import { Browser, drive, holdLogin } from "./harness.js";
+import { Browser, drive, holdLogin, REFUSED } from "./harness.js";
 import { config } from "./page.js";
 
 const mailedLinks = new Map();
@@ -31,16 +31,16 @@ const settings = {
   logger: { error: (error) => errors.push(error) },
 };
 
-/** The adapter refuses a suspended session with an error, so that Auth.js keeps the cookie. */
-function isSuspension(error) {
+/** The adapter refuses a sign-in or a suspended session with an error, so that Auth.js keeps the cookie. */
+function isRefusal(error) {
   const cause = error.cause?.err;
-  return cause ? isSuspension(cause) : error.message === "the session is suspended";
+  return cause ? isRefusal(cause) : /^the (session|user) is suspended/.test(error.message);
 }
 
 /** Auth.js only logs the errors of its adapter. They must not look like refusals. */
 async function send(request) {
   const response = await Auth(request, settings);
-  const failure = errors.splice(0).find((error) => !isSuspension(error));
+  const failure = errors.splice(0).find((error) => !isRefusal(error));
   if (failure) {
     throw failure;
   }
@@ -54,7 +54,8 @@ await drive({
     const { csrfToken } = JSON.parse((await browser.open("/auth/csrf")).text);
     await browser.open("/auth/signin/mail", { csrfToken, email });
     await browser.open(mailedLinks.get(email));
-    return { access: browser.cookie, secrets: [/session-token=([^;]+)/.exec(browser.cookie)[1]] };
+    const token = /session-token=([^;]+)/.exec(browser.cookie)?.[1];
+    return token ? { access: browser.cookie, secrets: [token] } : REFUSED;
   },
   async me(cookie) {
     const { text } = await new Browser({ send, headers: { cookie } }).open("/auth/session");
