@@ -240,9 +240,10 @@ pub enum BootstrapError {
     Config(String),
     /// This node's directory is empty, but a cluster lists its address as a member.
     #[error(
-        "the data directory is empty, but {address} is node {node} of cluster {cluster}: its data \
-         and votes are lost. Remove that member (jeton cluster remove {node}), then add this node \
-         as a new one (jeton cluster add {address} --voter)"
+        "the data directory is empty, but {address} is node {node} of cluster {cluster}. Check \
+         that data_dir is right and that its volume is mounted. If so, its data and votes are \
+         lost. Remove that member (jeton cluster remove {node}), then add this node as a new one \
+         (jeton cluster add {address} --voter)"
     )]
     LostDisk { cluster: ClusterId, node: NodeId, address: String },
     /// This node has lost its log since it formed a cluster, and that cluster is still running. The

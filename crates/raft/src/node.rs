@@ -419,6 +419,12 @@ impl Node {
         self.inner.components.writes.lock_refusal()
     }
 
+    /// Returns the path of a log file that is missing or truncated. Blocks on the disk.
+    #[must_use]
+    pub fn incomplete_log_file(&self) -> Option<std::path::PathBuf> {
+        self.inner.components.replica.log().incomplete_segment()
+    }
+
     /// Replaces the list of problems that the server layer has detected. They appear in
     /// [`Status::problems`] on all nodes.
     pub fn set_troubles(&self, troubles: Vec<Trouble>) {

@@ -1,5 +1,6 @@
 //! The services that a started node provides to every protocol.
 
+pub mod check_requests;
 pub mod feed;
 
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use crate::metrics::{Metrics, shared_settings};
 use crate::resources::accounts::{Account, Resource, UsageGuard};
 use crate::resources::read_pacing::ReadPacer;
 use crate::resources::threads::BlockingTaskRunner;
+use crate::services::check_requests::CheckRequests;
 use crate::services::feed::{Feed, Feeds};
 
 /// The parts of a started node that all protocols share. It has no state of its own.
@@ -35,6 +37,8 @@ pub struct Services {
     pub history: Option<Arc<History>>,
     /// Threads for CPU-bound work: signatures and status lists.
     pub threads: BlockingTaskRunner,
+    /// Requests the check of whether the node would start again, if the node runs that check.
+    pub restart_check: Option<Arc<CheckRequests>>,
     /// Becomes `true` at shutdown, when open streams must end.
     pub closing: watch::Receiver<bool>,
 }

@@ -84,7 +84,9 @@ pub enum RunError {
     Serve(#[source] tonic::transport::Error),
     /// The node had to stop: its disk or log failed.
     #[error(
-        "the node failed and stopped: {reason}. Check its disk and log, then restart or replace it"
+        "the node failed and stopped: {reason}. Check its disk and log. If its data is damaged, \
+         missing or outdated, replace the node (see docs/operate/members.md#replace-a-node); \
+         otherwise restart it"
     )]
     Node {
         /// The cause of the failure.
@@ -149,7 +151,7 @@ impl App {
         let client_keys = self.components.client_keys.clone();
         let limits = Arc::clone(&self.components.limits);
         let access = Arc::clone(&self.components.access);
-        let restart_check = Arc::clone(&self.components.restart_check);
+        let restart_check = self.components.restart_check.requests();
 
         move |config| {
             certificates.reload();

@@ -153,10 +153,12 @@ pub(crate) async fn monitor(
         // Collect the problems outside of Raft, such as those of certificates, backups and event
         // delivery. Pass them to the Raft node, which includes them in its status.
         let mut troubles = checks::find_problems(&certificates, &status, SystemClock.wall());
-        troubles.extend(restart_check.troubles());
+        let restart_findings = restart_check.findings();
+        troubles.extend(restart_findings.troubles);
         troubles.extend(services.metrics.backup_troubles.lock().clone());
         troubles.extend(event_transmitter.trouble());
         services.node.set_troubles(troubles);
+        restart_check.requests().mark_published(restart_findings.request);
         services.metrics.log_lines_lost.store(logging::lost_lines(), Ordering::Relaxed);
         log_trouble_changes(&status, &mut logged_troubles);
 

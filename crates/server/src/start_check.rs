@@ -20,6 +20,7 @@ use jeton_storage::data_dir::{DataDir, DataDirError};
 use jeton_storage::disk::RealDisk;
 use jeton_storage::encryption::{self, OperatorKeys};
 use jeton_storage::ownership::NodeDirs;
+use jeton_tls::Mode;
 use jeton_tls::waiting::run_detached;
 use rustix::fs::{Access, access};
 
@@ -101,8 +102,27 @@ pub(crate) fn read_client_keys(config: &Config) -> Result<TokenVerifier, StartEr
 }
 
 fn check_certificates(config: &Config) -> Result<(), StartError> {
-    let result = read_certificates(config)?.check_peer_handshake();
-    result.map_err(|source| StartError::Tls { key: "peer_tls", source })
+    let tls_error = |source| StartError::Tls { key: "peer_tls", source };
+    let certificates = read_certificates(config)?;
+    certificates.check_peer_handshake().map_err(tls_error)?;
+
+    // `check_data_dir` reports a directory that can't be read.
+    let Ok(dir) = DataDir::open_to_read(Arc::new(RealDisk), &config.data_dir) else {
+        return Ok(());
+    };
+    if config.peer_tls == Mode::Off && dir.requires_tls().unwrap_or(false) {
+        let message = "peer_tls is \"off\", but this node last ran with \"require\", so members \
+                       that require TLS would refuse it. To turn TLS off, first restart all \
+                       nodes with \"prefer\"";
+        return Err(NodeError::Config(message.to_owned()).into());
+    }
+    if config.peer_tls == Mode::Require
+        && let Some(port) = certificates.peer_port()
+    {
+        port.set_required_name(dir.certificate_name().as_deref());
+        port.check_name().map_err(tls_error)?;
+    }
+    Ok(())
 }
 
 /// Checks that the IP address belongs to this machine. Binds an ephemeral port, because a running

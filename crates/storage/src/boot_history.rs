@@ -108,8 +108,8 @@ pub fn read(dir: &DataDir) -> io::Result<Option<BootHistory>> {
     let bytes = dir.disk().open(&file)?.read_all()?;
     let history = decode(&bytes).ok_or_else(|| {
         let message = format!(
-            "{} is damaged: the disk may be failing. Replace this node by a new one with an empty \
-             directory",
+            "{} is damaged: the disk may be failing. Replace this node, and keep its data until \
+             the cluster has removed it (see docs/operate/members.md#replace-a-node)",
             file.display()
         );
         io::Error::new(io::ErrorKind::InvalidData, message)

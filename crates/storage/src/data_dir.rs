@@ -247,8 +247,8 @@ pub enum DataDirError {
     },
     /// The `STAMP` file, which names the directory's owner, is corrupt.
     #[error(
-        "{}: {reason}; the disk may be failing: restore the file from a copy of this very \
-         directory, or replace the node by a new one with an empty directory",
+        "{}: {reason}; the disk may be failing: replace the node, and keep its data until the \
+         cluster has removed it (see docs/operate/members.md#replace-a-node)",
         file.display()
     )]
     DamagedStamp {
@@ -515,6 +515,28 @@ impl DataDir {
     /// [`DataDirError::Io`].
     pub fn require_tls(&self, required: bool) -> Result<(), DataDirError> {
         self.set_marker(TLS, b"of all peers", required)
+    }
+
+    /// Returns the name from [`Self::record_certificate_name`], if it can be read.
+    #[must_use]
+    pub fn certificate_name(&self) -> Option<String> {
+        let bytes = self.disk.open_to_read(&self.path.join(TLS)).ok()?.read_all().ok()?;
+        String::from_utf8(bytes).ok()?.strip_prefix("name: ").map(str::to_owned)
+    }
+
+    /// Records the node's registered certificate name for checks that can't open the state. Does
+    /// nothing unless the node requires TLS.
+    ///
+    /// # Errors
+    /// [`DataDirError::Io`].
+    pub fn record_certificate_name(&self, name: &str) -> Result<(), DataDirError> {
+        if !self.requires_tls()? || self.certificate_name().as_deref() == Some(name) {
+            return Ok(());
+        }
+        let file = self.path.join(TLS);
+        let _guard = self.write_guard().map_err(io_error("write", &file))?;
+        let result = disk::replace(self.disk.as_ref(), &file, format!("name: {name}").as_bytes());
+        result.map_err(io_error("write", &file))
     }
 
     /// Durably records that the node refuses all calls because the cluster `older` takes precedence

@@ -50,7 +50,7 @@ impl InitPlan {
 
         let bytes = dir.disk().open(&file)?.read_all()?;
         let plan = decode(&bytes).ok_or_else(|| {
-            let message = format!("{} is damaged: empty the data directory", file.display());
+            let message = format!("{} is damaged: move the node's data aside", file.display());
             io::Error::new(io::ErrorKind::InvalidData, message)
         })?;
         if plan.cluster == stamp.cluster { Ok(Some(plan)) } else { Ok(None) }

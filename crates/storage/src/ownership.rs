@@ -52,9 +52,10 @@ pub enum OwnershipError {
     /// The node has taken part in consensus, but its log is missing or empty.
     #[error(
         "the log in {} is lost, and with it the votes and acknowledged entries of node {node} of \
-         cluster {cluster}. Put back the directory as it was, or replace the node: remove it from \
-         the cluster (jeton cluster remove {node}), empty {}, start it again and add it as a new \
-         node (jeton cluster add --voter)",
+         cluster {cluster}. If the log was moved or unmounted, undo that, but never use an older \
+         copy. Otherwise replace the node: remove it from the cluster (jeton cluster remove \
+         {node}), and only if that succeeds, move the contents of {} aside, start it again and \
+         add it as a new node (jeton cluster add --voter)",
         log.display(), dir.display()
     )]
     LogLost {
@@ -71,9 +72,10 @@ pub enum OwnershipError {
     /// one of this node.
     #[error(
         "{} does not belong to node {node} of cluster {cluster}: it comes from another directory. \
-         Put back the right one, or replace the node: remove it from the cluster (jeton cluster \
-         remove {node}), empty {}, start it again and add it as a new node (jeton cluster add \
-         --voter)",
+         If the node's own was moved, move it back, but never use an older copy. Otherwise \
+         replace the node: remove it from the cluster (jeton cluster remove {node}), and only if \
+         that succeeds, move the contents of {} aside, start it again and add it as a new node \
+         (jeton cluster add --voter)",
         part.display(), dir.display()
     )]
     Exchanged {
@@ -90,7 +92,8 @@ pub enum OwnershipError {
     /// consensus. That file must be an old copy.
     #[error(
         "{} is in use, but the STAMP in {} is from before its node took part in consensus: put \
-         back the stamp that was there, or replace the node by a new one with an empty directory",
+         back the stamp that was there, or replace the node, and keep its data until the cluster \
+         has removed it (see docs/operate/members.md#replace-a-node)",
         part.display(), dir.display()
     )]
     OldStamp {

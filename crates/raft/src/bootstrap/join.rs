@@ -35,12 +35,16 @@ pub enum JoinError {
     AlreadyMember { address: String, node: NodeId },
     /// The node is listed as a member, but its data directory is empty.
     #[error(
-        "{address} is node {node}, but its data directory is empty: its data is lost. Remove that \
-         member (jeton cluster remove {node}), then add it again as a new node"
+        "{address} is node {node}, but its data directory is empty. Check its data_dir and its \
+         volume. If both are right, its data is lost. Remove that member (jeton cluster remove \
+         {node}), then add it again as a new node"
     )]
     LostDisk { address: String, node: NodeId },
     /// The node belongs to another cluster.
-    #[error("{address} belongs to cluster {cluster}: give it an empty data directory first")]
+    #[error(
+        "{address} belongs to cluster {cluster}: check the address. To reuse that node, \
+             remove it from its cluster, and then give it an empty data directory"
+    )]
     OtherCluster { address: String, cluster: ClusterId },
     /// The node was removed from this cluster.
     #[error(

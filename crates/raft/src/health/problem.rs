@@ -218,7 +218,9 @@ impl Problem {
     pub fn advice(&self) -> String {
         let advice = match self {
             Self::Stopping => "use another node",
-            Self::Failed(_) => "check its disk and its log, then restart or replace it",
+            Self::Failed(_) => {
+                "check its disk and its log; replace it if it has lost data, else restart it"
+            }
             Self::Fenced(_) => {
                 "replace it, but keep its data directory: if another node was restored from a \
                  copy, this node may be the only one with some acknowledged writes"

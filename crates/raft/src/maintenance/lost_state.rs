@@ -27,6 +27,7 @@ use jeton_storage::data_dir::DataDir;
 use jeton_storage::disk::Disk;
 use jeton_storage::log::RaftLog;
 use jeton_storage::state::{BaseReader, LostState, StateError};
+use tokio::time::{Instant, sleep};
 
 use super::state_repair::{download_path, remove_download};
 use crate::config::NodeConfig;
@@ -40,9 +41,14 @@ use crate::store::stores::{self, Stores};
 use crate::types::NodeId;
 use crate::types::errors::StartError;
 
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a node repeats its attempts while other members seem to run.
+const REPAIR_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+const REPAIR_RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Probes that fail faster than this were refused. Slower ones may have met a busy member.
+const PROBE_REFUSAL_TIME_MAX: Duration = Duration::from_millis(500);
 
-/// Opens the log and the state. If the state is lost, asks each other member once for a base file.
+/// Opens the log and the state. If the state is lost, asks the other members for a base file.
 pub(crate) async fn open_or_repair(
     config: &NodeConfig,
     seams: &Seams,
@@ -88,8 +94,28 @@ struct StartupRepair<'a> {
 
 impl StartupRepair<'_> {
     async fn run(&self) -> io::Result<()> {
+        let deadline = Instant::now() + REPAIR_RETRY_TIMEOUT;
+        loop {
+            let started_at = Instant::now();
+            let members = self.find_members().await?;
+            let is_alone = members.is_empty() && started_at.elapsed() < PROBE_REFUSAL_TIME_MAX;
+            if self.repair_from_any(members).await? {
+                return Ok(());
+            }
+            if is_alone || Instant::now() >= deadline {
+                return Err(io::Error::other(
+                    "no member has provided a base file: check that one runs, and that --join \
+                     names it",
+                ));
+            }
+            sleep(REPAIR_RETRY_PAUSE).await;
+        }
+    }
+
+    /// Asks each member once, and returns whether the state was replaced.
+    async fn repair_from_any(&self, members: BTreeMap<NodeId, String>) -> io::Result<bool> {
         let path = download_path(self.config);
-        for (peer, address) in self.find_members().await? {
+        for (peer, address) in members {
             tracing::info!(peer, "the state is lost: fetching a member's base file");
             let result = self.prepare_replacement(peer, &address, &path).await;
             if let Err(error) = result {
@@ -101,11 +127,10 @@ impl StartupRepair<'_> {
 
             let state = Arc::clone(&self.state);
             let replace = move || state.replace_by(&path).map_err(io::Error::other);
-            return worker::run("jeton-repair", replace).await?;
+            worker::run("jeton-repair", replace).await??;
+            return Ok(true);
         }
-        Err(io::Error::other(
-            "no member has provided a base file: check that one runs, and that --join names it",
-        ))
+        Ok(false)
     }
 
     /// Returns the peer addresses of the other members. Gets them from the nodes that are listed in
@@ -122,9 +147,20 @@ impl StartupRepair<'_> {
         let responses = futures::future::join_all(probes).await;
 
         let mut members = BTreeMap::new();
-        for response in responses.into_iter().flatten() {
-            let Some(identity) = response.identity else { continue };
+        for (address, response) in addresses.iter().zip(responses) {
+            let response = match response {
+                Ok(response) => response,
+                Err(error) => {
+                    tracing::warn!(%address, %error, "a node can't be asked for the state");
+                    continue;
+                }
+            };
+            let Some(identity) = response.identity else {
+                tracing::warn!(%address, "a node has no state: it belongs to no cluster");
+                continue;
+            };
             if identity.cluster != self.identity.cluster {
+                tracing::warn!(%address, "a node has the state of another cluster");
                 continue;
             }
             // A node knows its own address better than the others do.

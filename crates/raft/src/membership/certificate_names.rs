@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use crate::host::worker;
 use crate::peer::member_names::MemberNames;
 use crate::replica::Replica;
+use crate::types::NodeId;
 use crate::types::errors::{StartError, boxed};
 use crate::write::Writes;
 
@@ -30,6 +31,24 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes, names: &MemberNames)
         if let Some(own_names) = names.local_names() {
             names.record_presented(replica.id(), own_names);
             store_missing_names(replica, writes, names).await;
+        }
+        sleep(NAME_REFRESH_INTERVAL).await;
+    }
+}
+
+/// Copies this node's registered name to the data directory, where `jeton config check` reads it.
+pub(crate) async fn record_own_name(node: NodeId, names: Arc<MemberNames>, dir: Arc<DataDir>) {
+    let mut recorded_name: Option<Arc<str>> = None;
+    loop {
+        let current_name = names.get(node);
+        if current_name != recorded_name
+            && let Some(name) = current_name.clone()
+        {
+            let dir = Arc::clone(&dir);
+            let record = move || dir.record_certificate_name(&name).is_ok();
+            if worker::run("jeton-tls", record).await.unwrap_or(false) {
+                recorded_name = current_name;
+            }
         }
         sleep(NAME_REFRESH_INTERVAL).await;
     }

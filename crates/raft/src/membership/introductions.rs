@@ -462,7 +462,8 @@ impl Introductions {
 pub(crate) fn old_copy_message(node: NodeId) -> String {
     format!(
         "this is an old copy of the data directory of node {node}, which has run since: votes and \
-         acknowledged entries are missing here. Use the latest directory, or replace the node: \
-         remove it (jeton cluster remove {node}), and add one with an empty directory"
+         acknowledged entries are missing here. Use the directory on which it last ran, never \
+         another copy, or replace the node: remove it (jeton cluster remove {node}), and add one \
+         with an empty directory"
     )
 }

@@ -131,6 +131,10 @@ impl OpenedNode {
             .await
         };
 
+        if matches!(bootstrap_result, Err(bootstrap::BootstrapError::LostDisk { .. })) {
+            let data_dir = dir.path().display();
+            tracing::error!(%data_dir, "this member's data is not in data_dir: check the path");
+        }
         let BootstrapOutcome { identity, first_members } =
             bootstrap_result.map_err(boxed(StartError::Bootstrap))?;
         progress.update(|state| {

@@ -58,6 +58,12 @@ pub(super) fn spawn(
     components: &Arc<NodeComponents>,
     join_handler: &Arc<JoinHandler>,
 ) -> Vec<JoinHandle<()>> {
+    let name_task = components.member_names.is_certificate_required().then(|| {
+        let names = Arc::clone(&components.member_names);
+        let dir = Arc::clone(join_handler.dir());
+        tokio::spawn(certificate_names::record_own_name(components.replica.id(), names, dir))
+    });
+
     let replica = Arc::clone(&components.replica);
     let join_handler = Arc::clone(join_handler);
     let consensus_task = tokio::spawn(async move { replica.follow_consensus(&join_handler).await });
@@ -66,5 +72,5 @@ pub(super) fn spawn(
         let components = Arc::clone(components);
         tokio::spawn(async move { task(&components).await })
     });
-    std::iter::once(consensus_task).chain(other_tasks).collect()
+    std::iter::once(consensus_task).chain(other_tasks).chain(name_task).collect()
 }

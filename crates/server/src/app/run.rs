@@ -148,7 +148,9 @@ impl App {
             not_ready_reason,
         ));
         if let Some(load) = components.config_loader.clone() {
-            tasks.spawn(Arc::clone(&components.restart_check).run(load, certificates.clone()));
+            let check = Arc::clone(&components.restart_check);
+            let data_dir = components.config.data_dir.clone();
+            tasks.spawn(check.run(load, certificates.clone(), services.node.clone(), data_dir));
         }
         components.start_tasks(&mut tasks, &services, transmitter, disk);
 
@@ -220,6 +222,7 @@ impl Components {
             feeds: Arc::clone(&self.events.feeds),
             history: self.events.history.clone(),
             threads: BlockingTaskRunner::default(),
+            restart_check: self.config_loader.is_some().then(|| self.restart_check.requests()),
             closing,
         })
     }

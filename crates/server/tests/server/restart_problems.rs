@@ -109,3 +109,17 @@ async fn overwritten_key_or_file_of_the_data_directory_is_reported_until_it_is_p
     }
     rig.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn misspelled_data_dir_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut app = App::build(config(&dir.path().join("data"))).await.unwrap();
+    let next_config = config(&dir.path().join("dtaa"));
+    app.enable_restart_check(Arc::new(move || Ok(next_config.clone())));
+    let reload = app.reloader();
+    let rig = Rig::run(app, dir, None).await;
+
+    reload(None);
+    wait_for_problems(&rig, |problems| problems.contains("dtaa, but its data is in")).await;
+    rig.stop().await;
+}

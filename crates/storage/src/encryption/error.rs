@@ -23,7 +23,8 @@ pub enum EncryptionError {
     /// None of the configured keys decrypts the data keys.
     #[error(
         "no key in encryption_keys opens {}: it was written with another one. Add that one at the \
-         end of the list; if it is lost, replace this node by a new one with an empty directory",
+         end of the list; if it is lost, replace this node, and keep its data until the cluster \
+         has removed it (see docs/operate/members.md#replace-a-node)",
         file.display()
     )]
     WrongKey {
@@ -33,7 +34,8 @@ pub enum EncryptionError {
     /// The file with the data keys is missing.
     #[error(
         "{} is missing, without which nothing in this directory can be decrypted: put it back, or \
-         replace this node by a new one with an empty directory",
+         replace this node, and keep its data until the cluster has removed it (see \
+         docs/operate/members.md#replace-a-node)",
         file.display()
     )]
     Lost {
@@ -42,8 +44,9 @@ pub enum EncryptionError {
     },
     /// The file with the data keys is corrupt, or was written by a newer release.
     #[error(
-        "{} can't be read, so nothing in this directory can be decrypted: restore a copy of the \
-         same file, or replace this node by a new one with an empty directory",
+        "{} can't be read, so nothing in this directory can be decrypted: restore a copy of this \
+         file alone, or replace this node, and keep its data until the cluster has removed it \
+         (see docs/operate/members.md#replace-a-node)",
         file.display()
     )]
     Damaged {
@@ -56,7 +59,8 @@ pub enum EncryptionError {
     /// file may be forged.
     #[error(
         "{} is not encrypted, although all files of its directory were: it was put there without \
-         the key, and may be forged. Replace this node by a new one with an empty directory",
+         the key, and may be forged. Replace this node, and keep its data until the cluster has \
+         removed it (see docs/operate/members.md#replace-a-node)",
         file.display()
     )]
     Clear {

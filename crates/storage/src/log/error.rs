@@ -37,8 +37,10 @@ pub enum LogError {
     },
     /// Data that was already synced is corrupt.
     #[error(
-        "{} is damaged at offset {offset}: {reason}; nothing was changed: the disk may be failing, \
-         so replace this node by a new one with an empty directory, or restore its directory",
+        "{} is damaged at offset {offset}: {reason}; nothing was changed: the disk may be \
+         failing, so replace this node, and keep its data until the cluster has removed it (see \
+         docs/operate/members.md#replace-a-node). Never start it on an older copy, which can undo \
+         logouts",
         file.display()
     )]
     Damaged {

@@ -32,16 +32,26 @@ impl RaftLog {
         None
     }
 
-    /// Returns whether all segment files are in place, without reading them.
+    /// Returns whether all segment files are in place and complete. Reads only their headers.
     #[must_use]
     pub fn has_all_files(&self) -> bool {
+        self.incomplete_segment().is_none()
+    }
+
+    /// Returns the path of a segment that is missing, truncated or has a damaged header.
+    #[must_use]
+    pub fn incomplete_segment(&self) -> Option<PathBuf> {
         let shared = &self.inner.shared;
-        if shared.allocator.blank_sequence().is_some_and(|blank| self.is_missing(blank)) {
-            return false;
+        if let Some(blank) = shared.allocator.blank_sequence()
+            && self.is_incomplete(blank)
+        {
+            return Some(segment::path(&shared.dir, blank));
         }
         let mut sequences = shared.index.lock().sequences();
         // Check `is_in_use` last, because a concurrent purge may have removed the segment.
-        !sequences.any(|sequence| self.is_missing(sequence) && self.is_in_use(sequence))
+        let sequence =
+            sequences.find(|&sequence| self.is_incomplete(sequence) && self.is_in_use(sequence))?;
+        Some(segment::path(&shared.dir, sequence))
     }
 
     /// Reads all segments, and compares the checksums of their synced records.
@@ -119,12 +129,21 @@ impl RaftLog {
         let path = segment::path(&self.inner.shared.dir, sequence);
         let file = self.raw_disk().open(&path).map_err(LogError::io("open", &path))?;
         let file_bytes = file.len().map_err(LogError::io("measure", &path))?;
+        if file_bytes < FIRST_RECORD_OFFSET as u64 {
+            return Err(LogError::damaged(&path, 0, "the file is shorter than a segment's header"));
+        }
         let mut header = [0; FIRST_RECORD_OFFSET];
         file.read_exact_at(&mut header, 0).map_err(LogError::io("read", &path))?;
         segment::check_header(&path, &header, file_bytes, sequence)?;
 
         let reader = SequentialReader { file, offset: FIRST_RECORD_OFFSET as u64 };
         Ok(BufReader::with_capacity(READ_BUFFER_BYTES, reader))
+    }
+
+    /// An I/O error doesn't count, because it says nothing about the file's content.
+    fn is_incomplete(&self, sequence: u64) -> bool {
+        self.is_missing(sequence)
+            || matches!(self.open_segment(sequence), Err(LogError::Damaged { .. }))
     }
 
     fn is_missing(&self, sequence: u64) -> bool {

@@ -48,7 +48,8 @@ impl State {
         }
 
         let Some(base) = self.base() else { return true };
-        if !disk.exists(&base.path).unwrap_or(false) {
+        let file_bytes = disk.open_to_read(&base.path).and_then(|file| file.len());
+        if file_bytes.unwrap_or(0) < base.bytes {
             return false;
         }
         self.inner.base_is_only_copy.load(Ordering::Acquire)

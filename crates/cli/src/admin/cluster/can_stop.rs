@@ -37,7 +37,8 @@ pub async fn run(connection: &Connection, node: u64, format: Format) -> anyhow::
 async fn decide(connection: &Connection, node: u64) -> StopDecision {
     let unknown = |summary| StopDecision { result: CheckStatus::Unknown, summary };
     let responses = check::fetch_statuses(connection).await;
-    let blocker = find_restart_blocker(&responses, node);
+    let mut blocker = find_restart_blocker(&responses, node);
+    let node_endpoint = find_endpoint(&responses, node);
 
     let evaluation = check::evaluate_statuses(responses);
     if matches!(evaluation.result, CheckStatus::Unknown) {
@@ -55,9 +56,9 @@ async fn decide(connection: &Connection, node: u64) -> StopDecision {
     if check::lacks_leader_report(status) {
         return unknown(evaluation.summary());
     }
-    if status.members.iter().all(|member| member.node_id != node) {
+    let Some(member) = status.members.iter().find(|member| member.node_id == node) else {
         return unknown(format!("there is no node {node}: jeton cluster status lists the members"));
-    }
+    };
 
     let overview = match fetch_overview(connection, endpoint).await {
         Ok(overview) => overview,
@@ -65,6 +66,14 @@ async fn decide(connection: &Connection, node: u64) -> StopDecision {
     };
     if let Some(reason) = why_no_majority_remains(status, &overview, node) {
         return refusal(CheckStatus::Critical, node, &reason);
+    }
+
+    if overview.members.iter().any(|state| state.node_id == node && state.counted) {
+        let node_endpoint = node_endpoint.as_deref().unwrap_or(&member.client_address);
+        let responses = fetch_rechecked_status(connection, node_endpoint).await;
+        if find_endpoint(&responses, node).is_some() {
+            blocker = find_restart_blocker(&responses, node);
+        }
     }
     if let Some(problem) = blocker {
         let reason = format!("it would not come back: {}", ProblemReport::from(problem).sentence());
@@ -82,6 +91,22 @@ async fn fetch_overview(connection: &Connection, endpoint: &str) -> anyhow::Resu
     let timeout = connection.timeout.min(STATUS_TIMEOUT_MAX);
     let connection = Connection { timeout, ..connection.with_endpoint(endpoint) };
     Ok(connect::client(&connection).await?.admin().overview(timeout).await?)
+}
+
+/// Returns a node's status after it has repeated its restart checks, as it does for each overview.
+async fn fetch_rechecked_status(connection: &Connection, endpoint: &str) -> Vec<EndpointStatus> {
+    if fetch_overview(connection, endpoint).await.is_err() {
+        return Vec::new();
+    }
+    check::fetch_statuses(&connection.with_endpoint(endpoint)).await
+}
+
+/// Returns the endpoint at which `node` has responded.
+fn find_endpoint(responses: &[EndpointStatus], node: u64) -> Option<String> {
+    let (endpoint, _) = responses
+        .iter()
+        .find(|(_, response)| response.as_ref().is_ok_and(|status| status.node_id == node))?;
+    Some(endpoint.clone())
 }
 
 fn find_restart_blocker(responses: &[EndpointStatus], node: u64) -> Option<Problem> {

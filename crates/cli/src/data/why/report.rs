@@ -6,7 +6,7 @@ use jeton_client::admin::LoginHistory;
 use jeton_client::{FamilyView, LoginEvent, LoginEventKind};
 
 use super::CriteriaByPosition;
-use super::listing::{LoginListing, describe_revoker, describe_web_session, web_session_to_json};
+use super::listing::{LoginListing, describe_web_session, web_session_to_json};
 use super::sentences::{describe_from_history, describe_login, format_event, is_unexpired_sign_in};
 use jeton_cli_base::output::Printout;
 use jeton_cli_base::output::refusal::{self, refused};
@@ -50,7 +50,7 @@ pub fn build_report(
             .json_if("ip", login.ip.as_deref())
             .json_if("ended_by", revoker)
             .part("dead", refusal_printout);
-        let description = describe_login(login, &events, criteria) + &describe_revoker(revoker);
+        let description = describe_login(login, &events, criteria, revoker);
         family_reports.push(LoginReport { json_fields, description, events });
     }
 

@@ -7,6 +7,7 @@ use jeton_client::{
 use jeton_wire::causes;
 
 use super::CriteriaByPosition;
+use super::listing::describe_revoker;
 use jeton_cli_base::output::{duration, refusal, time};
 
 /// Returns sentences that describe a login for the operator: its current state and, if it has
@@ -15,6 +16,7 @@ pub fn describe_login(
     login: &FamilyView,
     events: &[&LoginEvent],
     criteria: &CriteriaByPosition,
+    revoker: Option<&str>,
 ) -> String {
     let device = login.device.as_ref().map(|device| format!(" on {device}")).unwrap_or_default();
     let intro = format!("The login of {} at {}{device}", login.subject, login.client);
@@ -43,7 +45,8 @@ pub fn describe_login(
                 reason.as_str()
             };
             let grace = describe_grace(login, by);
-            format!("{intro} {}{grace}{advice}", refusal::describe_revocation(by, reason))
+            let revoker = describe_revoker(revoker);
+            format!("{intro} {}{revoker}{grace}{advice}", refusal::describe_revocation(by, reason))
         }
         Some(Refusal::Expired { .. }) => {
             let idle_expiry = login.idle_expires_at.0;

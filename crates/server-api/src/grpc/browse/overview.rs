@@ -68,6 +68,11 @@ pub(super) async fn get_overview(
     call: Call<pb::GetOverviewRequest>,
 ) -> MethodResult<pb::GetOverviewResponse> {
     let services = &call.services;
+    // `jeton cluster check --can-stop` relies on this for current findings.
+    if let Some(restart_check) = &services.restart_check {
+        restart_check.request_and_wait().await;
+    }
+
     let deadline = call.deadline.min(Instant::now() + MEMBER_QUERY_TIMEOUT);
     let now = services.metrics.traffic.now();
 
