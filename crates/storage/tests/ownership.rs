@@ -108,7 +108,7 @@ fn node_that_has_voted_refuses_to_start_if_its_log_is_missing() {
     let error = start_error(&disk, false);
     assert!(matches!(error, OwnershipError::LogLost { node: 3, cluster: CLUSTER, .. }), "{error}");
     let message = error.to_string();
-    for fragment in ["/srv/jeton/log", "cluster remove 3", "empty /srv/jeton", "cluster add"] {
+    for fragment in ["/srv/jeton/log", "cluster remove 3", "/srv/jeton aside", "cluster add"] {
         assert!(message.contains(fragment), "{fragment}: {message}");
     }
 
