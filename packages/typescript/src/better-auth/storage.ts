@@ -67,6 +67,11 @@ const SESSION_TOKEN_PATTERN = /^[A-Za-z0-9]{32}$/u;
  */
 const LOGOUT_TIME_KEY_PREFIX = "revoked-sessions-before-";
 /**
+ * The prefix of a marker that is created anew at each such logout. Its log position shows which
+ * sign-ins were in progress. The time can't, because a session is created after its password check.
+ */
+const LOGOUT_MARKER_KEY_PREFIX = "jeton-logout-";
+/**
  * The prefix of a marker which shows that a session has been in Jeton. Without it, the database's
  * copy of an ended session would look like a session from before Jeton. A marker has no owner, and
  * whatever removes it early, such as a logout of all users, also refuses older sessions.
@@ -91,6 +96,8 @@ export class JetonStorage {
    */
   readonly #nextBatches = new Map<string, Batch>();
   readonly #batchesInFlight = new Map<string, Promise<unknown>>();
+  /** The calls that have ended all sessions of a user, and may sign the user in again. */
+  readonly #revokingCalls = new WeakSet<Authentication>();
   #checksDatabase = false;
 
   /** @internal */
@@ -168,6 +175,7 @@ export class JetonStorage {
       await this.#saveSession(key, value, lifetimeFromTtl(ttl));
     } else if (key.startsWith(LOGOUT_TIME_KEY_PREFIX)) {
       await this.#writeCutoff(key, value, ttl);
+      await this.#markLogout(key.slice(LOGOUT_TIME_KEY_PREFIX.length), value, ttl);
     } else {
       // A sign-in that waits for a second factor passes its start on to the next request.
       const signIn = isVerificationAt("/sign-in/", key) ? currentAuthentication() : undefined;
@@ -319,6 +327,31 @@ export class JetonStorage {
     if (acceptedOr(put, ...LOGIN_REFUSED_CODES) === undefined) {
       throw new LoginRefusedError();
     }
+
+    // Check after the write, so that a later logout finds the session.
+    const { userId } = (JSON.parse(text) as StoredSession).session;
+    if (tracked !== undefined && (await this.#beganBeforeLogout(tracked, userId))) {
+      await this.delete(token);
+      throw new LoginRefusedError();
+    }
+  }
+
+  async #markLogout(userId: string, time: string, ttl: number | undefined): Promise<void> {
+    const call = currentAuthentication();
+    if (call !== undefined) {
+      this.#revokingCalls.add(call);
+      const key = LOGOUT_MARKER_KEY_PREFIX + userId;
+      acceptedOr(await this.#records.recreate(key, time, lifetimeFromTtl(ttl)), "SUSPENDED");
+    }
+  }
+
+  /** Returns whether another call has ended all of the user's sessions since a sign-in began. */
+  async #beganBeforeLogout(signIn: Authentication, userId: string): Promise<boolean> {
+    if (this.#revokingCalls.has(signIn)) {
+      return false;
+    }
+    const marker = await this.#records.findToEnd(LOGOUT_MARKER_KEY_PREFIX + userId);
+    return (await signIn.positionFor(userId)) < (marker?.record.createdPosition ?? 0n);
   }
 
   /**

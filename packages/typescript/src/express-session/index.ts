@@ -94,10 +94,6 @@ export class JetonStore extends Store {
   readonly #reads = new WeakMap<object, { id: string; read: SessionRead | undefined }>();
   /** The session objects whose cookie was generated in their own request, and so can't be planted. */
   readonly #freshSessions = new WeakSet<SessionData>();
-  /** The requests that have destroyed a session themselves. */
-  readonly #destroyingRequests = new WeakSet<Authentication>();
-  /** For each request that has regenerated an ended login, the user whom it must not restore. */
-  readonly #endedOwners = new WeakMap<Authentication, string>();
 
   /**
    * Creates a store in the given tenant.
@@ -170,27 +166,6 @@ export class JetonStore extends Store {
     return super.createSession(request, data);
   }
 
-  /**
-   * Gives a request of Express a new session. If the request's login has ended meanwhile, the new
-   * session can't have the same user, unless the request has made the logout itself.
-   */
-  override regenerate(...[request, callback]: Parameters<Store["regenerate"]>): void {
-    const authentication = this.#authentications.get(request);
-    const { id, read } = this.#reads.get(request) ?? {};
-    const owner = id === request.sessionID ? read?.subject : undefined;
-    if (!authentication || owner === undefined || this.#destroyingRequests.has(authentication)) {
-      super.regenerate(request, callback);
-      return;
-    }
-
-    this.#records.findToEnd(request.sessionID).then((found) => {
-      if (found?.text === undefined) {
-        this.#endedOwners.set(authentication, owner);
-      }
-      super.regenerate(request, callback);
-    }, callback);
-  }
-
   /** Stores a session, unless it has ended. The callback receives any error. */
   override set(id: string, session: SessionData, callback: Callback = ignore): void {
     this.#renewRead(id, session);
@@ -227,10 +202,6 @@ export class JetonStore extends Store {
 
   /** Ends a session permanently. The callback receives any error. */
   override destroy(id: string, callback: Callback = ignore): void {
-    const authentication = authentications.getStore();
-    if (authentication !== undefined) {
-      this.#destroyingRequests.add(authentication);
-    }
     settleCallback(this.#end(id), callback);
   }
 
@@ -323,12 +294,6 @@ export class JetonStore extends Store {
     const subject = this.#sessions.subjectOf(text);
     if (this.#isPlaceholder(session, subject)) {
       await this.#endIfOwnerRemoved(id, session);
-      return;
-    }
-
-    const authentication = this.#authenticationOf(session);
-    const endedOwner = authentication && this.#endedOwners.get(authentication);
-    if (subject !== undefined && subject === endedOwner && !authentication?.hasLoggedOut) {
       return;
     }
 

@@ -142,6 +142,17 @@ export class JetonAdapter {
       }
     };
     await write(model, () => Promise.all([put(), grants.hint(grantId, id)]));
+    if (model === "Session" && payload["accountId"] !== undefined) {
+      await this.#endReplacedSession(id);
+    }
+  }
+
+  /** Ends the suspended session whose cookie an accepted login replaces. */
+  async #endReplacedSession(newId: string): Promise<void> {
+    const { suspendedSessionId, isSessionRefused, context } = requests.getStore() ?? {};
+    if (suspendedSessionId && !isSessionRefused && context?.oidc?.session?.jti === newId) {
+      await this.#endHiddenSession(suspendedSessionId);
+    }
   }
 
   /**
@@ -589,8 +600,9 @@ export class JetonAdapter {
   /** Records whether a session that the request didn't find is only suspended. */
   async #noteSuspension(id: string): Promise<void> {
     const request = requests.getStore();
-    if (request !== undefined) {
-      request.hasSuspendedSession = Boolean(await this.#findHidden(id));
+    // Once the provider has loaded the browser's session, a read may be for any other session.
+    if (request !== undefined && request.context.oidc?.session === undefined) {
+      request.suspendedSessionId = (await this.#findHidden(id)) ? id : undefined;
     }
   }
 

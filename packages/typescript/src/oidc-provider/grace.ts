@@ -96,7 +96,7 @@ async function finish(request: ProviderRequest): Promise<void> {
   if (request.sessionMove !== undefined) {
     keepSessionCookie(context);
     setMoveCookie(context, request.sessionMove);
-  } else if (request.isSessionRefused || (request.hasSuspendedSession && isEmpty)) {
+  } else if (request.isSessionRefused || (request.suspendedSessionId && isEmpty)) {
     keepSessionCookie(context);
   }
 

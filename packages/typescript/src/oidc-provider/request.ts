@@ -75,8 +75,8 @@ export interface ProviderRequest {
   session?: { readonly id: string; readonly found: StoredValue };
   /** The change of the session's id, until the cluster has accepted or refused it. */
   sessionMove?: SessionMove | undefined;
-  /** Whether the browser's cookie belongs to a suspended session. */
-  hasSuspendedSession?: boolean;
+  /** The id in the browser's cookie, if that session is suspended. */
+  suspendedSessionId?: string | undefined;
   /** Whether the session that this request has deleted, as for a new id, had already ended. */
   hasDeletedEndedSession?: boolean;
   /** Whether the session in the response's cookie could not be stored. */

@@ -1,6 +1,7 @@
 /** Tests that an ended session neither returns nor replaces the cookie of a newer login. */
 
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { randomBytes, randomUUID } from "node:crypto";
 import { once } from "node:events";
 import type { AddressInfo } from "node:net";
@@ -126,19 +127,21 @@ test("Fastify: a request with an ended session doesn't delete the browser's cook
   assert.deepEqual((await app.inject({ url: "/", cookies: { [name]: value } })).cookies, []);
 });
 
-test("Express: regenerate() doesn't restore a login that another request has ended", async (t) => {
+test("Express: a login survives a double click, but no revocation of its user", async (t) => {
+  const outsideRequest = AsyncLocalStorage.snapshot();
   const store = new JetonStore(tenant, { secret, subject: true });
   const app = express().use(session({ store, secret, resave: false, saveUninitialized: false }));
   app.use(store.trackLogins);
-  app.get("/out", (request, response) => request.session.destroy(() => response.end()));
-  app.get("/:logout/:user", async (request, response) => {
-    if (request.params.logout === "other") {
-      await fetch(`${url}/out`, { headers: { cookie: request.headers.cookie ?? "" } });
-    } else if (request.params.logout === "own") {
-      await promisify(store.destroy.bind(store))(request.sessionID);
+  app.get("/me", (request, response) => response.send(request.session.user));
+  app.get("/:meanwhile", async (request, response) => {
+    if (request.params.meanwhile === "click") {
+      await fetch(`${url}/nothing`, { headers: { cookie: request.headers.cookie ?? "" } });
+    } else if (request.params.meanwhile === "revocation") {
+      await outsideRequest(() => tenant.logOut("erin"));
     }
     await promisify(request.session.regenerate.bind(request.session))();
-    request.session.user = request.params.user;
+    request.session.user = "erin";
+    await new Promise((resolve) => request.session.save(resolve));
     response.end();
   });
   const server = app.listen(0, "127.0.0.1");
@@ -148,10 +151,11 @@ test("Express: regenerate() doesn't restore a login that another request has end
   });
 
   const url = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}`;
-  for (const path of ["/none/erin", "/own/erin", "/other/erin", "/other/frank"]) {
-    const cookie = cookiesOf(await fetch(`${url}/none/erin`));
-    const response = await fetch(url + path, { headers: { cookie } });
-    assert.equal(cookiesOf(response) === "", path === "/other/erin", path);
+  for (const path of ["/click", "/revocation"]) {
+    const headers = { cookie: cookiesOf(await fetch(`${url}/nothing`)) };
+    const cookie = cookiesOf(await fetch(url + path, { headers }));
+    const page = await fetch(`${url}/me`, { headers: { cookie } });
+    assert.equal(await page.text(), path === "/click" ? "erin" : "");
   }
 });
 
@@ -329,4 +333,27 @@ test("Auth.js: a sign-out during an outage takes effect afterwards", async (t) =
   await assert.rejects(async () => await one.deleteSession?.("token"));
   assert.equal(await one.getSessionAndUser?.("token"), null);
   await until("the session has ended", async () => !(await other.getSessionAndUser?.("token")));
+});
+
+test("better-auth: a password change ends a sign-in in progress", async (t) => {
+  const storage = jetonStorage(tenant, { secret, subject: true });
+  const verify = t.mock.fn(() => Promise.resolve(true));
+  const password = { hash: () => Promise.resolve("hash"), verify };
+  const { api } = betterAuth({
+    ...baseOptions(),
+    emailAndPassword: { enabled: true, password },
+    secondaryStorage: storage,
+    plugins: [storage.trackLogins],
+  });
+  const headers = { cookie: cookiesOf(await api.signUpEmail({ body: account, asResponse: true })) };
+  for (const newPassword of ["second password", "third password"]) {
+    verify.mock.mockImplementationOnce(async () => {
+      const body = { currentPassword: account.password, newPassword, revokeOtherSessions: true };
+      headers.cookie = cookiesOf(await api.changePassword({ body, headers, asResponse: true }));
+      return true;
+    });
+    assert.equal((await api.signInEmail({ body: account, asResponse: true })).status, 401);
+    assert.equal((await api.listSessions({ headers })).length, 1);
+    assert.equal((await api.signInEmail({ body: account, asResponse: true })).status, 200);
+  }
 });

@@ -67,9 +67,11 @@ after(async () => {
 });
 
 async function interact(request: IncomingMessage, response: ServerResponse): Promise<void> {
-  const grant = new provider.Grant({ accountId: "alice", clientId: "web" });
+  const { params } = await provider.interactionDetails(request, response);
+  const accountId = (params["login_hint"] as string | undefined) ?? "alice";
+  const grant = new provider.Grant({ accountId, clientId: "web" });
   grant.addOIDCScope("openid offline_access");
-  const result = { login: { accountId: "alice" }, consent: { grantId: await grant.save() } };
+  const result = { login: { accountId }, consent: { grantId: await grant.save() } };
   await provider.interactionFinished(request, response, result);
 }
 
@@ -160,6 +162,17 @@ test("a logout during a suspension ends that browser's session and its tokens", 
   assert.equal((await browser.open(`${issuer}/session/end`)).status, 200);
   await tenant.revocations.resume({ subject: "alice" });
   assert.deepEqual([await isActive(ended), await isActive(stored)], [false, true]);
+});
+
+test("another user's login ends the browser's suspended session", async () => {
+  const browser = new Browser();
+  const alice = await logIn(browser, { scope: "openid" });
+  const token = await provider.AccessToken.find(String(alice.body["access_token"]));
+  await tenant.revocations.suspend({ subject: "alice" });
+  const bob = await logIn(browser, { scope: "openid", login_hint: "bob" });
+  await tenant.revocations.resume({ subject: "alice" });
+  assert.equal(await provider.Session.findByUid(token?.sessionUid ?? assert.fail()), undefined);
+  assert.deepEqual([await isActive(alice), await isActive(bob)], [false, true]);
 });
 
 test("a logout of all users ends sessions and tokens, and keeps registered clients", async () => {
