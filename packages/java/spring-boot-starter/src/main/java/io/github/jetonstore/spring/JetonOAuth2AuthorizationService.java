@@ -279,18 +279,29 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       NewRecord record = record(key, serialized, roots, expiresAt(authorization));
       indexKeys(authorization, isLegacy).forEach(record::indexKey);
       authenticatedAt.ifPresent(record::authenticatedAt);
+      boolean isNew = readMark.version == 0;
       if (refreshToken == null && isUserLogin(authorization)) {
         // Without a family, this record stands for the login.
         record.login(readMark.hasAccessToken ? "" : address);
       } else if (!address.isEmpty() && hasOnlyCode(authorization)) {
         // Until its exchange, a code ends with a revocation of the browser's address.
         record.login(address);
+        if (isNew
+            && registered
+                .getAuthorizationGrantTypes()
+                .contains(AuthorizationGrantType.REFRESH_TOKEN)) {
+          // The history will list the family. It omits a record that is marked after its creation.
+          NewRecord unmarked = record(key, new byte[0], roots, expiresAt(authorization));
+          authenticatedAt.ifPresent(unmarked::authenticatedAt);
+          steps.then(Step.putRecord(unmarked.ifAbsent()));
+          isNew = false;
+        }
       }
       if (readMark.version > 0 && readMark.by == By.ID) {
         // Require the version that was read, so that only one of two requests that redeem the same
         // authorization code gets tokens.
         record.ifVersion(readMark.version);
-      } else if (readMark.version == 0) {
+      } else if (isNew) {
         record.ifAbsent();
       }
 

@@ -85,11 +85,12 @@ final class OwnedSession {
   void onSave(HttpSession session, Authentication saved, long authenticatedAt) {
     onChange();
     if (!isSameLogin(saved)) {
-      loginListeners.forEach(listener -> listener.accept(saved.getName()));
       String id = OpaqueToken.random().expose();
       RecordKey cookie = actor == null ? restoringCookie : null;
       // After a refusal, the id has no record, so the next request ends the login.
-      records.store(id, session, saved.getName(), authenticatedAt, cookie);
+      if (records.store(id, session, saved.getName(), authenticatedAt, cookie)) {
+        loginListeners.forEach(listener -> listener.accept(saved.getName()));
+      }
       actor = saved;
       recordId = id;
     }
@@ -124,7 +125,9 @@ final class OwnedSession {
     records.endRestored(cookie, Optional.ofNullable(recordId));
   }
 
-  /** Adds a listener that receives the user of each new login. If it throws, the login fails. */
+  /**
+   * Adds a listener that receives the user of each accepted login. If it throws, the login fails.
+   */
   void beforeLogin(Consumer<String> listener) {
     loginListeners.add(listener);
   }

@@ -86,11 +86,15 @@ final class RememberMeFilter implements Filter, SmartInitializingSingleton {
 
     @Override
     public void addCookie(Cookie cookie) {
-      installed.stream()
-          .filter(services -> services.cookieName().equals(cookie.getName()))
-          .findFirst()
-          .ifPresent(services -> services.onSetCookie(request, cookie));
-      super.addCookie(cookie);
+      boolean isAccepted =
+          installed.stream()
+              .filter(services -> services.cookieName().equals(cookie.getName()))
+              .findFirst()
+              .map(services -> services.onSetCookie(request, cookie))
+              .orElse(true);
+      if (isAccepted) {
+        super.addCookie(cookie);
+      }
     }
 
     @Override

@@ -61,7 +61,7 @@ final class RememberedLogins {
    */
   boolean store(
       Digest cookie, String user, long authenticatedAt, Duration lifetime, StoredRecord previous) {
-    Instant end = expiry(lifetime);
+    Instant end = JetonOAuth2AuthorizationService.capAtMaxLifetime(Instant.now().plus(lifetime));
     NewRecord login =
         new NewRecord(key(cookie))
             .roots(Roots.NONE.withSubject(user))
@@ -71,22 +71,9 @@ final class RememberedLogins {
     if (previous != null) {
       login.madeFrom(previous.key());
     }
-    Transaction steps =
-        new Transaction().then(Step.putRecord(login), Step.putRecord(known(cookie, end)));
+    NewRecord known = new NewRecord(new RecordKey(KNOWN_KIND, cookie)).expiresAt(end);
+    Transaction steps = new Transaction().then(Step.putRecord(login), Step.putRecord(known));
     return tenant.transact(steps) instanceof TransactionResult.Performed;
-  }
-
-  /** Marks a new cookie whose login was refused, so that it never passes for an older cookie. */
-  void reject(Digest cookie, Duration lifetime) {
-    tenant.records().put(known(cookie, expiry(lifetime))).orElseThrow();
-  }
-
-  private static NewRecord known(Digest cookie, Instant end) {
-    return new NewRecord(new RecordKey(KNOWN_KIND, cookie)).expiresAt(end);
-  }
-
-  private static Instant expiry(Duration lifetime) {
-    return JetonOAuth2AuthorizationService.capAtMaxLifetime(Instant.now().plus(lifetime));
   }
 
   Access check(String user, long authenticatedAt) {

@@ -108,30 +108,33 @@ final class RevocableRememberMe implements RememberMeServices {
 
   /**
    * Ends the login of a cookie that Spring deletes or replaces, and stores that of a new cookie.
+   *
+   * @return false if the new login was refused, so that the browser must keep its former cookie
    */
-  void onSetCookie(HttpServletRequest request, Cookie cookie) {
+  boolean onSetCookie(HttpServletRequest request, Cookie cookie) {
     Authentication user = SecurityContextHolder.getContext().getAuthentication();
     boolean isDeleted = isDeletion(cookie);
     if (user == null && !isDeleted) {
       // This is a rotation, which autoLogin stores.
-      return;
+      return true;
     }
     try {
-      Cookie presented = WebUtils.getCookie(request, cookieName);
-      if (presented != null && (isDeleted || !id(presented).equals(id(cookie)))) {
-        end(request, presented);
-      }
-      if (!isDeleted) {
+      if (!isDeleted && BrowserLogin.isSubject(user.getName())) {
         long position =
             BrowserRequest.currentPosition(user.getName()).orElse(BrowserRequest.OLDEST_POSITION);
         if (!logins.store(id(cookie), user.getName(), position, lifetime(cookie), null)) {
-          logins.reject(id(cookie), lifetime(cookie));
+          return false;
         }
+      }
+      Cookie presented = WebUtils.getCookie(request, cookieName);
+      if (presented != null && (isDeleted || !id(presented).equals(id(cookie)))) {
+        end(request, presented);
       }
     } catch (JetonException e) {
       // An exception would skip the rest of Spring's logout, and leave the web session active.
       LOG.log(System.Logger.Level.WARNING, "The change of a remember-me cookie was not stored", e);
     }
+    return true;
   }
 
   /** Ends the cookie of the browser's former user, who would return when the new login ends. */

@@ -14,9 +14,9 @@ import java.time.Duration;
 import java.util.Optional;
 
 /**
- * Stores a login record for each {@link BrowserLogin}, if {@code jeton.owners} is set. The
- * web session holds the record's id. A login whose record is missing has ended, even if the cluster
- * no longer knows why.
+ * Stores a login record for each {@link BrowserLogin}, if {@code jeton.owners} is set. The web
+ * session holds the record's id. A login whose record is missing has ended, even if the cluster no
+ * longer knows why.
  */
 final class SessionRecords {
   static final String KIND = "spring:web-session";

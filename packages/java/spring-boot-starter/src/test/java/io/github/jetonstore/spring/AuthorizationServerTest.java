@@ -366,6 +366,28 @@ class AuthorizationServerTest {
     assertEquals("nobody", login.user());
   }
 
+  @ParameterizedTest
+  @ValueSource(strings = {"cleo", "dora"})
+  void refusedLoginKeepsTheRememberedLogin(String suspended) throws Exception {
+    Login login = rememberedLogin("", "cleo");
+    jeton("suspend", "--subject", suspended);
+    login.submit("/login", "username", suspended, "password", Login.PASSWORD, "remember-me", "on");
+    jeton("resume", "--subject", suspended);
+    assertEquals("cleo", login.user());
+  }
+
+  @Test
+  void exchangedCodeIsNoEndedLogin() throws Exception {
+    var service = server.getBean(JetonOAuth2AuthorizationService.class);
+    service.setOrigin(true);
+    try {
+      assertEquals(200, new Login(server, "elsa", "web").tokens().status());
+      assertThat(jeton("why", "elsa")).containsOnlyOnce("of elsa at web");
+    } finally {
+      service.setOrigin(false);
+    }
+  }
+
   @Test
   void nameThatNoRevocationCanReachGetsNoSession() throws Exception {
     for (String user : List.of("x".repeat(257), "a\tb")) {
