@@ -425,6 +425,19 @@ impl Node {
         self.inner.components.replica.log().incomplete_segment()
     }
 
+    /// Reads the whole log at a low priority, and describes the damage if there is any.
+    ///
+    /// # Errors
+    /// Fails if no thread can be started.
+    pub async fn find_log_damage(&self) -> std::io::Result<Option<String>> {
+        let log = self.inner.components.replica.log().clone();
+        let verify = move || {
+            jeton_storage::background::lower_priority();
+            log.verify().err().map(|error| jeton_core::text::error_chain(&error))
+        };
+        worker::run("jeton-verify", verify).await
+    }
+
     /// Replaces the list of problems that the server layer has detected. They appear in
     /// [`Status::problems`] on all nodes.
     pub fn set_troubles(&self, troubles: Vec<Trouble>) {

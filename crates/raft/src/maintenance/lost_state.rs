@@ -69,6 +69,9 @@ pub(crate) async fn open_or_repair(
     let identity = Identity { cluster: stamp.cluster, node: stamp.node };
     let repair = StartupRepair { config, seams, identity, log: &log, state: Arc::new(state) };
     if let Err(error) = repair.run().await {
+        if error.kind() == io::ErrorKind::Unsupported {
+            return Err(StartError::State(error.into()));
+        }
         tracing::warn!(error = error_chain(&error), "the lost state can't be repaired");
         return Err(damage);
     }
@@ -112,13 +115,16 @@ impl StartupRepair<'_> {
         }
     }
 
-    /// Asks each member once, and returns whether the state was replaced.
+    /// Asks each member once, and returns whether the state was replaced. Fails with the kind
+    /// `Unsupported` if the releases of all members are too old.
     async fn repair_from_any(&self, members: BTreeMap<NodeId, String>) -> io::Result<bool> {
         let path = download_path(self.config);
+        let mut are_all_too_old = !members.is_empty();
         for (peer, address) in members {
             tracing::info!(peer, "the state is lost: fetching a member's base file");
             let result = self.prepare_replacement(peer, &address, &path).await;
             if let Err(error) = result {
+                are_all_too_old &= error.kind() == io::ErrorKind::Unsupported;
                 let error = error_chain(&error);
                 tracing::warn!(peer, error, "the repair from a member has failed");
                 remove_download(&self.seams.disk, &path).await?;
@@ -129,6 +135,17 @@ impl StartupRepair<'_> {
             let replace = move || state.replace_by(&path).map_err(io::Error::other);
             worker::run("jeton-repair", replace).await??;
             return Ok(true);
+        }
+        if are_all_too_old {
+            let message = format!(
+                "its files in {} are damaged or missing, and all other members run a release \
+                 before 0.4.0, which can't send its state for a repair. Replace the node: remove \
+                 it (jeton cluster remove {}), and only if that succeeds, move its data aside and \
+                 add it as a new node",
+                stores::state_dir(self.config).display(),
+                self.identity.node
+            );
+            return Err(io::Error::new(io::ErrorKind::Unsupported, message));
         }
         Ok(false)
     }

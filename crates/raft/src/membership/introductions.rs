@@ -462,8 +462,8 @@ impl Introductions {
 pub(crate) fn old_copy_message(node: NodeId) -> String {
     format!(
         "this is an old copy of the data directory of node {node}, which has run since: votes and \
-         acknowledged entries are missing here. Use the directory on which it last ran, never \
-         another copy, or replace the node: remove it (jeton cluster remove {node}), and add one \
-         with an empty directory"
+         acknowledged entries are missing here. Replace the node: remove it (jeton cluster \
+         remove {node}), and add one with an empty directory. The cluster may now refuse the \
+         node's newer directory, too, but keep that directory until the new node serves"
     )
 }

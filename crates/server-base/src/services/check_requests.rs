@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-/// How long a call waits for a check, which may hang on a disk.
-const RESULT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A request for the overview makes the node verify its log if its timeout is at least this long.
+/// Callers that poll, such as the console, have far shorter timeouts.
+pub const LOG_CHECK_REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(450);
+/// Ends the summary of such an overview if the node's status has the results of all checks.
+pub const CHECKS_FINISHED_NOTE: &str = " (restart checks finished)";
 
 /// Numbers the requests for a check. One run serves all requests that were made before it began.
 #[derive(Default)]
@@ -20,13 +23,13 @@ impl CheckRequests {
         self.requested.send_modify(|number| *number += 1);
     }
 
-    /// Requests a run, and waits until its result is in the node's status, or until a timeout.
-    pub async fn request_and_wait(&self) {
+    /// Requests a run, and waits for its result. Returns `false` if `timeout` passes first.
+    pub async fn request_and_wait(&self, timeout: Duration) -> bool {
         self.request();
         let request = *self.requested.borrow();
         let mut published = self.published.subscribe();
         let result = async { published.wait_for(|number| *number >= request).await.is_ok() };
-        let _ = tokio::time::timeout(RESULT_TIMEOUT, result).await;
+        tokio::time::timeout(timeout, result).await.unwrap_or(false)
     }
 
     /// Returns a receiver of the latest request's number.
@@ -35,7 +38,7 @@ impl CheckRequests {
         self.requested.subscribe()
     }
 
-    /// Records that the node's status has the result for all requests up to `request`.
+    /// Records that the result is available for all requests up to `request`.
     pub fn mark_published(&self, request: u64) {
         self.published.send_replace(request);
     }

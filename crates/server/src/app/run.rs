@@ -149,8 +149,9 @@ impl App {
         ));
         if let Some(load) = components.config_loader.clone() {
             let check = Arc::clone(&components.restart_check);
-            let data_dir = components.config.data_dir.clone();
-            tasks.spawn(check.run(load, certificates.clone(), services.node.clone(), data_dir));
+            let config = Arc::new(components.config.clone());
+            tasks.spawn(Arc::clone(&check).run_log_checks(services.node.clone()));
+            tasks.spawn(check.run(load, certificates.clone(), services.node.clone(), config));
         }
         components.start_tasks(&mut tasks, &services, transmitter, disk);
 
@@ -223,6 +224,7 @@ impl Components {
             history: self.events.history.clone(),
             threads: BlockingTaskRunner::default(),
             restart_check: self.config_loader.is_some().then(|| self.restart_check.requests()),
+            log_check: self.config_loader.is_some().then(|| self.restart_check.log_requests()),
             closing,
         })
     }

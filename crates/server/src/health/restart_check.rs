@@ -3,14 +3,20 @@
 //! A background task periodically checks the configuration, and the files that it names. The health
 //! monitor adds each finding to the node's status as a `Trouble`: a problem with advice.
 
-use std::path::{Path, PathBuf};
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use jeton_raft::{Node, Trouble, TroubleKind};
+use jeton_server_base::connections::accept;
 use jeton_server_base::services::check_requests::CheckRequests;
 use jeton_tls::waiting::run_detached;
+use jeton_tls::{HandshakeRefusal, Port};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::certificates::Certificates;
 use crate::config::{Config, ConfigError};
@@ -20,6 +26,13 @@ use crate::start_error::StartError;
 const RESTART_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The minimum time between two checks, however many callers request one.
 const RESTART_CHECK_PAUSE: Duration = Duration::from_millis(250);
+/// The pause after a verification of the log is this many times its duration.
+const LOG_CHECK_PAUSE_FACTOR: u32 = 4;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(1500);
+const LOG_ADVICE: &str = "don't restart the node. Run jeton cluster checkpoint --base on it, which \
+                          purges its log; if this problem lasts, replace the node";
+const PEER_TLS_ADVICE: &str = "correct the peer_tls settings; to replace the CA, first add the new \
+                               one to peer_tls_authorities on every node";
 const ADVICE: &str =
     "correct that before you restart the node; jeton config check --strict tests it on its host";
 
@@ -31,6 +44,8 @@ pub type ConfigLoader = Arc<dyn Fn() -> Result<Config, ConfigError> + Send + Syn
 pub(crate) struct RestartCheck {
     findings: Mutex<RestartFindings>,
     requests: Arc<CheckRequests>,
+    log_damage: Mutex<Option<String>>,
+    log_requests: Arc<CheckRequests>,
 }
 
 /// The result of one check.
@@ -51,13 +66,41 @@ impl RestartCheck {
         Arc::clone(&self.requests)
     }
 
-    /// Runs the checks periodically, and on request. `node` runs on `data_dir`. Never returns.
+    pub(crate) fn log_requests(&self) -> Arc<CheckRequests> {
+        Arc::clone(&self.log_requests)
+    }
+
+    /// Verifies the whole log on request, and periodically while it is damaged. Never returns.
+    pub(crate) async fn run_log_checks(self: Arc<Self>, node: Node) {
+        let mut requests = self.log_requests.subscribe();
+        let mut request = 0;
+        loop {
+            let next_request =
+                async { requests.wait_for(|number| *number > request).await.is_ok() };
+            let is_requested =
+                tokio::time::timeout(RESTART_CHECK_INTERVAL, next_request).await.is_ok();
+            if !is_requested && self.log_damage.lock().is_none() {
+                continue;
+            }
+            request = *requests.borrow();
+
+            let started_at = Instant::now();
+            if let Ok(damage) = node.find_log_damage().await {
+                *self.log_damage.lock() = damage;
+                self.log_requests.mark_published(request);
+            }
+            let pause = started_at.elapsed() * LOG_CHECK_PAUSE_FACTOR;
+            tokio::time::sleep(pause.max(RESTART_CHECK_PAUSE)).await;
+        }
+    }
+
+    /// Runs the checks periodically, and on request. Never returns.
     pub(crate) async fn run(
         self: Arc<Self>,
         load: ConfigLoader,
         certificates: Certificates,
         node: Node,
-        data_dir: PathBuf,
+        running_config: Arc<Config>,
     ) {
         let mut requests = self.requests.subscribe();
         let mut request = 0;
@@ -68,15 +111,31 @@ impl RestartCheck {
             request = *requests.borrow();
 
             let load = Arc::clone(&load);
-            let node = node.clone();
-            let data_dir = data_dir.clone();
+            let checked_node = node.clone();
+            let running = Arc::clone(&running_config);
             let read_files = move || {
                 let loaded = load();
-                let troubles = check_data(&node, &data_dir, loaded.as_ref().ok());
-                (loaded, troubles)
+                let mut troubles =
+                    check_data(&checked_node, &running.data_dir, loaded.as_ref().ok());
+                let mut peer_port = None;
+                if let Ok(next) = &loaded {
+                    troubles.extend(check_new_address(
+                        "client_listen",
+                        next.client_listen,
+                        &running,
+                    ));
+                    troubles.extend(check_new_address("peer_listen", next.peer_listen, &running));
+                    peer_port = load_changed_peer_port(&running, next);
+                }
+                (loaded, troubles, peer_port)
             };
             let result = run_detached("checking the configuration", read_files).await;
-            let Ok((loaded, mut troubles)) = result else { continue };
+            let Ok((loaded, mut troubles, peer_port)) = result else { continue };
+            let log_damage = self.log_damage.lock().clone();
+            troubles.extend(log_damage.map(|damage| restart_fails(&damage, LOG_ADVICE)));
+            if let Some(port) = peer_port {
+                troubles.extend(check_handshakes(&node, &port).await);
+            }
             match loaded {
                 Ok(config) => {
                     let mut errors = start_check::find_errors(config, KeyCommands::Skip).await;
@@ -118,6 +177,57 @@ fn check_data(node: &Node, data_dir: &Path, next_config: Option<&Config>) -> Vec
         troubles.push(restart_fails(&reason, advice));
     }
     troubles
+}
+
+/// Checks that `address` can be bound, unless the running node itself occupies it.
+fn check_new_address(key: &str, address: SocketAddr, running: &Config) -> Option<Trouble> {
+    let overlaps = |own: SocketAddr| {
+        let has_wildcard = own.ip().is_unspecified() || address.ip().is_unspecified();
+        own.port() == address.port() && (has_wildcard || own.ip() == address.ip())
+    };
+    if overlaps(running.client_listen) || overlaps(running.peer_listen) {
+        return None;
+    }
+    let error = accept::bind(address).err()?;
+    // `start_check` reports an address of another machine.
+    if error.kind() == io::ErrorKind::AddrNotAvailable {
+        return None;
+    }
+    let reason = format!("{key} is now {address}, on which it can't listen: {error}");
+    Some(restart_fails(&reason, "free that address, or configure another one"))
+}
+
+/// Loads the peer certificate of the next start, if its settings have changed. The node tests the
+/// files in use by itself, and `start_check` reports files that can't be loaded.
+fn load_changed_peer_port(running: &Config, next: &Config) -> Option<Arc<Port>> {
+    let is_unchanged = running.peer_tls == next.peer_tls
+        && running.peer_tls_certificate == next.peer_tls_certificate
+        && running.peer_tls_key == next.peer_tls_key
+        && running.peer_tls_authorities == next.peer_tls_authorities;
+    if is_unchanged {
+        return None;
+    }
+    start_check::read_certificates(next).ok()?.peer_port()
+}
+
+/// Connects to the other members with the certificate of `port`, and returns the first refusal.
+async fn check_handshakes(node: &Node, port: &Port) -> Option<Trouble> {
+    let status = node.status();
+    let mut handshakes = Vec::new();
+    for peer in &status.members {
+        if peer.id != status.node {
+            handshakes.push(check_handshake(port, peer.member.peer_addr.clone()));
+        }
+    }
+    join_all(handshakes).await.into_iter().flatten().next()
+}
+
+async fn check_handshake(port: &Port, address: String) -> Option<Trouble> {
+    let probe = HandshakeRefusal::probe(port, &address);
+    let refusal = tokio::time::timeout(HANDSHAKE_TIMEOUT, probe).await.ok()??;
+    let (HandshakeRefusal::ByMember(cause) | HandshakeRefusal::ByThisNode(cause)) = refusal;
+    let reason = format!("with its new peer_tls settings, connections to {address} fail: {cause}");
+    Some(restart_fails(&reason, PEER_TLS_ADVICE))
 }
 
 fn restart_fails(reason: &str, advice: &'static str) -> Trouble {

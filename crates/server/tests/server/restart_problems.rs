@@ -4,18 +4,21 @@
 #![allow(clippy::disallowed_methods, reason = "a test writes and removes an operator's files")]
 
 use std::fs;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_server::{App, Config};
+use jeton_server::{App, CHECKS_FINISHED_NOTE, Config};
 use jeton_tls::Mode;
+use jeton_wire::pb::admin_v1::GetOverviewRequest;
+use jeton_wire::pb::admin_v1::browse_service_client::BrowseServiceClient;
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, date_time_ymd};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use crate::rig::{Rig, config};
+use crate::rig::{Rig, config, with_grpc_timeout};
 
 type Authority = CertifiedIssuer<'static, KeyPair>;
 
@@ -121,5 +124,42 @@ async fn misspelled_data_dir_is_reported() {
 
     reload(None);
     wait_for_problems(&rig, |problems| problems.contains("dtaa, but its data is in")).await;
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn occupied_new_address_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = config(&dir.path().join("data"));
+    let mut app = App::build(config.clone()).await.unwrap();
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    config.client_listen = listener.local_addr().unwrap();
+    app.enable_restart_check(Arc::new(move || Ok(config.clone())));
+    let reload = app.reloader();
+    let rig = Rig::run(app, dir, None).await;
+
+    reload(None);
+    wait_for_problems(&rig, |problems| problems.contains("client_listen is now")).await;
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn log_is_verified_on_request_but_not_for_a_polling_caller() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = config(&dir.path().join("data"));
+    let (rig, _reload) = start(dir, config).await;
+    rig.create_tenant().await;
+    let segment = rig.dir.path().join("data/log/log-0000000000000001");
+    let file = fs::OpenOptions::new().write(true).open(segment).unwrap();
+    file.write_all_at(&[0xa5; 16], 300).unwrap();
+
+    let mut browse = BrowseServiceClient::new(rig.channel.clone());
+    for (timeout, is_verified) in [("15S", false), ("570S", true)] {
+        let request = with_grpc_timeout(GetOverviewRequest {}, timeout);
+        let overview = browse.get_overview(request).await.unwrap().into_inner();
+        assert_eq!(overview.summary.ends_with(CHECKS_FINISHED_NOTE), is_verified);
+        let problems = format!("{:?}", rig.status().await.problems);
+        assert_eq!(problems.contains("restart_fails"), is_verified, "{problems}");
+    }
     rig.stop().await;
 }

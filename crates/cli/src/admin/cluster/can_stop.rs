@@ -4,7 +4,13 @@
 //! restarts one node after another. So a voter counts only if it is healthy, and also confirms
 //! during this command that it is ready.
 
+use std::time::Duration;
+
+use anyhow::Context as _;
+use jeton_client::Client;
 use jeton_client::admin::{ClusterStatus, Member, Overview, Problem};
+use jeton_core::level::Level;
+use jeton_server::{CHECKS_FINISHED_NOTE, LOG_CHECK_REQUEST_TIMEOUT_MIN};
 
 use super::check::{self, EndpointStatus, STATUS_TIMEOUT_MAX};
 use super::status::ProblemReport;
@@ -15,6 +21,9 @@ use jeton_cli_base::output::{Format, Printout};
 
 /// The kinds of problems that would keep a stopped node from starting or rejoining its cluster.
 const RESTART_BLOCKERS: [&str; 3] = ["restart_fails", "certificate_refused", "certificate_ended"];
+
+/// How long the command waits for a node's restart checks.
+const RESTART_CHECKS_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Whether a node can be stopped, and why.
 struct StopDecision {
@@ -68,18 +77,39 @@ async fn decide(connection: &Connection, node: u64) -> StopDecision {
         return refusal(CheckStatus::Critical, node, &reason);
     }
 
+    let mut caveat = ", but its next start was not checked: it doesn't respond";
     if overview.members.iter().any(|state| state.node_id == node && state.counted) {
         let node_endpoint = node_endpoint.as_deref().unwrap_or(&member.client_address);
-        let responses = fetch_rechecked_status(connection, node_endpoint).await;
-        if find_endpoint(&responses, node).is_some() {
-            blocker = find_restart_blocker(&responses, node);
+        match fetch_rechecked_status(connection, node_endpoint, node).await {
+            Ok(Some(responses)) => {
+                blocker = find_restart_blocker(&responses, node);
+                caveat = "";
+            }
+            Ok(None) => {
+                caveat = ", but its next start was not checked: its release has no restart checks";
+            }
+            Err(_) if blocker.is_some() => {}
+            Err(error) => {
+                return unknown(format!(
+                    "the restart checks of node {node} did not finish: {error:#}"
+                ));
+            }
+        }
+
+        // A voter may have failed during the checks.
+        let overview = match fetch_overview(connection, endpoint).await {
+            Ok(overview) => overview,
+            Err(error) => return unknown(format!("{endpoint} can't ask the members: {error:#}")),
+        };
+        if let Some(reason) = why_no_majority_remains(status, &overview, node) {
+            return refusal(CheckStatus::Critical, node, &reason);
         }
     }
     if let Some(problem) = blocker {
         let reason = format!("it would not come back: {}", ProblemReport::from(problem).sentence());
         return refusal(CheckStatus::Warning, node, &reason);
     }
-    StopDecision { result: CheckStatus::Ok, summary: format!("node {node} can be stopped") }
+    StopDecision { result: CheckStatus::Ok, summary: format!("node {node} can be stopped{caveat}") }
 }
 
 fn refusal(result: CheckStatus, node: u64, reason: &str) -> StopDecision {
@@ -93,12 +123,41 @@ async fn fetch_overview(connection: &Connection, endpoint: &str) -> anyhow::Resu
     Ok(connect::client(&connection).await?.admin().overview(timeout).await?)
 }
 
-/// Returns a node's status after it has repeated its restart checks, as it does for each overview.
-async fn fetch_rechecked_status(connection: &Connection, endpoint: &str) -> Vec<EndpointStatus> {
-    if fetch_overview(connection, endpoint).await.is_err() {
-        return Vec::new();
+/// Returns the status of `node` after it has verified its log and repeated its restart checks, or
+/// `None` if its release has no such checks. Fails unless the node confirms that they finished.
+async fn fetch_rechecked_status(
+    connection: &Connection,
+    endpoint: &str,
+    node: u64,
+) -> anyhow::Result<Option<Vec<EndpointStatus>>> {
+    let connection = connection.with_endpoint(endpoint);
+    let responses = check::fetch_statuses(&connection).await;
+    let status = responses
+        .iter()
+        .filter_map(|(_, response)| response.as_ref().ok())
+        .find(|status| status.node_id == node)
+        .with_context(|| {
+            format!("it doesn't respond at {endpoint}; add its address to the endpoints")
+        })?;
+    let own_entry = status.members.iter().find(|member| member.node_id == node);
+    let Level(first_level_with_checks) = Level::RELEASE_0_4;
+    if own_entry.is_some_and(|member| member.level < Some(first_level_with_checks)) {
+        return Ok(None);
     }
-    check::fetch_statuses(&connection.with_endpoint(endpoint)).await
+
+    // The long timeout makes the node verify its log.
+    let request_timeout = LOG_CHECK_REQUEST_TIMEOUT_MIN + RESTART_CHECKS_TIMEOUT;
+    let config = connect::config(&connection)?.attempt_timeout(request_timeout);
+    let client = Client::connect(config).await?;
+    let admin = client.admin();
+    let checks = admin.overview(request_timeout);
+    let result = tokio::time::timeout(RESTART_CHECKS_TIMEOUT, checks).await;
+    let overview = result.context("check its disk, and try again")??;
+    anyhow::ensure!(overview.summary.ends_with(CHECKS_FINISHED_NOTE), "it has not confirmed them");
+
+    let responses = check::fetch_statuses(&connection).await;
+    anyhow::ensure!(find_endpoint(&responses, node).is_some(), "it no longer responds");
+    Ok(Some(responses))
 }
 
 /// Returns the endpoint at which `node` has responded.

@@ -8,8 +8,8 @@ use std::time::Duration;
 use jeton_storage::disk::check_free_space;
 use tokio::time::timeout;
 
-use super::connect::Lane;
-use super::{Peers, call_with_timeout};
+use super::Peers;
+use super::connect::{Lane, PeerCallError};
 use crate::host::worker;
 use crate::peer::pb;
 use crate::types::NodeId;
@@ -36,8 +36,13 @@ impl Peers {
         let address = &self.address(from, address);
         let mut client = self.raft_client(from, address, Lane::Bulk).map_err(io::Error::other)?;
         let call = client.fetch_base(self.request_to(pb::FetchBaseRequest { index_min }, from));
-        let mut chunks =
-            call_with_timeout(RESPONSE_TIMEOUT, address, call).await.map_err(io::Error::other)?;
+        let mut chunks = match timeout(RESPONSE_TIMEOUT, call).await {
+            Ok(Ok(response)) => response.into_inner(),
+            Ok(Err(status)) => return Err(fetch_error(address, &status)),
+            Err(_) => {
+                return Err(io::Error::other(PeerCallError::timeout(address, RESPONSE_TIMEOUT)));
+            }
+        };
 
         let dir = path.parent().unwrap_or(path).to_owned();
         let disk = Arc::clone(&self.disk);
@@ -63,5 +68,26 @@ impl Peers {
             offset = end;
         }
         worker::run("base-sync", move || file.sync()).await?
+    }
+}
+
+/// Converts a member's refusal. The kind `Unsupported` means that its release is too old.
+fn fetch_error(address: &str, status: &tonic::Status) -> io::Error {
+    if status.code() == tonic::Code::Unimplemented {
+        let message = format!("{address} runs a release before 0.4.0, which can't send its state");
+        return io::Error::new(io::ErrorKind::Unsupported, message);
+    }
+    io::Error::other(PeerCallError::from_status(address, status))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn older_release_is_distinguished_from_an_outage() {
+        let kind = |status: tonic::Status| fetch_error("one:7402", &status).kind();
+        assert_eq!(kind(tonic::Status::unimplemented("")), io::ErrorKind::Unsupported);
+        assert_eq!(kind(tonic::Status::unavailable("")), io::ErrorKind::Other);
     }
 }

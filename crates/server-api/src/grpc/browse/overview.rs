@@ -12,6 +12,9 @@ use jeton_server_base::calls::local_state::read_state;
 use jeton_server_base::calls::relay;
 use jeton_server_base::metrics::traffic;
 use jeton_server_base::services::Services;
+use jeton_server_base::services::check_requests::{
+    CHECKS_FINISHED_NOTE, LOG_CHECK_REQUEST_TIMEOUT_MIN,
+};
 use jeton_wire::operation::Kind;
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::rpc::client::UnaryRequest as _;
@@ -21,6 +24,10 @@ use crate::grpc::method_table::{Call, MethodResult};
 
 /// Timeout for collecting the other members' overviews.
 const MEMBER_QUERY_TIMEOUT: Duration = Duration::from_millis(800);
+/// How long a call waits for the restart checks, which may hang on a disk.
+const RESTART_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a call that requests a verification of the log waits for all checks.
+const FULL_CHECK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns the caller's name, the tenants that it may browse, and its permissions in each.
 pub(super) async fn get_viewer(
@@ -68,10 +75,8 @@ pub(super) async fn get_overview(
     call: Call<pb::GetOverviewRequest>,
 ) -> MethodResult<pb::GetOverviewResponse> {
     let services = &call.services;
-    // `jeton cluster check --can-stop` relies on this for current findings.
-    if let Some(restart_check) = &services.restart_check {
-        restart_check.request_and_wait().await;
-    }
+    let is_fully_checked = repeat_restart_checks(services, call.deadline).await;
+    let note = if is_fully_checked { CHECKS_FINISHED_NOTE } else { "" };
 
     let deadline = call.deadline.min(Instant::now() + MEMBER_QUERY_TIMEOUT);
     let now = services.metrics.traffic.now();
@@ -93,7 +98,7 @@ pub(super) async fn get_overview(
     let counts = services.metrics.logins.newest();
     Ok(pb::GetOverviewResponse {
         severity: severity.into(),
-        summary: summary.to_owned(),
+        summary: format!("{summary}{note}"),
         members,
         samples: traffic::sum(merged_overview.samples, now),
         active_logins: counts
@@ -105,6 +110,24 @@ pub(super) async fn get_overview(
         backup_at_unix_ms: merged_overview.backup_at_unix_ms,
         at_unix_ms: now.0,
     })
+}
+
+/// Refreshes the findings on which `jeton cluster check --can-stop` relies. Returns whether all
+/// checks have finished, including the verification of the log.
+async fn repeat_restart_checks(services: &Services, deadline: Instant) -> bool {
+    let Some(restart_check) = &services.restart_check else { return false };
+    let Some(log_check) = &services.log_check else { return false };
+    let started_at = Instant::now();
+    if deadline < started_at + LOG_CHECK_REQUEST_TIMEOUT_MIN {
+        restart_check.request_and_wait(RESTART_CHECK_TIMEOUT).await;
+        return false;
+    }
+
+    if !log_check.request_and_wait(FULL_CHECK_TIMEOUT).await {
+        return false;
+    }
+    // This check also puts the log's result into the status.
+    restart_check.request_and_wait(FULL_CHECK_TIMEOUT.saturating_sub(started_at.elapsed())).await
 }
 
 /// Returns this node's contribution to the cluster overview.
