@@ -39,9 +39,6 @@ pub use jeton_server_api::http::fuzzing;
 pub use jeton_server_api::http::{Comments, openapi};
 pub use jeton_server_base::files::text;
 pub use jeton_server_base::metrics;
-pub use jeton_server_base::services::check_requests::{
-    CHECKS_FINISHED_NOTE, LOG_CHECK_REQUEST_TIMEOUT_MIN,
-};
 pub use jeton_server_oauth::jwt::verify::KeysError;
 pub use jeton_tls::waiting;
 pub use process::logging;

@@ -17,7 +17,18 @@ impl Admin {
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
     pub async fn overview(&self, deadline: impl Into<Deadline>) -> Result<Overview, Error> {
-        self.read(deadline, pb::GetOverviewRequest {}).await
+        self.read(deadline, pb::GetOverviewRequest::default()).await
+    }
+
+    /// Makes the node verify its log, and check whether it would start again. Its status then lists
+    /// the findings as problems. A node of release 0.3.0 checks nothing.
+    ///
+    /// # Errors
+    /// Fails with the [common errors](Error#common-errors), also if the checks don't finish in
+    /// time.
+    pub async fn check_restart(&self, deadline: impl Into<Deadline>) -> Result<(), Error> {
+        let request = pb::GetOverviewRequest { check_restart: true };
+        self.read(deadline, request).await.map(drop)
     }
 
     /// Returns a page of a tenant's token thefts, revocations or suspensions, depending on `kind`.

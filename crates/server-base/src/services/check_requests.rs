@@ -1,14 +1,7 @@
 //! Lets a call request a run of a background check, and wait for its result.
 
-use std::time::Duration;
-
 use tokio::sync::watch;
-
-/// A request for the overview makes the node verify its log if its timeout is at least this long.
-/// Callers that poll, such as the console, have far shorter timeouts.
-pub const LOG_CHECK_REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(450);
-/// Ends the summary of such an overview if the node's status has the results of all checks.
-pub const CHECKS_FINISHED_NOTE: &str = " (restart checks finished)";
+use tokio::time::{Instant, timeout_at};
 
 /// Numbers the requests for a check. One run serves all requests that were made before it began.
 #[derive(Default)]
@@ -23,13 +16,13 @@ impl CheckRequests {
         self.requested.send_modify(|number| *number += 1);
     }
 
-    /// Requests a run, and waits for its result. Returns `false` if `timeout` passes first.
-    pub async fn request_and_wait(&self, timeout: Duration) -> bool {
+    /// Requests a run, and waits for its result. Returns `false` if `deadline` passes first.
+    pub async fn request_and_wait(&self, deadline: Instant) -> bool {
         self.request();
         let request = *self.requested.borrow();
         let mut published = self.published.subscribe();
         let result = async { published.wait_for(|number| *number >= request).await.is_ok() };
-        tokio::time::timeout(timeout, result).await.unwrap_or(false)
+        timeout_at(deadline, result).await.unwrap_or(false)
     }
 
     /// Returns a receiver of the latest request's number.

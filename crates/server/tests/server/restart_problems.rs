@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_server::{App, CHECKS_FINISHED_NOTE, Config};
+use jeton_server::{App, Config};
 use jeton_tls::Mode;
 use jeton_wire::pb::admin_v1::GetOverviewRequest;
 use jeton_wire::pb::admin_v1::browse_service_client::BrowseServiceClient;
@@ -154,12 +154,11 @@ async fn log_is_verified_on_request_but_not_for_a_polling_caller() {
     file.write_all_at(&[0xa5; 16], 300).unwrap();
 
     let mut browse = BrowseServiceClient::new(rig.channel.clone());
-    for (timeout, is_verified) in [("15S", false), ("570S", true)] {
-        let request = with_grpc_timeout(GetOverviewRequest {}, timeout);
-        let overview = browse.get_overview(request).await.unwrap().into_inner();
-        assert_eq!(overview.summary.ends_with(CHECKS_FINISHED_NOTE), is_verified);
+    for check_restart in [false, true] {
+        let request = with_grpc_timeout(GetOverviewRequest { check_restart }, "60S");
+        browse.get_overview(request).await.unwrap();
         let problems = format!("{:?}", rig.status().await.problems);
-        assert_eq!(problems.contains("restart_fails"), is_verified, "{problems}");
+        assert_eq!(problems.contains("restart_fails"), check_restart, "{problems}");
     }
     rig.stop().await;
 }

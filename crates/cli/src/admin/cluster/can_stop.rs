@@ -10,7 +10,6 @@ use anyhow::Context as _;
 use jeton_client::Client;
 use jeton_client::admin::{ClusterStatus, Member, Overview, Problem};
 use jeton_core::level::Level;
-use jeton_server::{CHECKS_FINISHED_NOTE, LOG_CHECK_REQUEST_TIMEOUT_MIN};
 
 use super::check::{self, EndpointStatus, STATUS_TIMEOUT_MAX};
 use super::status::ProblemReport;
@@ -145,15 +144,9 @@ async fn fetch_rechecked_status(
         return Ok(None);
     }
 
-    // The long timeout makes the node verify its log.
-    let request_timeout = LOG_CHECK_REQUEST_TIMEOUT_MIN + RESTART_CHECKS_TIMEOUT;
-    let config = connect::config(&connection)?.attempt_timeout(request_timeout);
+    let config = connect::config(&connection)?.attempt_timeout(RESTART_CHECKS_TIMEOUT);
     let client = Client::connect(config).await?;
-    let admin = client.admin();
-    let checks = admin.overview(request_timeout);
-    let result = tokio::time::timeout(RESTART_CHECKS_TIMEOUT, checks).await;
-    let overview = result.context("check its disk, and try again")??;
-    anyhow::ensure!(overview.summary.ends_with(CHECKS_FINISHED_NOTE), "it has not confirmed them");
+    client.admin().check_restart(RESTART_CHECKS_TIMEOUT).await?;
 
     let responses = check::fetch_statuses(&connection).await;
     anyhow::ensure!(find_endpoint(&responses, node).is_some(), "it no longer responds");

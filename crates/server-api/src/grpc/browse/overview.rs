@@ -9,12 +9,10 @@ use jeton_core::{limits, read};
 use jeton_raft::{MemberStatus, Problem, Severity, Status};
 use jeton_server_base::access::REVOKE_WITHOUT_SUBJECT;
 use jeton_server_base::calls::local_state::read_state;
-use jeton_server_base::calls::relay;
+use jeton_server_base::calls::{failures, relay};
 use jeton_server_base::metrics::traffic;
 use jeton_server_base::services::Services;
-use jeton_server_base::services::check_requests::{
-    CHECKS_FINISHED_NOTE, LOG_CHECK_REQUEST_TIMEOUT_MIN,
-};
+use jeton_wire::Failure;
 use jeton_wire::operation::Kind;
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::rpc::client::UnaryRequest as _;
@@ -24,10 +22,6 @@ use crate::grpc::method_table::{Call, MethodResult};
 
 /// Timeout for collecting the other members' overviews.
 const MEMBER_QUERY_TIMEOUT: Duration = Duration::from_millis(800);
-/// How long a call waits for the restart checks, which may hang on a disk.
-const RESTART_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a call that requests a verification of the log waits for all checks.
-const FULL_CHECK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns the caller's name, the tenants that it may browse, and its permissions in each.
 pub(super) async fn get_viewer(
@@ -75,14 +69,16 @@ pub(super) async fn get_overview(
     call: Call<pb::GetOverviewRequest>,
 ) -> MethodResult<pb::GetOverviewResponse> {
     let services = &call.services;
-    let is_fully_checked = repeat_restart_checks(services, call.deadline).await;
-    let note = if is_fully_checked { CHECKS_FINISHED_NOTE } else { "" };
+    if call.request.check_restart {
+        repeat_restart_checks(services, call.deadline).await?;
+    }
 
     let deadline = call.deadline.min(Instant::now() + MEMBER_QUERY_TIMEOUT);
     let now = services.metrics.traffic.now();
 
     let mut merged_overview = local_overview(services);
-    let member_responses = relay::call_other_members(&services.node, &call.request, deadline).await;
+    let request = pb::GetOverviewRequest::default();
+    let member_responses = relay::call_other_members(&services.node, &request, deadline).await;
     for overview in member_responses.into_iter().filter_map(|(_, overview)| overview) {
         merged_overview.members.extend(overview.members);
         merged_overview.samples.extend(overview.samples);
@@ -98,7 +94,7 @@ pub(super) async fn get_overview(
     let counts = services.metrics.logins.newest();
     Ok(pb::GetOverviewResponse {
         severity: severity.into(),
-        summary: format!("{summary}{note}"),
+        summary: summary.to_owned(),
         members,
         samples: traffic::sum(merged_overview.samples, now),
         active_logins: counts
@@ -112,22 +108,15 @@ pub(super) async fn get_overview(
     })
 }
 
-/// Refreshes the findings on which `jeton cluster check --can-stop` relies. Returns whether all
-/// checks have finished, including the verification of the log.
-async fn repeat_restart_checks(services: &Services, deadline: Instant) -> bool {
-    let Some(restart_check) = &services.restart_check else { return false };
-    let Some(log_check) = &services.log_check else { return false };
-    let started_at = Instant::now();
-    if deadline < started_at + LOG_CHECK_REQUEST_TIMEOUT_MIN {
-        restart_check.request_and_wait(RESTART_CHECK_TIMEOUT).await;
-        return false;
+/// Refreshes the findings on which `jeton cluster check --can-stop` relies.
+async fn repeat_restart_checks(services: &Services, deadline: Instant) -> Result<(), Failure> {
+    // The restart check comes last, because it also puts the log's result into the status.
+    for check in [&services.log_check, &services.restart_check].into_iter().flatten() {
+        if !check.request_and_wait(deadline).await {
+            return Err(failures::timed_out());
+        }
     }
-
-    if !log_check.request_and_wait(FULL_CHECK_TIMEOUT).await {
-        return false;
-    }
-    // This check also puts the log's result into the status.
-    restart_check.request_and_wait(FULL_CHECK_TIMEOUT.saturating_sub(started_at.elapsed())).await
+    Ok(())
 }
 
 /// Returns this node's contribution to the cluster overview.
