@@ -85,7 +85,7 @@ async fn revocation_waits_while_too_many_predicates_are_active() {
     // With a longer deadline, the same request succeeds, and so does a concurrent one.
     let responses = join_all(
         [subnet_revocation(ACTIVE_PREDICATES_MAX), subnet_revocation(ACTIVE_PREDICATES_MAX + 1)]
-            .map(|revocation| revoke(with_deadline(revocation))),
+            .map(|revocation| revoke(with_grpc_timeout(revocation, "120S"))),
     )
     .await;
     for response in responses {
