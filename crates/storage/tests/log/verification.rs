@@ -7,17 +7,20 @@ use jeton_storage::disk::{Disk as _, MemDisk};
 
 use super::{dir, open, run_encrypted, wait};
 
+type Fault = fn(&MemDisk, &Path);
+
 #[test]
 fn lost_segment_is_reported_until_it_is_purged() {
-    let faults: [fn(&MemDisk, &Path); 4] = [
-        |disk, path| disk.flip_bit(path, 8 * 20),
-        |disk, path| disk.flip_bit(path, 8 * 500),
-        |disk, path| disk.break_sector(path, 4095),
-        |disk, path| disk.remove(path).unwrap(),
+    // Each fault, and whether it spares the segment's header.
+    let faults: [(Fault, bool); 4] = [
+        (|disk, path| disk.flip_bit(path, 8 * 20), false),
+        (|disk, path| disk.flip_bit(path, 8 * 500), true),
+        (|disk, path| disk.break_sector(path, 4095), true),
+        (|disk, path| disk.remove(path).unwrap(), false),
     ];
     // Segment 1 is sealed, and segment 2 is being written.
     for sequence in [1, 2] {
-        for fault in faults {
+        for (fault, is_header_intact) in faults {
             let disk = MemDisk::new();
             let (log, _) = open(&disk);
             wait(|done| log.append(0, vec![Bytes::from(vec![7; 1000]); 5], done)).unwrap();
@@ -27,7 +30,7 @@ fn lost_segment_is_reported_until_it_is_purged() {
             fault(&disk, &path);
             let exists = disk.exists(&path).unwrap();
             assert!(log.verify().is_err());
-            assert_eq!(log.has_all_files(), exists);
+            assert_eq!(log.has_all_files(), is_header_intact);
             assert_eq!(log.missing_live_segment().is_some(), !exists && sequence == 2);
 
             wait(|done| log.seal(done)).unwrap();
