@@ -156,7 +156,8 @@ export class JetonStore extends Store {
    * session still exists, because the browser may by then have the cookie of a newer login.
    */
   override createSession(
-    ...[request, data]: Parameters<Store["createSession"]>
+    request: Parameters<Store["createSession"]>[0],
+    data: SessionData,
   ): ReturnType<Store["createSession"]> {
     const id = request.sessionID;
     if (this.#reads.get(request)?.id !== id) {
