@@ -15,12 +15,13 @@ import org.springframework.security.core.authority.FactorGrantedAuthority;
 import org.springframework.security.core.context.SecurityContext;
 import org.springframework.security.core.context.SecurityContextImpl;
 import org.springframework.security.web.authentication.switchuser.SwitchUserGrantedAuthority;
+import org.springframework.web.util.WebUtils;
 
 /**
  * A user's login at the authorization server itself, which Spring keeps in the web session.
  *
  * @param authenticatedAt revocations after this position end the login. It is empty if an earlier
- *     release has stored the login
+ *     release has stored the login, or a filter that runs before the starter's
  * @param recordId the login's id in the {@link SessionRecords}, if it has one
  */
 record BrowserLogin(
@@ -31,6 +32,7 @@ record BrowserLogin(
   // The values are strings, which every serializer of Spring Session can read.
   private static final String POSITION_ATTRIBUTE = "jeton.authenticated-at";
   private static final String RECORD_ATTRIBUTE = "jeton.login-record";
+  private static final String LAST_END_ATTRIBUTE = "jeton.last-login-end";
 
   static Optional<BrowserLogin> find(HttpServletRequest request) {
     HttpSession session = request.getSession(false);
@@ -45,10 +47,23 @@ record BrowserLogin(
       return stored.map(
           authentication ->
               new BrowserLogin(
-                  session, authentication, position, recordId(session, authentication)));
+                  session,
+                  authentication,
+                  position.or(() -> positionOfLastEnd(session, authentication)),
+                  recordId(session, authentication)));
     } catch (IllegalStateException invalidatedByAnotherRequest) {
       return Optional.empty();
     }
+  }
+
+  /** Returns the position at which the session's last login ended, unless this one is older. */
+  private static Optional<Long> positionOfLastEnd(
+      HttpSession session, Authentication authentication) {
+    Instant startedAt = firstFactorTime(authentication).orElse(Instant.MAX);
+    return Optional.ofNullable((String) session.getAttribute(LAST_END_ATTRIBUTE))
+        .map(value -> value.split(" ", 2))
+        .filter(parts -> startedAt.isAfter(Instant.parse(parts[1])))
+        .map(parts -> Long.valueOf(parts[0]));
   }
 
   /** Returns the authentication in a session's attribute, if that is a user's security context. */
@@ -109,20 +124,40 @@ record BrowserLogin(
         .orElseGet(() -> claims.withIssuedAt(startedAt()));
   }
 
-  private Instant startedAt() {
-    return actor(authentication).getAuthorities().stream()
-        .filter(FactorGrantedAuthority.class::isInstance)
-        .map(factor -> ((FactorGrantedAuthority) factor).getIssuedAt())
-        .min(Instant::compareTo)
+  /** Stores a position with this login, and returns the result. */
+  BrowserLogin savePosition(long position) {
+    if (isCurrent()) {
+      setAuthenticatedAt(session, position);
+    }
+    return new BrowserLogin(session, authentication, Optional.of(position), recordId);
+  }
+
+  /** Returns the earliest time at which the user can have logged in. */
+  Instant startedAt() {
+    return firstFactorTime(authentication)
         .orElseGet(() -> Instant.ofEpochMilli(session.getCreationTime()));
   }
 
+  private static Optional<Instant> firstFactorTime(Authentication authentication) {
+    return actor(authentication).getAuthorities().stream()
+        .filter(FactorGrantedAuthority.class::isInstance)
+        .map(factor -> ((FactorGrantedAuthority) factor).getIssuedAt())
+        .min(Instant::compareTo);
+  }
+
   /** Logs the user out. The session stays, because an open login form needs its CSRF token. */
-  void end() {
-    if (isCurrent()) {
-      session.removeAttribute(SPRING_SECURITY_CONTEXT_KEY);
-      session.removeAttribute(POSITION_ATTRIBUTE);
-      session.removeAttribute(RECORD_ATTRIBUTE);
+  void end(long position) {
+    if (!isCurrent()) {
+      return;
+    }
+    // A parallel save must not lose its position, or it would count as a later login.
+    synchronized (WebUtils.getSessionMutex(session)) {
+      if (isCurrent()) {
+        session.removeAttribute(SPRING_SECURITY_CONTEXT_KEY);
+        session.removeAttribute(POSITION_ATTRIBUTE);
+        session.removeAttribute(RECORD_ATTRIBUTE);
+        session.setAttribute(LAST_END_ATTRIBUTE, position + " " + Instant.now());
+      }
     }
   }
 

@@ -131,10 +131,16 @@ final class BrowserLoginFilter implements Filter {
     }
     Optional<OwnedSession> owned = OwnedSession.find(request);
     if (!login.users().stream().allMatch(BrowserLogin::isSubject)) {
+      long position = track(reader.position());
       if (owned.isPresent()) {
-        login.end();
+        login.end(position);
       }
-      return wrap(request, track(reader.position()), login);
+      return wrap(request, position, login);
+    }
+    if (login.authenticatedAt().isEmpty() && RequestTimer.isDuring(request, login.startedAt())) {
+      // An earlier filter has just made this login. Judged by its time, it would also end with the
+      // revocations of the last seconds, because the cluster allows for clock skew.
+      return check(request, login.savePosition(reader.position()), reader);
     }
 
     AccessClaims[] claims = login.users().stream().map(login::claims).toArray(AccessClaims[]::new);
@@ -153,13 +159,13 @@ final class BrowserLoginFilter implements Filter {
         }
         return suspended;
       }
-      login.end();
+      login.end(position);
     } else if (owned.isPresent() && !owned.get().verify(login, position)) {
-      login.end();
+      login.end(position);
     } else if (isImpersonating && !decisions.get(1).isActive()) {
       login.endImpersonation();
-    } else if (login.authenticatedAt().isEmpty() && login.isCurrent()) {
-      BrowserLogin.setAuthenticatedAt(login.session(), position);
+    } else if (login.authenticatedAt().isEmpty()) {
+      login.savePosition(position);
     }
     return wrap(request, position, null);
   }

@@ -99,16 +99,21 @@ final class BrowserRequest extends HttpServletRequestWrapper {
 
     @Override
     public void setAttribute(String name, Object value) {
-      if (SPRING_SECURITY_CONTEXT_KEY.equals(name)) {
-        BrowserLogin.authenticationIn(value).map(BrowserLogin::actor).ifPresent(this::saveLogin);
+      Optional<Authentication> saved = BrowserLogin.authenticationIn(value);
+      if (SPRING_SECURITY_CONTEXT_KEY.equals(name) && saved.isPresent()) {
+        saveLogin(BrowserLogin.actor(saved.get()), value);
+      } else {
+        session.setAttribute(name, value);
       }
-      session.setAttribute(name, value);
     }
 
-    private void saveLogin(Authentication actor) {
+    private void saveLogin(Authentication actor, Object context) {
       long authenticatedAt = positionFor(actor.getName());
-      owned.ifPresent(login -> login.onSave(session, actor, authenticatedAt));
-      BrowserLogin.setAuthenticatedAt(session, authenticatedAt);
+      synchronized (WebUtils.getSessionMutex(session)) {
+        owned.ifPresent(login -> login.onSave(session, actor, authenticatedAt));
+        BrowserLogin.setAuthenticatedAt(session, authenticatedAt);
+        session.setAttribute(SPRING_SECURITY_CONTEXT_KEY, context);
+      }
     }
 
     @Override

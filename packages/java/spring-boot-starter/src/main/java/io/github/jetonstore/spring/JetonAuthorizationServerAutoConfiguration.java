@@ -116,6 +116,11 @@ public final class JetonAuthorizationServerAutoConfiguration {
   }
 
   @Bean
+  RequestTimer jetonRequestTimer() {
+    return new RequestTimer();
+  }
+
+  @Bean
   OutageFilter jetonOutageFilter() {
     return new OutageFilter();
   }

@@ -16,6 +16,7 @@ import jakarta.servlet.FilterChain;
 import jakarta.servlet.http.HttpServletRequest;
 import jakarta.servlet.http.HttpSession;
 import java.net.HttpCookie;
+import java.time.Instant;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
@@ -189,6 +190,26 @@ class AuthorizationServerTest {
       old.submit("/login", "username", user, "password", Login.PASSWORD, "remember-me", "on");
       assertEquals(
           user.equals("nina") ? "nobody" : user, login.userAfterRestart("", old.lastingCookies()));
+    }
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"now", "none"})
+  void earlierFilterLogsInAfterALogoutButRevivesNoLogin(String factor) throws Exception {
+    String beforeLogout = Instant.now().toString();
+    Login login = new Login(server, "fay", "web");
+    tenant.logOut("fay");
+    login.submit("/logout");
+    for (String session : List.of("a new session", "a session whose login has ended")) {
+      login.open("/pages/me", "early", "fay", "factor", factor);
+      assertEquals("fay", login.user(), session);
+      tenant.logOut("fay");
+      assertEquals("nobody", login.user(), session);
+    }
+    for (String session : List.of("a session whose login has ended", "a new session")) {
+      login.open("/pages/me", "early", "fay", "factor", beforeLogout);
+      assertEquals("nobody", login.user(), session);
+      login.submit("/logout");
     }
   }
 
@@ -383,6 +404,8 @@ class AuthorizationServerTest {
     try {
       assertEquals(200, new Login(server, "elsa", "web").tokens().status());
       assertThat(jeton("why", "elsa")).containsOnlyOnce("of elsa at web");
+      tenant.logOut("elsa");
+      assertThat(jeton("why", "elsa")).containsOnlyOnce(" at web ");
     } finally {
       service.setOrigin(false);
     }

@@ -1,13 +1,20 @@
 package io.github.jetonstore.spring;
 
 import io.github.jetonstore.Tenant;
+import jakarta.servlet.Filter;
+import jakarta.servlet.http.HttpServletRequest;
 import java.security.Principal;
+import java.time.Instant;
 import java.util.List;
+import java.util.stream.Stream;
 import org.springframework.beans.factory.ObjectProvider;
+import org.springframework.boot.web.servlet.FilterRegistrationBean;
 import org.springframework.context.annotation.Bean;
+import org.springframework.core.Ordered;
 import org.springframework.core.annotation.Order;
 import org.springframework.security.authentication.UsernamePasswordAuthenticationToken;
 import org.springframework.security.config.annotation.web.builders.HttpSecurity;
+import org.springframework.security.core.authority.FactorGrantedAuthority;
 import org.springframework.security.core.context.SecurityContextImpl;
 import org.springframework.security.web.SecurityFilterChain;
 import org.springframework.security.web.authentication.rememberme.InMemoryTokenRepositoryImpl;
@@ -41,6 +48,33 @@ class LoginPages {
         .GET("/pages/callback", request -> logIn(request, tenant.getObject()))
         .GET("/pages/downgrade", LoginPages::removePosition)
         .build();
+  }
+
+  /** Logs in the user "early" before the starter's filters. "factor" is "none", "now" or a time. */
+  @Bean
+  FilterRegistrationBean<Filter> earlyLogin() {
+    Filter filter =
+        (request, response, chain) -> {
+          String user = request.getParameter("early");
+          if (user != null) {
+            var factors =
+                Stream.of(request.getParameter("factor"))
+                    .filter(time -> !time.equals("none"))
+                    .map(time -> time.equals("now") ? Instant.now() : Instant.parse(time))
+                    .map(
+                        time ->
+                            FactorGrantedAuthority.withFactor("PASSWORD").issuedAt(time).build())
+                    .toList();
+            var login = UsernamePasswordAuthenticationToken.authenticated(user, null, factors);
+            ((HttpServletRequest) request)
+                .getSession()
+                .setAttribute("SPRING_SECURITY_CONTEXT", new SecurityContextImpl(login));
+          }
+          chain.doFilter(request, response);
+        };
+    FilterRegistrationBean<Filter> registration = new FilterRegistrationBean<>(filter);
+    registration.setOrder(Ordered.HIGHEST_PRECEDENCE);
+    return registration;
   }
 
   private static ServerResponse showUser(ServerRequest request) {
