@@ -214,7 +214,7 @@ await row(/^acme/).waitFor();
 await checkPage("settings");
 await visit("Security");
 await row(/^1 on .*\d.* no TLS off/i).waitFor();
-await row(/ support in acme Key 1 never expires/).waitFor();
+await row(/ support in acme .*Key 1 never expires/).waitFor();
 await checkPage("security");
 assert.equal(await link("People").count(), 0, "operators see no people");
 
