@@ -97,8 +97,8 @@ async fn active_families_never_exceed_the_cap_during_a_thousand_concurrent_login
     // Once the cap of three is reached, each login evicts the oldest active family. `None` stands
     // for a family that was created, but whose id no caller received.
     let mut active_families: VecDeque<Option<FamilyId>> = VecDeque::new();
-    // Whether the replay may overlook logins whose family id no caller received. If all active
-    // families are of that kind, further such logins can evict them without any caller noticing.
+    // Whether the replay may overlook logins whose family id no caller received. Before a login
+    // that evicts such a family, any number of them may have evicted each other unnoticed.
     let mut may_miss_unseen = false;
     for issued in &created_families {
         let evicted_families: Vec<_> = issued
@@ -122,9 +122,8 @@ async fn active_families_never_exceed_the_cap_during_a_thousand_concurrent_login
             assert!(unseen_login_count > 0, "{evicted_families:?} instead of {expected:?}");
             unseen_login_count -= 1;
             active_families.push_back(None);
-            may_miss_unseen |= active_families.iter().flatten().count() == 0
-                && active_families.len() == FAMILY_CAP as usize;
         }
+        may_miss_unseen |= evicted_families.contains(&None);
         active_families.push_back(Some(issued.family));
     }
     assert!(

@@ -63,11 +63,12 @@ const SCHEDULED_FAULTS: [Fault; 3] =
     [Fault::HastyReturn, Fault::StaleLinks, Fault::UnfencedRollback];
 /// The deliberate bugs (planted faults) that a simulation with the first seed in [`SEEDS`] doesn't
 /// detect. Each bug is paired with a seed that is likely to detect it, which the test tries first.
-const LIKELY_SEEDS: [(Fault, u64); 7] = [
+const LIKELY_SEEDS: [(Fault, u64); 8] = [
     (Fault::DivergentReplica, 11),
     (Fault::ForgottenReply, 1),
     (Fault::IdleWinner, 1),
     (Fault::IgnoredPromise, 1),
+    (Fault::ShortWait, 1_000_020),
     (Fault::UncountedVotes, 3),
     (Fault::UnsyncedPromise, 1),
     (Fault::WallTimeLease, 6),
