@@ -541,10 +541,13 @@ impl Cluster {
             }
 
             // The join may have succeeded although its response was lost. In that case, the new
-            // node already lists itself as a member.
+            // node already lists itself as a member, with the requested role.
             self.connect(node).await;
             if let Ok(status) = self.status(node).await
-                && status.members.iter().any(|member| member.node_id == status.node_id)
+                && status
+                    .members
+                    .iter()
+                    .any(|member| member.node_id == status.node_id && (member.voter || !voter))
             {
                 break status.node_id;
             }

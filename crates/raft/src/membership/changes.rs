@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
-use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardReason, RaftError};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Membership;
@@ -28,13 +28,14 @@ use crate::types::{Member, NodeId, TypeConfig};
 
 /// The maximum replication lag, in entries, with which a learner may be promoted.
 const PROMOTE_LAG_MAX: u64 = 1_000;
-/// The interval at which a new leader retries a change until it has committed its first entry.
-const NEW_LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// The interval at which a leader retries a change that it is not ready for.
+const PROPOSAL_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
-/// Proposes a change of members. A new leader refuses that until it has committed an entry of its
-/// own, so the proposal is repeated meanwhile. The caller must limit the time.
+/// Proposes a change of members. A leader refuses that until it has committed an entry of its own,
+/// and while its followers' heartbeat responses are late. The proposal is repeated meanwhile, so
+/// the caller must limit the time.
 async fn propose_when_ready<T, F>(propose: impl Fn() -> F) -> Result<T, WriteError>
 where
     F: Future<Output = Result<T, WriteError>>,
@@ -44,9 +45,11 @@ where
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
                 ChangeMembershipError::UncommittedLeaderLog(_),
             ))) => {}
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))
+                if matches!(forward.reason, ForwardReason::LeaseExpired) => {}
             result => return result,
         }
-        sleep(NEW_LEADER_RETRY_INTERVAL).await;
+        sleep(PROPOSAL_RETRY_INTERVAL).await;
     }
 }
 
