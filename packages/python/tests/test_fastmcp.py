@@ -313,6 +313,19 @@ def test_concurrent_exchanges_of_a_code_store_one_login(nodes: Cluster) -> None:
     assert found.matched.records == 1
 
 
+def test_revocation_by_address_ends_an_unused_code(private_nodes: Cluster) -> None:
+    with answering(upstream) as other:
+        server = replica("http://127.0.0.1:1", ",".join(private_nodes.endpoints), other, user=True)
+        with serving(server.http_app()) as url, httpx.Client(base_url=url, timeout=60) as web:
+            client = register(web)
+            login = Login(web, client)
+            sent = {"code": "slow", "state": login.sent["state"]}
+            form = login.form(parameters(web.get("/auth/callback", params=sent))["code"])
+            private_nodes.expect("revoke", "--tenant", "acme", "--ip", "127.0.0.1")
+            assert post(web, "/token", client, **form).json()["error"] == "invalid_grant"
+            assert refresh(web, client, log_in(web, client, "slow"))["access_token"]
+
+
 def test_expiring_client_survives_a_logout_of_all_users(nodes: Cluster) -> None:
     nodes.expect("tenant", "create", "everybody")
     with answering(upstream) as other:

@@ -69,7 +69,8 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
 
     check_roots(ctx.tenant_rows(tenant), command.family, &row)?;
     if let Some((_, code)) = &code {
-        predicate::check_code(ctx.tenant_rows(tenant), &code.row, command.family, &row)?;
+        let roots = row.roots(command.family);
+        predicate::check_code(ctx.tenant_rows(tenant), &code.row, row.matched_fields(), &roots)?;
     }
     check_grant_capacity(ctx.tenant_rows(tenant), &row)?;
 

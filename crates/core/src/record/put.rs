@@ -22,7 +22,7 @@ use crate::ids::{DurationMs, KeyDigest, Position, RecordKind, UnixMs};
 use crate::planted::Fault;
 use crate::reply::{Done, Refusal};
 use crate::request::admission;
-use crate::revocation::roots;
+use crate::revocation::{predicate, roots};
 use crate::tenant::{Tenant, TenantRows};
 use crate::{limits, session};
 
@@ -199,6 +199,13 @@ fn inherit_from_source(
 
     if let Some(revocation) = super::revoked_by(ctx.tenant_rows(tenant), source_kind, &source)? {
         return Err(revocation.refusal().into());
+    }
+
+    // A predicate can't match a code, which has no address yet, so compare the login that the code
+    // creates. A source that is a login was compared itself.
+    let is_new_login = row.version == 1 && source.login.is_none();
+    if is_new_login && let Some(fields) = row.matched_fields() {
+        predicate::check_code(ctx.tenant_rows(tenant), &source, fields, &row.roots())?;
     }
 
     row.origin = row.origin.min(source.origin);

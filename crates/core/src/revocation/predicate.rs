@@ -33,9 +33,9 @@ use crate::context::Context;
 use crate::context::level::{self, Level};
 use crate::context::subject_index::NameDigest;
 use crate::error::Error;
-use crate::family::{FamilyRow, index};
+use crate::family::index;
 use crate::ids::ip::without_port;
-use crate::ids::{ClientId, DeviceId, FamilyId, Position, SessionId, SubjectId, TenantId, UnixMs};
+use crate::ids::{ClientId, DeviceId, Position, SessionId, SubjectId, TenantId, UnixMs};
 use crate::limits;
 use crate::record::RecordRow;
 use crate::reply::{EventKind, Refusal, RevocationCause, RevocationView, RevokedBy, SweepProgress};
@@ -204,26 +204,21 @@ pub(crate) fn find_match_since(
     find(rows, Position::default(), &applies)
 }
 
-/// Refuses to create a family from an authorization code if a predicate that is newer than the code
-/// matches it. The family is compared as if it had been created together with the code.
+/// Refuses to create a login from an authorization code if a predicate that is newer than the code
+/// matches the login. Its `fields` are compared as if it had been created together with the code.
 pub(crate) fn check_code(
     rows: TenantRows<'_>,
     code: &RecordRow,
-    family: FamilyId,
-    row: &FamilyRow,
+    fields: MatchedFields<'_>,
+    roots: &Roots<'_>,
 ) -> Result<(), Error> {
     let has_newer_predicate = rows.tenant.last_predicate.is_some_and(|last| last > code.created);
     if !has_newer_predicate {
         return Ok(());
     }
 
-    let fields = MatchedFields {
-        created_at: code.created_at,
-        written: code.created,
-        ..row.matched_fields()
-    };
-    let revocation =
-        find(rows, code.created, &|predicate| predicate.applies(&fields, &row.roots(family)))?;
+    let fields = MatchedFields { created_at: code.created_at, written: code.created, ..fields };
+    let revocation = find(rows, code.created, &|predicate| predicate.applies(&fields, roots))?;
     match revocation {
         Some(revoked_by) => Err(Refusal::Revoked(revoked_by).into()),
         None => Ok(()),

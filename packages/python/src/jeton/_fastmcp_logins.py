@@ -35,6 +35,8 @@ _refreshed_set: ContextVar[str | None] = ContextVar("jeton.fastmcp.set", default
 """The token set that the current request has read under the refresh lock, as JSON."""
 _authenticated_at: ContextVar[int | None] = ContextVar("jeton.fastmcp.login", default=None)
 """The position of the login for which the proxy is creating a code or a token set."""
+_unspent_code: ContextVar[str | None] = ContextVar("jeton.fastmcp.code", default=None)
+"""The code that the proxy is exchanging, until the proxy deletes it."""
 _reused_from: ContextVar[Origin | None] = ContextVar("jeton.fastmcp.reuse", default=None)
 """The request's origin, while the proxy checks whether a spent refresh token was reused."""
 
@@ -138,6 +140,7 @@ class _Logins:
             is_active = await self._read(key, collection) is not None
         else:
             origin = _request_origin(self._origin)
+            code = _unspent_code.get()
             written = await self._store._write(
                 collection,
                 key,
@@ -146,6 +149,8 @@ class _Logins:
                 authenticated_at=position,
                 roots=Roots(subject=await self._find_owner(value), device=origin.device),
                 login=RecordLogin(ip=origin.ip),
+                # A revocation by address reaches the login only through its code.
+                made_from=None if code is None else self._store._location(CODES, code),
             )
             is_active = documents.result_or_none(written) is not None
         if not is_active:
@@ -153,6 +158,9 @@ class _Logins:
 
     async def delete(self, key: str, *, collection: str) -> bool:
         """Deletes a value, and reports a theft if a reused refresh token is the cause."""
+        if collection == CODES:
+            # Older versions of FastMCP delete a code before they store its token set.
+            _unspent_code.set(None)
         return await self._store._delete(collection, key, _reused_from.get())
 
     async def _find_owner(self, value: Mapping[str, Any]) -> str:
@@ -193,9 +201,11 @@ def _pass_on_positions(proxy: Any, store: JetonStore) -> None:
 
     async def exchange_code_with_position(client: Any, authorization_code: Any) -> Any:
         before = _authenticated_at.set(await position_of(CODES, authorization_code.code))
+        code_before = _unspent_code.set(authorization_code.code)
         try:
             return await exchange_code(client, authorization_code)
         finally:
+            _unspent_code.reset(code_before)
             _authenticated_at.reset(before)
 
     proxy._handle_idp_callback = handle_callback_with_position

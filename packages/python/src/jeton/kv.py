@@ -412,6 +412,10 @@ class JetonStore(AsyncKeyValue):
                 return True
         return False
 
+    def _location(self, collection: str, key: str) -> tuple[str, bytes]:
+        """Returns the kind and the key of a value's record, under the newest encryption key."""
+        return _KIND, self._digests(collection, key)[0]
+
     def _digests(self, collection: str | None, key: str) -> list[bytes]:
         """Returns the lookup keys of the records that may hold a value.
 
