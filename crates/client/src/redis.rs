@@ -66,20 +66,26 @@ impl RedisConnection {
         for endpoint in &config.endpoints {
             let address = endpoint.parse::<Uri>().map_err(invalid_input)?;
             let dialer = select_dialer(&address, &config, key.is_some()).map_err(invalid_input)?;
-            let connect_result = timeout(config.connect_timeout, Self::open(dialer, address)).await;
-            let mut connection = match connect_result.map_err(io::Error::from).flatten() {
-                Ok(connection) => connection,
+            // `AUTH` is needed even without an API key, because its user name selects the tenant.
+            // The password is then empty: a node without access control would report any other
+            // password as one that it can't verify.
+            let password = key.as_ref().map_or("", |key| key.reveal());
+            let auth = [vec!["AUTH", tenant.as_str(), password]];
+            let attempt = async {
+                let connecting = timeout(config.connect_timeout, Self::open(dialer, address));
+                let mut connection = connecting.await??;
+                // A frozen node still accepts connections.
+                let replies = timeout(config.attempt_timeout, connection.ask(&auth)).await??;
+                io::Result::Ok((connection, replies))
+            };
+            let (connection, replies) = match attempt.await {
+                Ok(response) => response,
                 Err(error) => {
                     last_error = io::Error::new(error.kind(), format!("{endpoint}: {error}"));
                     continue;
                 }
             };
 
-            // `AUTH` is needed even without an API key, because its user name selects the tenant.
-            // The password is then empty: a node without access control would report any other
-            // password as one that it can't verify.
-            let password = key.as_ref().map_or("", |key| key.reveal());
-            let replies = connection.ask(&[vec!["AUTH", tenant.as_str(), password]]).await?;
             match replies.into_iter().next() {
                 Some(RedisAnswer::Error(error)) => {
                     last_error = io::Error::new(io::ErrorKind::PermissionDenied, error.to_string());

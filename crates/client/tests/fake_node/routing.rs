@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use jeton_client::{Client, RotateContext, Rotation};
+use jeton_client::{Client, Config, RedisConnection, RotateContext, Rotation, TenantId};
 use jeton_wire::failure::reason;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
 use tonic::Code;
 
 use super::node::{Action, FakeNode, config, failure, rotated, token};
@@ -134,4 +136,21 @@ async fn unreachable_endpoints_are_skipped() {
         let client = Client::connect(config).await.unwrap();
         assert!(matches!(rotate(&client).await, Rotation::Rotated(_)));
     }
+}
+
+#[tokio::test]
+async fn redis_connection_passes_over_a_frozen_node() {
+    let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let healthy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoints = [&frozen, &healthy].map(|node| node.local_addr().unwrap().to_string());
+    tokio::spawn(async move {
+        let (mut connection, _) = healthy.accept().await.unwrap();
+        connection.write_all(b"+OK\r\n").await.unwrap();
+        let _ = connection.read_to_end(&mut Vec::new()).await;
+    });
+
+    let config = Config::new(endpoints).attempt_timeout(Duration::from_secs(1));
+    let tenant = TenantId::new("acme").unwrap();
+    let connecting = tokio::time::timeout(CALL_TIMEOUT, RedisConnection::log_in(&config, &tenant));
+    connecting.await.unwrap().unwrap();
 }
