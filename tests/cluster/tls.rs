@@ -126,6 +126,32 @@ async fn documented_tls_setup_admits_only_authorized_callers() -> Result<()> {
         assert!(format!("{access_error:#}").contains(message), "{env_setup}: {access_error:#}");
     }
 
+    // A restart with the certificate of another CA would lock the node out.
+    let other_ca =
+        "mkdir other; cd other; jeton pki authority; jeton pki node node1.example.com --to node";
+    shell(dir.path(), other_ca).await?;
+    for node in 1..=3 {
+        let home = dir.path().join(format!("node{node}"));
+        let other_home = dir.path().join("other/node");
+        let mut next_settings = String::new();
+        for line in settings.lines() {
+            let files = if line.starts_with("peer_tls") { &other_home } else { &home };
+            next_settings += &line.replace("/etc/jeton/tls", &files.display().to_string());
+            next_settings.push('\n');
+        }
+        std::fs::write(home.join("jeton.toml"), next_settings)?;
+    }
+    let can_stop = localize(&format!("{exports}jeton cluster check --can-stop 1 || true"));
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
+    loop {
+        let result = shell(dir.path(), &can_stop).await?;
+        if result.contains("with its new peer_tls settings") {
+            break;
+        }
+        ensure!(Instant::now() < deadline, "{result}");
+        sleep(POLL_INTERVAL).await;
+    }
+
     // No secret may appear in the metrics, the logs or the nodes' command lines.
     let scrape = "curl -sS --cacert $JETON_TLS_CA --cert $JETON_TLS_CERT --key $JETON_TLS_KEY \
                    https://10.0.0.1:7401/metrics";

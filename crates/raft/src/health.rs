@@ -92,7 +92,7 @@ impl HealthMonitor {
             other_clusters: Mutex::default(),
             sightings: Mutex::default(),
             refused_handshakes: Mutex::default(),
-            file_checks: FileChecks::default(),
+            file_checks: FileChecks::new(),
             server_troubles: Mutex::default(),
             describe_node: OnceLock::new(),
         }

@@ -425,17 +425,14 @@ impl Node {
         self.inner.components.replica.log().incomplete_segment()
     }
 
-    /// Reads the whole log at a low priority, and describes the damage if there is any.
+    /// Reads all files of the log and the state at a low priority, and repairs what it can. The
+    /// damage that remains appears in [`Status::problems`].
     ///
     /// # Errors
     /// Fails if no thread can be started.
-    pub async fn find_log_damage(&self) -> std::io::Result<Option<String>> {
-        let log = self.inner.components.replica.log().clone();
-        let verify = move || {
-            jeton_storage::background::lower_priority();
-            log.verify().err().map(|error| jeton_core::text::error_chain(&error))
-        };
-        worker::run("jeton-verify", verify).await
+    pub fn verify_files(&self) -> BoxFuture<'_, std::io::Result<()>> {
+        let NodeComponents { monitor, replica, compaction, .. } = &*self.inner.components;
+        Box::pin(monitor.file_checks.verify_now(replica, compaction))
     }
 
     /// Replaces the list of problems that the server layer has detected. They appear in

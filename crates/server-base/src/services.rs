@@ -39,8 +39,8 @@ pub struct Services {
     pub threads: BlockingTaskRunner,
     /// Requests the check of whether the node would start again, if the node runs that check.
     pub restart_check: Option<Arc<CheckRequests>>,
-    /// Requests a verification of the whole log. Set whenever `restart_check` is.
-    pub log_check: Option<Arc<CheckRequests>>,
+    /// Requests a verification of the data files. Set whenever `restart_check` is.
+    pub file_check: Option<Arc<CheckRequests>>,
     /// Becomes `true` at shutdown, when open streams must end.
     pub closing: watch::Receiver<bool>,
 }

@@ -20,8 +20,8 @@ impl Admin {
         self.read(deadline, pb::GetOverviewRequest::default()).await
     }
 
-    /// Makes the node verify its log, and check whether it would start again. Its status then lists
-    /// the findings as problems. A node of release 0.3.0 checks nothing.
+    /// Makes the node verify its files, and check whether it would start again. Its status then
+    /// lists the findings as problems. A node of release 0.3.0 checks nothing.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors), also if the checks don't finish in

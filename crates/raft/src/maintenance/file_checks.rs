@@ -72,14 +72,31 @@ impl IntactBase {
 }
 
 /// Verifies the files, and keeps the problems that remain after the repairs.
-#[derive(Default)]
 pub(crate) struct FileChecks {
     troubles: Mutex<Vec<Trouble>>,
+    /// Locked for the whole of a check, so that an older result can't replace a newer one.
+    schedule: tokio::sync::Mutex<VerificationSchedule>,
 }
 
 impl FileChecks {
+    pub(crate) fn new() -> Self {
+        Self { troubles: Mutex::default(), schedule: VerificationSchedule::new().into() }
+    }
+
     pub(crate) fn troubles(&self) -> Vec<Trouble> {
         self.troubles.lock().clone()
+    }
+
+    /// Verifies and repairs the files now. Fails if no thread can be started.
+    pub(crate) async fn verify_now(
+        &self,
+        replica: &Replica,
+        compaction: &Compaction,
+    ) -> io::Result<()> {
+        let mut schedule = self.schedule.lock().await;
+        let damage = verify_and_repair(replica, compaction, &mut schedule).await?;
+        *self.troubles.lock() = Vec::from_iter(damage);
+        Ok(())
     }
 
     /// Verifies the files once a day, when one is missing, and when a member has refused the base
@@ -90,10 +107,9 @@ impl FileChecks {
         compaction: &Compaction,
         transfer_leadership: impl Fn() -> F,
     ) {
-        let mut schedule = VerificationSchedule::new();
-        let mut log_repair_at = Instant::now();
         loop {
             sleep(PRESENCE_CHECK_INTERVAL).await;
+            let mut schedule = self.schedule.lock().await;
             let refusal = take_snapshot_refusal(replica);
             let was_refused = refusal.is_some();
             let base_index = replica.state().base().map(|base| base.marker.index);
@@ -103,11 +119,14 @@ impl FileChecks {
             }
 
             let started_at = Instant::now();
-            let result = verify_and_repair(replica, compaction, &mut log_repair_at).await;
+            let result = verify_and_repair(replica, compaction, &mut schedule).await;
             // If no thread can be started, try again at the next check.
             let Ok(damage) = result else { continue };
             let pause = started_at.elapsed() * VERIFICATION_PAUSE_FACTOR;
-            schedule.record_result(base_index, was_refused, damage.as_ref());
+            if was_refused && damage.is_none() {
+                let verified_at = Instant::now();
+                schedule.intact_base = Some(IntactBase { index: base_index, verified_at });
+            }
 
             let is_beyond_repair =
                 damage.as_ref().is_some_and(|damage| damage.kind == TroubleKind::RestartFails);
@@ -116,6 +135,7 @@ impl FileChecks {
             }
 
             *self.troubles.lock() = damage.into_iter().chain(refusal).collect();
+            drop(schedule);
             sleep(pause.min(VERIFICATION_PAUSE_MAX)).await;
         }
     }
@@ -125,11 +145,14 @@ impl FileChecks {
 struct VerificationSchedule {
     due_at: Instant,
     intact_base: Option<IntactBase>,
+    /// The earliest time of the next attempt to repair the log.
+    log_repair_at: Instant,
 }
 
 impl VerificationSchedule {
     fn new() -> Self {
-        Self { due_at: Instant::now() + FIRST_VERIFICATION_DELAY, intact_base: None }
+        let now = Instant::now();
+        Self { due_at: now + FIRST_VERIFICATION_DELAY, intact_base: None, log_repair_at: now }
     }
 
     /// `was_refused` means that a member has just refused the base file at `base_index`.
@@ -139,23 +162,11 @@ impl VerificationSchedule {
         now >= self.due_at || (was_refused && !is_base_intact)
     }
 
-    fn record_result(
-        &mut self,
-        base_index: Option<u64>,
-        was_refused: bool,
-        damage: Option<&Trouble>,
-    ) {
-        let now = Instant::now();
+    /// Schedules the next verification, at once if the last one has found damage.
+    fn record_result(&mut self, has_damage: bool) {
+        let delay = if has_damage { Duration::ZERO } else { VERIFICATION_INTERVAL };
+        self.due_at = Instant::now() + delay;
         self.intact_base = None;
-        if damage.is_some() {
-            self.due_at = now;
-            return;
-        }
-
-        self.due_at = now + VERIFICATION_INTERVAL;
-        if was_refused {
-            self.intact_base = Some(IntactBase { index: base_index, verified_at: now });
-        }
     }
 }
 
@@ -172,12 +183,11 @@ async fn has_all_files(replica: &Replica) -> bool {
     check.await.unwrap_or(true)
 }
 
-/// Reads all files, repairs what it can, and returns the problem that remains. `log_repair_at` is
-/// the earliest time of the next attempt to repair the log.
+/// Reads all files, repairs what it can, and returns the problem that remains.
 async fn verify_and_repair(
     replica: &Replica,
     compaction: &Compaction,
-    log_repair_at: &mut Instant,
+    schedule: &mut VerificationSchedule,
 ) -> io::Result<Option<Trouble>> {
     let state_damage = compaction.repair_state().await?;
     let log = replica.log().clone();
@@ -186,11 +196,12 @@ async fn verify_and_repair(
         log.verify().err()
     };
     let log_damage = worker::run("jeton-verify", verify_log).await?;
+    schedule.record_result(state_damage.is_some() || log_damage.is_some());
 
     // If the state is intact, a new base file makes a damaged log segment unnecessary.
     let can_repair_log = log_damage.is_some() && state_damage.is_none();
-    if can_repair_log && Instant::now() >= *log_repair_at {
-        *log_repair_at = Instant::now() + LOG_REPAIR_INTERVAL;
+    if can_repair_log && Instant::now() >= schedule.log_repair_at {
+        schedule.log_repair_at = Instant::now() + LOG_REPAIR_INTERVAL;
         if let Err(error) = compaction.purge_damaged_log().await {
             tracing::warn!(%error, "the damaged part of the log can't be purged yet");
         }

@@ -150,7 +150,7 @@ impl App {
         if let Some(load) = components.config_loader.clone() {
             let check = Arc::clone(&components.restart_check);
             let config = Arc::new(components.config.clone());
-            tasks.spawn(Arc::clone(&check).run_log_checks(services.node.clone()));
+            tasks.spawn(Arc::clone(&check).run_file_checks(services.node.clone()));
             tasks.spawn(check.run(load, certificates.clone(), services.node.clone(), config));
         }
         components.start_tasks(&mut tasks, &services, transmitter, disk);
@@ -224,7 +224,7 @@ impl Components {
             history: self.events.history.clone(),
             threads: BlockingTaskRunner::default(),
             restart_check: self.config_loader.is_some().then(|| self.restart_check.requests()),
-            log_check: self.config_loader.is_some().then(|| self.restart_check.log_requests()),
+            file_check: self.config_loader.is_some().then(|| self.restart_check.file_requests()),
             closing,
         })
     }

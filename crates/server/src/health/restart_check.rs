@@ -26,11 +26,9 @@ use crate::start_error::StartError;
 const RESTART_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The minimum time between two checks, however many callers request one.
 const RESTART_CHECK_PAUSE: Duration = Duration::from_millis(250);
-/// The pause after a verification of the log is this many times its duration.
-const LOG_CHECK_PAUSE_FACTOR: u32 = 4;
+/// The pause after a verification of the files is this many times its duration.
+const FILE_CHECK_PAUSE_FACTOR: u32 = 4;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(1500);
-const LOG_ADVICE: &str = "don't restart the node. Run jeton cluster checkpoint --base on it, which \
-                          purges its log; if this problem lasts, replace the node";
 const PEER_TLS_ADVICE: &str = "correct the peer_tls settings; to replace the CA, first add the new \
                                one to peer_tls_authorities on every node";
 const ADVICE: &str =
@@ -44,8 +42,7 @@ pub type ConfigLoader = Arc<dyn Fn() -> Result<Config, ConfigError> + Send + Syn
 pub(crate) struct RestartCheck {
     findings: Mutex<RestartFindings>,
     requests: Arc<CheckRequests>,
-    log_damage: Mutex<Option<String>>,
-    log_requests: Arc<CheckRequests>,
+    file_requests: Arc<CheckRequests>,
 }
 
 /// The result of one check.
@@ -66,30 +63,22 @@ impl RestartCheck {
         Arc::clone(&self.requests)
     }
 
-    pub(crate) fn log_requests(&self) -> Arc<CheckRequests> {
-        Arc::clone(&self.log_requests)
+    pub(crate) fn file_requests(&self) -> Arc<CheckRequests> {
+        Arc::clone(&self.file_requests)
     }
 
-    /// Verifies the whole log on request, and periodically while it is damaged. Never returns.
-    pub(crate) async fn run_log_checks(self: Arc<Self>, node: Node) {
-        let mut requests = self.log_requests.subscribe();
+    /// Verifies the files of the log and the state on request. Never returns.
+    pub(crate) async fn run_file_checks(self: Arc<Self>, node: Node) {
+        let mut requests = self.file_requests.subscribe();
         let mut request = 0;
-        loop {
-            let next_request =
-                async { requests.wait_for(|number| *number > request).await.is_ok() };
-            let is_requested =
-                tokio::time::timeout(RESTART_CHECK_INTERVAL, next_request).await.is_ok();
-            if !is_requested && self.log_damage.lock().is_none() {
-                continue;
-            }
-            request = *requests.borrow();
-
+        while requests.wait_for(|number| *number > request).await.is_ok() {
+            let newest_request = *requests.borrow();
             let started_at = Instant::now();
-            if let Ok(damage) = node.find_log_damage().await {
-                *self.log_damage.lock() = damage;
-                self.log_requests.mark_published(request);
+            if node.verify_files().await.is_ok() {
+                request = newest_request;
+                self.file_requests.mark_published(request);
             }
-            let pause = started_at.elapsed() * LOG_CHECK_PAUSE_FACTOR;
+            let pause = started_at.elapsed() * FILE_CHECK_PAUSE_FACTOR;
             tokio::time::sleep(pause.max(RESTART_CHECK_PAUSE)).await;
         }
     }
@@ -131,8 +120,6 @@ impl RestartCheck {
             };
             let result = run_detached("checking the configuration", read_files).await;
             let Ok((loaded, mut troubles, peer_port)) = result else { continue };
-            let log_damage = self.log_damage.lock().clone();
-            troubles.extend(log_damage.map(|damage| restart_fails(&damage, LOG_ADVICE)));
             if let Some(port) = peer_port {
                 troubles.extend(check_handshakes(&node, &port).await);
             }

@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use jeton_server::{App, Config};
 use jeton_tls::Mode;
-use jeton_wire::pb::admin_v1::GetOverviewRequest;
 use jeton_wire::pb::admin_v1::browse_service_client::BrowseServiceClient;
+use jeton_wire::pb::admin_v1::cluster_service_client::ClusterServiceClient;
+use jeton_wire::pb::admin_v1::{CheckpointRequest, GetOverviewRequest};
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, date_time_ymd};
 use tempfile::TempDir;
@@ -143,22 +144,60 @@ async fn occupied_new_address_is_reported() {
     rig.stop().await;
 }
 
+async fn get_overview(rig: &Rig, check_restart: bool) {
+    let request = with_grpc_timeout(GetOverviewRequest { check_restart }, "60S");
+    BrowseServiceClient::new(rig.channel.clone()).get_overview(request).await.unwrap();
+}
+
+/// Fails unless the node starts again on its files.
+async fn restart(rig: Rig) {
+    let dir = rig.stop().await;
+    let config = config(&dir.path().join("data"));
+    Rig::start_with(dir, config).await.stop().await;
+}
+
+fn damage(path: &Path, offset: u64) {
+    let file = fs::OpenOptions::new().write(true).open(path).unwrap();
+    file.write_all_at(&[0xa5; 16], offset).unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn log_is_verified_on_request_but_not_for_a_polling_caller() {
+async fn damaged_log_is_found_on_request_and_purged() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(&dir.path().join("data"));
     let (rig, _reload) = start(dir, config).await;
     rig.create_tenant().await;
     let segment = rig.dir.path().join("data/log/log-0000000000000001");
-    let file = fs::OpenOptions::new().write(true).open(segment).unwrap();
-    file.write_all_at(&[0xa5; 16], 300).unwrap();
+    damage(&segment, 300);
 
-    let mut browse = BrowseServiceClient::new(rig.channel.clone());
-    for check_restart in [false, true] {
-        let request = with_grpc_timeout(GetOverviewRequest { check_restart }, "60S");
-        browse.get_overview(request).await.unwrap();
-        let problems = format!("{:?}", rig.status().await.problems);
-        assert_eq!(problems.contains("restart_fails"), check_restart, "{problems}");
-    }
-    rig.stop().await;
+    get_overview(&rig, false).await;
+    assert!(!format!("{:?}", rig.status().await.problems).contains("restart_fails"));
+
+    get_overview(&rig, true).await;
+    let is_reported = format!("{:?}", rig.status().await.problems).contains("restart_fails");
+    assert!(is_reported || !segment.exists());
+
+    wait_for_problems(&rig, |problems| !problems.contains("restart_fails")).await;
+    restart(rig).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_base_file_is_repaired_on_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = config(&dir.path().join("data"));
+    let (rig, _reload) = start(dir, config).await;
+    rig.create_tenant().await;
+    let request = with_grpc_timeout(CheckpointRequest { base: true }, "60S");
+    ClusterServiceClient::new(rig.channel.clone()).checkpoint(request).await.unwrap();
+
+    let files = fs::read_dir(rig.dir.path().join("data/state")).unwrap();
+    let mut paths = files.map(|file| file.unwrap().path());
+    let base = paths.find(|path| path.to_string_lossy().contains("/base-0")).unwrap();
+    damage(&base, fs::metadata(&base).unwrap().len() / 2);
+    let damaged_content = fs::read(&base).unwrap();
+
+    get_overview(&rig, true).await;
+    assert_ne!(fs::read(&base).ok(), Some(damaged_content));
+    assert!(!format!("{:?}", rig.status().await.problems).contains("restart_fails"));
+    restart(rig).await;
 }

@@ -21,7 +21,7 @@ use jeton_cli_base::output::{Format, Printout};
 /// The kinds of problems that would keep a stopped node from starting or rejoining its cluster.
 const RESTART_BLOCKERS: [&str; 3] = ["restart_fails", "certificate_refused", "certificate_ended"];
 
-/// How long the command waits for a node's restart checks.
+/// How long the command waits for a node's restart checks, unless `--timeout` is longer.
 const RESTART_CHECKS_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Whether a node can be stopped, and why.
@@ -122,8 +122,8 @@ async fn fetch_overview(connection: &Connection, endpoint: &str) -> anyhow::Resu
     Ok(connect::client(&connection).await?.admin().overview(timeout).await?)
 }
 
-/// Returns the status of `node` after it has verified its log and repeated its restart checks, or
-/// `None` if its release has no such checks. Fails unless the node confirms that they finished.
+/// Returns the status of `node` after it has verified its files and repeated its restart checks,
+/// or `None` if its release has no such checks. Fails unless the node confirms that they finished.
 async fn fetch_rechecked_status(
     connection: &Connection,
     endpoint: &str,
@@ -144,9 +144,10 @@ async fn fetch_rechecked_status(
         return Ok(None);
     }
 
-    let config = connect::config(&connection)?.attempt_timeout(RESTART_CHECKS_TIMEOUT);
+    let timeout = connection.timeout.max(RESTART_CHECKS_TIMEOUT);
+    let config = connect::config(&connection)?.attempt_timeout(timeout);
     let client = Client::connect(config).await?;
-    client.admin().check_restart(RESTART_CHECKS_TIMEOUT).await?;
+    client.admin().check_restart(timeout).await?;
 
     let responses = check::fetch_statuses(&connection).await;
     anyhow::ensure!(find_endpoint(&responses, node).is_some(), "it no longer responds");

@@ -110,8 +110,7 @@ pub(super) async fn get_overview(
 
 /// Refreshes the findings on which `jeton cluster check --can-stop` relies.
 async fn repeat_restart_checks(services: &Services, deadline: Instant) -> Result<(), Failure> {
-    // The restart check comes last, because it also puts the log's result into the status.
-    for check in [&services.log_check, &services.restart_check].into_iter().flatten() {
+    for check in [&services.file_check, &services.restart_check].into_iter().flatten() {
         if !check.request_and_wait(deadline).await {
             return Err(failures::timed_out());
         }
