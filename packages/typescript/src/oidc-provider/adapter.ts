@@ -344,14 +344,18 @@ export class JetonAdapter {
    */
   async find(id: string): Promise<Payload | undefined> {
     const session = {};
-    if (this.#config.model === "Session") {
-      sessions.enterWith(session);
-      const newId = possibleNewId(id);
-      if (newId && (await this.#records.findToEnd(newId)) !== undefined) {
-        return await this.#find(newId, session);
-      }
+    if (this.#config.model !== "Session") {
+      return await this.#find(id, session);
     }
-    return await this.#find(id, session);
+
+    sessions.enterWith(session);
+    // Read the old id first. In the other order, a late move could make both reads miss.
+    const payload = await this.#find(id, session);
+    const newId = payload === undefined ? possibleNewId(id) : undefined;
+    if (newId && (await this.#records.findToEnd(newId)) !== undefined) {
+      return await this.#find(newId, session);
+    }
+    return payload;
   }
 
   /** Returns the payload of an id, and notes its login in `session`. */
@@ -525,9 +529,9 @@ export class JetonAdapter {
     }
 
     const { oldId, jti: newId } = request?.context.oidc?.session ?? {};
-    const beginsMove = model === "Session" && oldId === id && request?.sessionMove === undefined;
-    if (beginsMove && request?.session?.id === id && newId) {
-      // The provider stores the new id next, and `upsert` then makes both changes at once.
+    if (model === "Session" && oldId === id && request?.session?.id === id && newId) {
+      // The provider stores the new id next, and `upsert` then makes both changes at once. If that
+      // fails, the provider repeats both calls, and this one must still not end the session.
       request.sessionMove = { oldId, newId, found: request.session.found };
       return;
     }

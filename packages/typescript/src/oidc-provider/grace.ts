@@ -53,7 +53,13 @@ export function refreshGrace({ graceMs: input }: { readonly graceMs?: number | u
       earlyWrites: new Map(),
     };
     try {
-      await requests.run(request, next);
+      await requests.run(request, next).catch((error: unknown) => {
+        // The provider reports a failed move, retries it, and throws if the retry fails, too. Keep
+        // its error page, because Koa's own would lack the cookie with the session's new id.
+        if (request.sessionMove === undefined || !hasFailed(context)) {
+          throw error;
+        }
+      });
       await finish(request);
     } catch (error) {
       await Promise.allSettled(request.earlyWrites.values());

@@ -141,12 +141,14 @@ export async function write(model: string, send: () => Promise<unknown>): Promis
     return;
   }
 
-  await Promise.all([sent, ...early.values()]).finally(() => {
-    // Saving the session is the provider's last write. If it or an earlier pending write fails, the
-    // provider reports the error to the browser. Forget the pending writes, so that the middleware
-    // doesn't report the same error again.
-    if (model === "Session") {
-      early.clear();
-    }
-  });
+  // Wait for all writes even if one fails, so that none of them races with a retry.
+  const writes = [sent, ...early.values()];
+  await Promise.allSettled(writes);
+  // Saving the session is the provider's last write. If it or an earlier pending write fails, the
+  // provider reports the error to the browser. Forget the pending writes, so that the middleware
+  // doesn't report the same error again.
+  if (model === "Session") {
+    early.clear();
+  }
+  await Promise.all(writes);
 }

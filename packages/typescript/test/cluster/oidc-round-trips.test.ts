@@ -1,6 +1,7 @@
 /** Tests the number of round trips that `oidc-provider` makes, and that pipelining is safe. */
 
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
@@ -122,6 +123,7 @@ test("a login takes 8 round trips, a code exchange 3, and a refresh 2", async ()
 });
 
 test("a slow request neither renames an ended session nor sets its cookie", async (t) => {
+  const outsideRequest = AsyncLocalStorage.snapshot();
   const browser = new Browser();
   await codeFrom(issuer, browser);
   let uid = "";
@@ -133,7 +135,7 @@ test("a slow request neither renames an ended session nor sets its cookie", asyn
     uid = Provider.ctx?.oidc.session?.uid ?? "";
     slowResponse = Provider.ctx?.res;
     await destroy(id);
-    await destroy(id); // A concurrent logout.
+    await outsideRequest(() => destroy(id)); // A concurrent logout.
   });
   await codeFrom(issuer, browser);
   assert(slowResponse);

@@ -9,6 +9,7 @@ import { once } from "node:events";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
 import { after, before, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 
 import Provider from "oidc-provider";
 
@@ -26,6 +27,8 @@ import {
 import { until } from "../support/until.js";
 
 const GRACE_MS = 100;
+/** With another time, a browser's second interaction would be a new login. */
+const LOGIN_TIME = Math.floor(Date.now() / 1_000);
 const server = createServer();
 let cluster: Cluster;
 let tenant: Tenant;
@@ -71,7 +74,7 @@ async function interact(request: IncomingMessage, response: ServerResponse): Pro
   const accountId = (params["login_hint"] as string | undefined) ?? "alice";
   const grant = new provider.Grant({ accountId, clientId: "web" });
   grant.addOIDCScope("openid offline_access");
-  const result = { login: { accountId }, consent: { grantId: await grant.save() } };
+  const result = { login: { accountId, ts: LOGIN_TIME }, consent: { grantId: await grant.save() } };
   await provider.interactionFinished(request, response, result);
 }
 
@@ -128,31 +131,87 @@ test("token reuse is detected even if the write that starts the grace period is 
   assert(!(await isActive(newest)));
 });
 
-for (const lost of ["request", "response"]) {
-  test(`a session survives a lost ${lost} while its id changes`, async (t) => {
-    const browser = new Browser();
-    const login = await logIn(browser, { scope: "openid" });
-    const transact = tenant.transact.bind(tenant);
-    const fail = async (transaction: Parameters<typeof transact>[0]): Promise<never> => {
-      if (lost === "response") {
-        await transact(transaction);
-      }
-      throw new Error("the cluster is unreachable");
-    };
-    t.mock.method(tenant, "transact", fail, { times: 1 });
-    assert.equal((await browser.open(authorization(issuer).url, REDIRECT)).status, 500);
+type Transaction = Parameters<Tenant["transact"]>[0];
 
-    const silent = { scope: "openid", prompt: "none" };
-    assert(await isActive(await logIn(browser, silent)));
-
-    // A logout leaves the session under neither id.
-    const token = await provider.AccessToken.adapter.find(String(login.body["access_token"]));
-    const uid = token?.sessionUid ?? assert.fail();
-    await ((await provider.Session.findByUid(uid)) ?? assert.fail()).destroy();
-    assert.equal(await provider.Session.findByUid(uid), undefined);
-    await assert.rejects(logIn(browser, silent), /login_required/u);
-  });
+/** Tells the change of a session's id from the deletion of the interaction, which precedes it. */
+function isSessionMove({ steps = [] }: Transaction): boolean {
+  return steps.length > 1;
 }
+
+const silent = { scope: "openid", prompt: "none" };
+
+/** The provider retries a failed save once, in the same request. */
+const OUTAGES = {
+  "the change": { hitsMove: true, failures: 1 },
+  "the change and its retry": { hitsMove: true, failures: 2 },
+  "an earlier write": { hitsMove: false, failures: 1 },
+};
+
+for (const [target, { hitsMove, failures }] of Object.entries(OUTAGES)) {
+  for (const lost of ["request", "response"]) {
+    test(`a session survives a lost ${lost} of ${target} while its id changes`, async (t) => {
+      const browser = new Browser();
+      const login = await logIn(browser, { scope: "openid" });
+      const transact = tenant.transact.bind(tenant);
+      let failuresLeft = failures;
+      let pendingWrites = 0;
+      const outage = t.mock.method(tenant, "transact", async (transaction: Transaction) => {
+        if (isSessionMove(transaction) !== hitsMove || failuresLeft === 0) {
+          // This write is slow, so a retry or a response that doesn't wait for it comes first.
+          pendingWrites++;
+          await setTimeout(50);
+          return await transact(transaction).finally(() => pendingWrites--);
+        }
+        failuresLeft--;
+        if (lost === "response") {
+          await transact(transaction);
+        }
+        throw new Error("the cluster is unreachable");
+      });
+      assert.equal((await browser.open(authorization(issuer).url, REDIRECT)).status, 500);
+      assert.deepEqual([failuresLeft, pendingWrites], [0, 0]);
+      outage.mock.restore();
+
+      assert(await isActive(await logIn(browser, silent)));
+
+      // A logout leaves the session under neither id.
+      const token = await provider.AccessToken.adapter.find(String(login.body["access_token"]));
+      const uid = token?.sessionUid ?? assert.fail();
+      await ((await provider.Session.findByUid(uid)) ?? assert.fail()).destroy();
+      assert.equal(await provider.Session.findByUid(uid), undefined);
+      await assert.rejects(logIn(browser, silent), /login_required/u);
+    });
+  }
+}
+
+test("a session survives a change of its id that arrives during the next request", async (t) => {
+  const browser = new Browser();
+  await logIn(browser, { scope: "openid" });
+  const transact = tenant.transact.bind(tenant);
+  const lateMoves: Transaction[] = [];
+  const outage = t.mock.method(tenant, "transact", async (transaction: Transaction) => {
+    if (!isSessionMove(transaction)) {
+      return await transact(transaction);
+    }
+    lateMoves.push(transaction);
+    throw new Error("the call has timed out");
+  });
+  assert.equal((await browser.open(authorization(issuer).url, REDIRECT)).status, 500);
+  outage.mock.restore();
+
+  const get = tenant.records.get.bind(tenant.records);
+  t.mock.method(tenant.records, "get", async (...call: Parameters<typeof get>) => {
+    const response = await get(...call);
+    const move = call[0] === "oidc:Session" ? lateMoves.splice(0)[0] : undefined;
+    if (move !== undefined) {
+      assert.equal((await transact(move)).outcome, "done");
+    }
+    return response;
+  });
+  await codeFrom(issuer, browser, silent);
+  assert.equal(lateMoves.length, 0);
+  assert(await isActive(await logIn(browser, silent)));
+});
 
 test("a logout during a suspension ends that browser's session and its tokens", async () => {
   const browser = new Browser();
