@@ -33,13 +33,15 @@ const FASTIFY_COOKIE_MARKER = "@fastify/session:";
 
 /** Returns the request that a session belongs to. Fastify keeps it under a symbol. */
 export function requestOf(session: SessionData): SessionRequest | undefined {
-  const symbols = Object.getOwnPropertySymbols(session);
-  const key = symbols.find((symbol) => symbol.description === "request") ?? "req";
-  return Reflect.get(session, key) as SessionRequest | undefined;
+  return Reflect.get(session, symbolOf(session, "request") ?? "req") as SessionRequest | undefined;
+}
+
+function symbolOf(session: SessionData, name: string): symbol | undefined {
+  return Object.getOwnPropertySymbols(session).find((symbol) => symbol.description === name);
 }
 
 /** Returns the id under which a request's session is stored. */
-export function storeIdOf(request: SessionRequest): unknown {
+export function storeIdOf(request: Pick<SessionRequest, "session">): unknown {
   return (
     valueAt(request, "sessionID") ??
     valueAt(request.session, "sessionStoreId") ??
@@ -98,4 +100,24 @@ export function changeId(session: SessionData): string | undefined {
   request.sessionStore.generate(request);
   Object.assign(request.session, session);
   return request.sessionID;
+}
+
+/**
+ * Gives a Fastify session that is being regenerated a store id and a cookie of its own, as a new
+ * session has them. Returns that id, or `undefined` if this version of Fastify doesn't allow it.
+ */
+export function detachFromStoreId(session: SessionData): string | undefined {
+  const id = valueAt(session, "sessionId");
+  const signerKey = symbolOf(session, "cookieSignerKey");
+  const storeIdKey = symbolOf(session, "sessionStoreId");
+  const cookieKey = symbolOf(session, "encryptedSessionId");
+  if (typeof id !== "string" || !signerKey || !storeIdKey || !cookieKey) {
+    return undefined;
+  }
+
+  const signer = Reflect.get(session, signerKey) as { sign(value: string): string };
+  const ids = Buffer.from(JSON.stringify([id, id])).toString("base64url");
+  Reflect.set(session, cookieKey, signer.sign(`${FASTIFY_COOKIE_MARKER}v1.${ids}`));
+  Reflect.set(session, storeIdKey, id);
+  return id;
 }

@@ -34,6 +34,7 @@ import type { Tenant } from "../tenant.js";
 import { guardCookie } from "./cookie-guard.js";
 import {
   changeId,
+  detachFromStoreId,
   FASTIFY_METADATA,
   generationOf,
   preventCookieDeletion,
@@ -175,7 +176,7 @@ export class JetonStore extends Store {
     if (request !== undefined) {
       this.#trackNewSession(request, saving);
     }
-    settleCallback(this.#guardFastifyCookie(id, session, saving), callback);
+    settleCallback(this.#guardFastifyCookie(session, saving), callback);
   }
 
   /**
@@ -184,7 +185,7 @@ export class JetonStore extends Store {
    */
   compareAndSet(id: string, generation: string, session: SessionData, callback: Callback): void {
     const saving = this.#compareAndSet(id, generation, session);
-    settleCallback(this.#guardFastifyCookie(id, session, saving), callback);
+    settleCallback(this.#guardFastifyCookie(session, saving), callback);
   }
 
   /**
@@ -245,11 +246,7 @@ export class JetonStore extends Store {
    * Waits for a save, and checks the session again if the response leaves later. Without `rolling`,
    * Fastify sends the cookie of a session that the route has saved, and doesn't ask the store again.
    */
-  async #guardFastifyCookie(
-    id: string,
-    session: SessionData,
-    saving: Promise<void>,
-  ): Promise<void> {
+  async #guardFastifyCookie(session: SessionData, saving: Promise<void>): Promise<void> {
     await saving;
     const request = requestOf(session);
     const cookie = valueAt(session, "encryptedSessionId");
@@ -257,6 +254,7 @@ export class JetonStore extends Store {
       return;
     }
 
+    const id = String(storeIdOf({ session }));
     let isJustSaved = true;
     setImmediate(() => (isJustSaved = false));
     const isSameLogin = (text: string): boolean =>
@@ -371,6 +369,10 @@ export class JetonStore extends Store {
         stored === undefined
           ? isRegenerating && mayRestart
           : generationOf(JSON.parse(stored), id) === generation;
+      if (!isExpected && isRegenerating && stored !== undefined) {
+        await this.#regenerateSeparately(session);
+        return;
+      }
       if (!isExpected) {
         this.#refuseOutdated(session);
       }
@@ -407,6 +409,21 @@ export class JetonStore extends Store {
       }
       return;
     }
+  }
+
+  /**
+   * Stores a session under its own id, because another request has regenerated it first, as at a
+   * double click. Refuses if the request's session had an owner, whose ended login could return.
+   */
+  async #regenerateSeparately(session: SessionData): Promise<void> {
+    // Fastify replaces the request's session only after the regenerated one is stored.
+    const former = requestOf(session)?.session;
+    const wasAnonymous =
+      this.#authenticationOf(session) !== undefined &&
+      !isSuspended(former) &&
+      this.#sessions.subjectOf(JSON.stringify(former)) === undefined;
+    const newId = wasAnonymous ? detachFromStoreId(session) : undefined;
+    await this.#save(newId ?? this.#refuseOutdated(session), session);
   }
 
   /** Throws the error by which Fastify recognizes a session that has ended or changed. */

@@ -268,8 +268,11 @@ for (const [name, make] of Object.entries(APPLICATIONS)) {
 test("fastify: a slow request doesn't delete the cookie of a newer login", async (t) => {
   const make = APPLICATIONS["fastify"] ?? assert.fail();
   const visit = await serve(t, await make(newStore()));
-  for (const actions of ["pause", "pause&regenerate&user=frank"]) {
-    const { cookie } = await visit("visit");
+  for (const [first, actions] of [
+    ["visit", "pause"],
+    ["user=frank", "pause&regenerate&user=frank"],
+  ] as const) {
+    const { cookie } = await visit(first);
     const slow = visit(actions, cookie);
     const [proceed] = (await once(pauses, "paused")) as [() => void];
     const login = await visit("regenerate&user=frank", cookie);
@@ -277,6 +280,40 @@ test("fastify: a slow request doesn't delete the cookie of a newer login", async
     assert.equal((await slow).cookie, cookie, actions);
     assert.equal((await visit("", login.cookie)).text, "frank");
   }
+});
+
+for (const [name, make] of Object.entries(APPLICATIONS)) {
+  test(`${name}: both logins of a double click succeed, unless their user is logged out`, async (t) => {
+    const visit = await serve(t, await make(newStore()));
+    for (const user of ["olga", ""]) {
+      const { cookie } = await visit("visit");
+      const slow = visit("pause&regenerate&pause&user=olga", cookie);
+      const [regenerate] = (await once(pauses, "paused")) as [() => void];
+      const first = await visit("regenerate&user=olga", cookie);
+      regenerate();
+      const failed = slow.then(({ text }) => [() => assert.fail(text)]);
+      const [logIn] = (await Promise.race([once(pauses, "paused"), failed])) as [() => void];
+      if (user === "") {
+        await tenant.logOut("olga");
+      }
+      logIn();
+      const second = await slow;
+      assert.equal((await visit("", first.cookie)).text, user);
+      assert.equal((await visit("", second.cookie)).text, user);
+      assert.equal((await visit("", cookie)).text, "");
+    }
+  });
+}
+
+test("fastify: a slow regenerate() doesn't restore a login that regenerate() has ended", async (t) => {
+  const make = APPLICATIONS["fastify"] ?? assert.fail();
+  const visit = await serve(t, await make(newStore()));
+  const { cookie } = await visit("user=paul");
+  const slow = visit("pause&regenerate&user=paul", cookie);
+  const [proceed] = (await once(pauses, "paused")) as [() => void];
+  await visit("regenerate", cookie);
+  proceed();
+  assert.equal((await visit("", (await slow).cookie)).text, "");
 });
 
 test("better-auth: a session doesn't resume with an outdated copy of its user", async () => {
