@@ -66,17 +66,43 @@ interface StorageHooks {
 /** The field of a call's `context` that holds its authentication. */
 const AUTHENTICATION_FIELD = "jetonAuthentication";
 
-/** Returns the current endpoint call. All copies of better-auth publish it under a global symbol. */
-export function currentEndpoint(): EndpointContext | undefined {
+/** Reads an asynchronous context. All copies of better-auth publish them under a global symbol. */
+function currentStore(name: string): object | undefined {
   const shared: unknown = Reflect.get(globalThis, Symbol.for("better-auth:global"));
-  const endpoints = valueAt(shared, "context.endpointContextAsyncStorage");
-  return (endpoints as AsyncLocalStorage<EndpointContext> | undefined)?.getStore();
+  return (valueAt(shared, `context.${name}`) as AsyncLocalStorage<object> | undefined)?.getStore();
+}
+
+/** Returns the current endpoint call. */
+export function currentEndpoint(): EndpointContext | undefined {
+  return currentStore("endpointContextAsyncStorage");
 }
 
 /** Returns the authentication of the current endpoint call, if the plugin is installed. */
 export function currentAuthentication(): Authentication | undefined {
   return valueAt(currentEndpoint(), `context.${AUTHENTICATION_FIELD}`) as
     Authentication | undefined;
+}
+
+/** What one request has written, including the calls that its hooks have made through `auth.api`. */
+export interface RequestWrites {
+  /** The tokens of the sessions that the request has created. */
+  readonly sessions: Set<string>;
+  /** For each user, the log position at which the request has ended all of that user's sessions. */
+  readonly logouts: Map<string, bigint>;
+}
+
+const writesByRequest = new WeakMap<object, RequestWrites>();
+
+/** Returns what the current request has written, if the plugin is installed. */
+export function currentWrites(): RequestWrites | undefined {
+  const call = currentAuthentication();
+  if (call === undefined) {
+    return undefined;
+  }
+  const request = currentStore("requestStateAsyncStorage") ?? call;
+  const writes = writesByRequest.get(request) ?? { sessions: new Set(), logouts: new Map() };
+  writesByRequest.set(request, writes);
+  return writes;
 }
 
 /** What a call knows about a session. `"requested"` means that it has at least begun a read. */

@@ -28,6 +28,7 @@ import {
   createPlugin,
   currentAuthentication,
   currentEndpoint,
+  currentWrites,
   LoginRefusedError,
   noteSession,
   type JetonPlugin,
@@ -96,8 +97,6 @@ export class JetonStorage {
    */
   readonly #nextBatches = new Map<string, Batch>();
   readonly #batchesInFlight = new Map<string, Promise<unknown>>();
-  /** The calls that have ended all sessions of a user, and may sign the user in again. */
-  readonly #revokingCalls = new WeakSet<Authentication>();
   #checksDatabase = false;
 
   /** @internal */
@@ -179,7 +178,7 @@ export class JetonStorage {
     } else {
       // A sign-in that waits for a second factor passes its start on to the next request.
       const signIn = isVerificationAt("/sign-in/", key) ? currentAuthentication() : undefined;
-      const authenticatedAt = await signIn?.positionFor("");
+      const authenticatedAt = signIn && afterOwnLogout(await signIn.positionFor(""));
       accepted(await this.#records.put(key, value, { ...lifetimeFromTtl(ttl), authenticatedAt }));
       await this.#previous?.delete(key);
     }
@@ -318,6 +317,7 @@ export class JetonStorage {
       );
     }
 
+    currentWrites()?.sessions.add(token);
     const ip = valueAt(JSON.parse(text), "session.ipAddress");
     const put = await this.#sessions.create(token, text, lifetime, {
       authentication: tracked ?? new Authentication(this.#tenant),
@@ -336,22 +336,38 @@ export class JetonStorage {
     }
   }
 
+  /**
+   * Ends the sessions of all sign-ins that other requests have begun by now. A sign-in stores its
+   * session and then reads the marker, and this method does the reverse. So one of them sees the other.
+   */
   async #markLogout(userId: string, time: string, ttl: number | undefined): Promise<void> {
-    const call = currentAuthentication();
-    if (call !== undefined) {
-      this.#revokingCalls.add(call);
-      const key = LOGOUT_MARKER_KEY_PREFIX + userId;
-      acceptedOr(await this.#records.recreate(key, time, lifetimeFromTtl(ttl)), "SUSPENDED");
+    const own = currentWrites();
+    if (own === undefined) {
+      return;
     }
+    const key = LOGOUT_MARKER_KEY_PREFIX + userId;
+    const put = await this.#records.recreate(key, time, lifetimeFromTtl(ttl));
+    if (acceptedOr(put, "SUSPENDED") === undefined) {
+      return;
+    }
+    own.logouts.set(userId, put.position);
+
+    // better-auth deletes only the sessions that it listed earlier, before its database transaction.
+    const endIfOlder = async (token: string): Promise<void> => {
+      const stored = own.sessions.has(token) ? undefined : await this.#records.findToEnd(token);
+      if (stored?.text !== undefined && stored.record.originPosition < put.position) {
+        await this.delete(token);
+      }
+    };
+    const list = await this.#readList(sessionListKey(userId));
+    await Promise.all([...entriesOf(list.text).keys()].map(endIfOlder));
   }
 
-  /** Returns whether another call has ended all of the user's sessions since a sign-in began. */
+  /** Returns whether another request has ended all of the user's sessions since a sign-in began. */
   async #beganBeforeLogout(signIn: Authentication, userId: string): Promise<boolean> {
-    if (this.#revokingCalls.has(signIn)) {
-      return false;
-    }
     const marker = await this.#records.findToEnd(LOGOUT_MARKER_KEY_PREFIX + userId);
-    return (await signIn.positionFor(userId)) < (marker?.record.createdPosition ?? 0n);
+    const start = afterOwnLogout(await signIn.positionFor(userId), userId);
+    return start < (marker?.record.createdPosition ?? 0n);
   }
 
   /**
@@ -486,6 +502,20 @@ export class JetonStorage {
         : await this.#records.replace(key, text, found, writeOptions);
     return acceptedOr(response, ...WRITE_CONFLICT_CODES) !== undefined;
   }
+}
+
+/**
+ * Moves the start of a sign-in to the position at which its own request has ended all sessions of
+ * the user, or of any user if `userId` is omitted.
+ */
+function afterOwnLogout(start: bigint, userId?: string): bigint {
+  let latest = start;
+  for (const [user, position] of currentWrites()?.logouts ?? []) {
+    if (user === (userId ?? user) && position > latest) {
+      latest = position;
+    }
+  }
+  return latest;
 }
 
 /** Derives the start of the current call's authentication from a read. */

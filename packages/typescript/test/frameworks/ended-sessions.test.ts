@@ -13,6 +13,7 @@ import fastifyCookie from "@fastify/cookie";
 import fastifySession from "@fastify/session";
 import { betterAuth, type BetterAuthOptions } from "better-auth";
 import { memoryAdapter } from "better-auth/adapters/memory";
+import { createAuthMiddleware } from "better-auth/api";
 import { twoFactor } from "better-auth/plugins/two-factor";
 import express from "express";
 import session from "express-session";
@@ -336,6 +337,7 @@ test("Auth.js: a sign-out during an outage takes effect afterwards", async (t) =
 });
 
 test("better-auth: a password change ends a sign-in in progress", async (t) => {
+  const outsideRequest = AsyncLocalStorage.snapshot();
   const storage = jetonStorage(tenant, { secret, subject: true });
   const verify = t.mock.fn(() => Promise.resolve(true));
   const password = { hash: () => Promise.resolve("hash"), verify };
@@ -349,7 +351,8 @@ test("better-auth: a password change ends a sign-in in progress", async (t) => {
   for (const newPassword of ["second password", "third password"]) {
     verify.mock.mockImplementationOnce(async () => {
       const body = { currentPassword: account.password, newPassword, revokeOtherSessions: true };
-      headers.cookie = cookiesOf(await api.changePassword({ body, headers, asResponse: true }));
+      const change = outsideRequest(() => api.changePassword({ body, headers, asResponse: true }));
+      headers.cookie = cookiesOf(await change);
       return true;
     });
     assert.equal((await api.signInEmail({ body: account, asResponse: true })).status, 401);
@@ -357,3 +360,67 @@ test("better-auth: a password change ends a sign-in in progress", async (t) => {
     assert.equal((await api.signInEmail({ body: account, asResponse: true })).status, 200);
   }
 });
+
+test("better-auth: a password change ends a session that is created during the change", async () => {
+  const outsideRequest = AsyncLocalStorage.snapshot();
+  const storage = jetonStorage(tenant, { secret, subject: true });
+  let intruder = "";
+  // better-auth calls this hook after it has listed the sessions, and before it deletes them.
+  const signIn = async (): Promise<void> => {
+    const response = outsideRequest(() => api.signInEmail({ body: account, asResponse: true }));
+    intruder = cookiesOf(await response);
+    assert(await api.getSession({ headers: { cookie: intruder } }));
+  };
+  const { api } = betterAuth({
+    ...baseOptions(),
+    databaseHooks: { account: { update: { before: signIn } } },
+    secondaryStorage: storage,
+    plugins: [storage.trackLogins],
+  });
+  const headers = { cookie: cookiesOf(await api.signUpEmail({ body: account, asResponse: true })) };
+  const newPassword = "second password";
+  const body = { currentPassword: account.password, newPassword, revokeOtherSessions: true };
+  const cookie = cookiesOf(await api.changePassword({ body, headers, asResponse: true }));
+  assert(await api.getSession({ headers: { cookie } }));
+  assert.match(intruder, /session_token/u);
+  assert.equal(await api.getSession({ headers: { cookie: intruder } }), null);
+});
+
+for (const hasSecondFactor of [false, true]) {
+  const name = hasSecondFactor ? "a sign-in with a second factor" : "a sign-in";
+  test(`better-auth: ${name} survives its own hook that ends all sessions`, async (t) => {
+    const storage = jetonStorage(tenant, { secret, subject: true });
+    const hook = t.mock.fn(() => Promise.resolve());
+    const before = [{ matcher: () => true, handler: createAuthMiddleware(() => hook()) }];
+    const { api } = betterAuth({
+      ...baseOptions(),
+      secondaryStorage: storage,
+      plugins: [
+        storage.trackLogins,
+        twoFactor({ skipVerificationOnEnable: true }),
+        { id: "single-session", hooks: { before } },
+      ],
+    });
+    const call = { body: account, asResponse: true } as const;
+    const headers = { cookie: cookiesOf(await api.signUpEmail(call)) };
+    let code: string | undefined;
+    if (hasSecondFactor) {
+      const enabled = await api.enableTwoFactor({ body: account, headers, returnHeaders: true });
+      assert("backupCodes" in enabled.response);
+      headers.cookie = cookiesOf(enabled);
+      code = enabled.response.backupCodes.pop() ?? assert.fail();
+    }
+
+    hook.mock.mockImplementationOnce(async () => {
+      await api.revokeSessions({ headers });
+    });
+    let response = await api.signInEmail(call);
+    if (code !== undefined) {
+      const cookie = cookiesOf(response);
+      response = await api.verifyBackupCode({ ...call, body: { code }, headers: { cookie } });
+    }
+    assert.equal(response.status, 200);
+    assert(await api.getSession({ headers: { cookie: cookiesOf(response) } }));
+    assert.equal(await api.getSession({ headers }), null);
+  });
+}
