@@ -18,7 +18,9 @@ const BODIES = { empty: "", whole: "é", sized: "é", hints: "é", stream: CHUNK
 function handle(request: { url?: string | undefined }, target: unknown): void {
   const response = target as http.ServerResponse;
   const [, kind, state] = request.url?.split("/") ?? [];
-  guardCookie(response, "s:id", () => setImmediate(state === "active"));
+  if (state !== "unchecked") {
+    guardCookie(response, "s:id", () => setImmediate(state === "active"));
+  }
   response.setHeader("set-cookie", ["other=1", "sid=s%3Aid"]);
   if (kind === "hints") {
     response.writeEarlyHints({ link: "</a.css>; rel=preload" });
@@ -44,14 +46,18 @@ for (const isHttp2 of [false, true]) {
     await once(server.listen(0, "127.0.0.1"), "listening");
     const url = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}`;
     const client = isHttp2 ? http2.connect(url) : undefined;
+    const agent = new http.Agent({ keepAlive: true, maxSockets: 1 });
+    let connections = 0;
+    server.on("connection", () => connections++);
     t.after(() => {
+      agent.destroy();
       client?.destroy();
       server.close();
     });
 
     const get = async (path: string): Promise<unknown[]> => {
       if (client === undefined) {
-        const request = http.get(url + path, { agent: false });
+        const request = http.get(url + path, { agent });
         const [response] = (await once(request, "response")) as [http.IncomingMessage];
         return [response.headers["set-cookie"], await text(response)];
       }
@@ -62,7 +68,9 @@ for (const isHttp2 of [false, true]) {
     for (const [kind, body] of Object.entries(BODIES)) {
       assert.deepEqual(await get(`/${kind}/active`), [["other=1", "sid=s%3Aid"], body], kind);
       assert.deepEqual(await get(`/${kind}/ended`), [["other=1"], body], kind);
+      assert.deepEqual(await get(`/${kind}/unchecked`), [["other=1", "sid=s%3Aid"], body], kind);
     }
+    assert.equal(connections, 1);
   });
 }
 
