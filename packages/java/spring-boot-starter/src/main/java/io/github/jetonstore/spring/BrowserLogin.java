@@ -21,49 +21,53 @@ import org.springframework.web.util.WebUtils;
  * A user's login at the authorization server itself, which Spring keeps in the web session.
  *
  * @param authenticatedAt revocations after this position end the login. It is empty if an earlier
- *     release has stored the login, or a filter that runs before the starter's
+ *     release has stored the login, or if its position is unknown
  * @param recordId the login's id in the {@link SessionRecords}, if it has one
  */
 record BrowserLogin(
     HttpSession session,
+    SecurityContext context,
     Authentication authentication,
     Optional<Long> authenticatedAt,
     Optional<String> recordId) {
-  // The values are strings, which every serializer of Spring Session can read.
+  // The values are strings, which every serializer of Spring Session can read. Each ends with its
+  // user's name, so that it never applies to another user's login.
   private static final String POSITION_ATTRIBUTE = "jeton.authenticated-at";
   private static final String RECORD_ATTRIBUTE = "jeton.login-record";
-  private static final String LAST_END_ATTRIBUTE = "jeton.last-login-end";
 
   static Optional<BrowserLogin> find(HttpServletRequest request) {
-    HttpSession session = request.getSession(false);
-    if (session == null) {
-      return Optional.empty();
-    }
+    return Optional.ofNullable(request.getSession(false)).flatMap(BrowserLogin::find);
+  }
+
+  static Optional<BrowserLogin> find(HttpSession session) {
     try {
-      Optional<Authentication> stored =
-          authenticationIn(session.getAttribute(SPRING_SECURITY_CONTEXT_KEY));
-      Optional<Long> position =
-          Optional.ofNullable((String) session.getAttribute(POSITION_ATTRIBUTE)).map(Long::valueOf);
-      return stored.map(
-          authentication ->
-              new BrowserLogin(
-                  session,
-                  authentication,
-                  position.or(() -> positionOfLastEnd(session, authentication)),
-                  recordId(session, authentication)));
+      Object context = session.getAttribute(SPRING_SECURITY_CONTEXT_KEY);
+      return authenticationIn(context)
+          .map(
+              authentication ->
+                  new BrowserLogin(
+                      session,
+                      (SecurityContext) context,
+                      authentication,
+                      attribute(session, POSITION_ATTRIBUTE, authentication).map(Long::valueOf),
+                      attribute(session, RECORD_ATTRIBUTE, authentication)));
     } catch (IllegalStateException invalidatedByAnotherRequest) {
       return Optional.empty();
     }
   }
 
-  /** Returns the position at which the session's last login ended, unless this one is older. */
-  private static Optional<Long> positionOfLastEnd(
-      HttpSession session, Authentication authentication) {
-    Instant startedAt = firstFactorTime(authentication).orElse(Instant.MAX);
-    return Optional.ofNullable((String) session.getAttribute(LAST_END_ATTRIBUTE))
+  private static Optional<String> attribute(
+      HttpSession session, String name, Authentication authentication) {
+    return Optional.ofNullable((String) session.getAttribute(name))
         .map(value -> value.split(" ", 2))
-        .filter(parts -> startedAt.isAfter(Instant.parse(parts[1])))
-        .map(parts -> Long.valueOf(parts[0]));
+        .filter(parts -> parts.length == 2 && parts[1].equals(actor(authentication).getName()))
+        .map(parts -> parts[0]);
+  }
+
+  /** Returns the session's security context, or null if that has a user. */
+  static Object contextWithoutLogin(HttpSession session) {
+    Object context = session.getAttribute(SPRING_SECURITY_CONTEXT_KEY);
+    return authenticationIn(context).isPresent() ? null : context;
   }
 
   /** Returns the authentication in a session's attribute, if that is a user's security context. */
@@ -85,22 +89,6 @@ record BrowserLogin(
     return authentication;
   }
 
-  static void setAuthenticatedAt(HttpSession session, long position) {
-    session.setAttribute(POSITION_ATTRIBUTE, Long.toString(position));
-  }
-
-  static void setRecordId(HttpSession session, String user, String id) {
-    session.setAttribute(RECORD_ATTRIBUTE, id + " " + user);
-  }
-
-  /** Ignores the record of a former user, which an instance without the setting leaves behind. */
-  private static Optional<String> recordId(HttpSession session, Authentication authentication) {
-    return Optional.ofNullable((String) session.getAttribute(RECORD_ATTRIBUTE))
-        .map(value -> value.split(" ", 2))
-        .filter(parts -> parts[1].equals(actor(authentication).getName()))
-        .map(parts -> parts[0]);
-  }
-
   /** Returns false for a name that the cluster can neither store nor revoke. */
   static boolean isSubject(String user) {
     try {
@@ -111,9 +99,14 @@ record BrowserLogin(
     }
   }
 
+  /** Returns the name of the login's actor. */
+  String user() {
+    return actor(authentication).getName();
+  }
+
   /** Returns the names of the login's actor and, during an impersonation, of its target. */
   List<String> users() {
-    return Stream.of(actor(authentication).getName(), authentication.getName()).distinct().toList();
+    return Stream.of(user(), authentication.getName()).distinct().toList();
   }
 
   /** Returns the claims by which the cluster decides whether one of the users was logged out. */
@@ -124,58 +117,76 @@ record BrowserLogin(
         .orElseGet(() -> claims.withIssuedAt(startedAt()));
   }
 
-  /** Stores a position with this login, and returns the result. */
-  BrowserLogin savePosition(long position) {
-    if (isCurrent()) {
-      setAuthenticatedAt(session, position);
-    }
-    return new BrowserLogin(session, authentication, Optional.of(position), recordId);
-  }
-
   /** Returns the earliest time at which the user can have logged in. */
-  Instant startedAt() {
+  private Instant startedAt() {
     return firstFactorTime(authentication)
         .orElseGet(() -> Instant.ofEpochMilli(session.getCreationTime()));
   }
 
-  private static Optional<Instant> firstFactorTime(Authentication authentication) {
+  static Optional<Instant> firstFactorTime(Authentication authentication) {
     return actor(authentication).getAuthorities().stream()
         .filter(FactorGrantedAuthority.class::isInstance)
         .map(factor -> ((FactorGrantedAuthority) factor).getIssuedAt())
         .min(Instant::compareTo);
   }
 
+  /** Replaces the session's login with this one. The caller holds the session's mutex. */
+  void store() {
+    // The context comes last, so that a parallel request never finds it without its position.
+    setAttribute(RECORD_ATTRIBUTE, recordId);
+    setAttribute(POSITION_ATTRIBUTE, authenticatedAt);
+    session.setAttribute(SPRING_SECURITY_CONTEXT_KEY, context);
+  }
+
+  private void setAttribute(String name, Optional<?> value) {
+    value.ifPresentOrElse(
+        present -> session.setAttribute(name, present + " " + user()),
+        () -> session.removeAttribute(name));
+  }
+
+  /** Adds the position and the record to a login that lacks one of them. */
+  void complete(long position, Optional<String> id) {
+    ifCurrent(
+        () -> {
+          setAttribute(RECORD_ATTRIBUTE, id.or(() -> recordId));
+          setAttribute(POSITION_ATTRIBUTE, Optional.of(position));
+        });
+  }
+
   /** Logs the user out. The session stays, because an open login form needs its CSRF token. */
-  void end(long position) {
-    if (!isCurrent()) {
-      return;
-    }
-    // A parallel save must not lose its position, or it would count as a later login.
-    synchronized (WebUtils.getSessionMutex(session)) {
-      if (isCurrent()) {
-        session.removeAttribute(SPRING_SECURITY_CONTEXT_KEY);
-        session.removeAttribute(POSITION_ATTRIBUTE);
-        session.removeAttribute(RECORD_ATTRIBUTE);
-        session.setAttribute(LAST_END_ATTRIBUTE, position + " " + Instant.now());
-      }
-    }
+  void end() {
+    ifCurrent(
+        () -> {
+          session.removeAttribute(SPRING_SECURITY_CONTEXT_KEY);
+          session.removeAttribute(POSITION_ATTRIBUTE);
+          session.removeAttribute(RECORD_ATTRIBUTE);
+        });
   }
 
   /** Returns the administrator to her own login. */
   void endImpersonation() {
-    if (isCurrent()) {
-      session.setAttribute(
-          SPRING_SECURITY_CONTEXT_KEY, new SecurityContextImpl(actor(authentication)));
-    }
+    SecurityContext own = new SecurityContextImpl(actor(authentication));
+    ifCurrent(() -> session.setAttribute(SPRING_SECURITY_CONTEXT_KEY, own));
   }
 
-  /** Returns false if another request has replaced or ended this login. */
-  boolean isCurrent() {
+  /** Returns whether a check of the other login, which may be null, also decides this one. */
+  boolean isSameAs(BrowserLogin other) {
+    return other != null
+        && users().equals(other.users())
+        && authenticatedAt.equals(other.authenticatedAt)
+        && recordId.equals(other.recordId);
+  }
+
+  /** Changes the session, unless another request has replaced or ended this login. */
+  private void ifCurrent(Runnable change) {
     try {
-      return authenticationIn(session.getAttribute(SPRING_SECURITY_CONTEXT_KEY)).orElse(null)
-          == authentication;
+      synchronized (WebUtils.getSessionMutex(session)) {
+        if (isSameAs(find(session).orElse(null))) {
+          change.run();
+        }
+      }
     } catch (IllegalStateException invalidatedByAnotherRequest) {
-      return false;
+      // The login has ended with its session.
     }
   }
 }

@@ -6,6 +6,7 @@ import io.github.jetonstore.Answer;
 import io.github.jetonstore.JetonException;
 import io.github.jetonstore.RevocationCause;
 import io.github.jetonstore.Tenant;
+import io.github.jetonstore.spring.LoginCheck.Status;
 import jakarta.servlet.Filter;
 import jakarta.servlet.FilterChain;
 import jakarta.servlet.ServletException;
@@ -19,6 +20,7 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.Consumer;
 import java.util.function.Supplier;
 import org.springframework.core.annotation.Order;
 import org.springframework.security.oauth2.core.AuthorizationGrantType;
@@ -48,7 +50,7 @@ final class BrowserLoginFilter implements Filter {
   private final Supplier<Optional<SessionRecords>> sessions;
 
   /** Stands in for a position that can't be read. */
-  private volatile long lastPosition = BrowserRequest.OLDEST_POSITION;
+  private volatile long lastPosition = LoginGuard.OLDEST_POSITION;
 
   // During an outage, only one page view at a time waits for the cluster.
   private volatile boolean isClusterDown;
@@ -71,16 +73,39 @@ final class BrowserLoginFilter implements Filter {
       chain.doFilter(request, response);
       return;
     }
-    sessions.get().ifPresent(records -> OwnedSession.attach(request, records));
+    guard(request, response, chain, LoginGuard::checkNow);
+  }
+
+  /**
+   * Returns a filter that guards the session for the application's filters before this one. It
+   * calls the cluster only if one of those reads or saves the login.
+   */
+  Filter forEarlierFilters() {
+    OutageFilter outages = new OutageFilter();
+    return (request, response, chain) ->
+        outages.doFilter(
+            request,
+            response,
+            (same, output) -> guard((HttpServletRequest) same, output, chain, guard -> {}));
+  }
+
+  private void guard(
+      HttpServletRequest request,
+      ServletResponse response,
+      FilterChain chain,
+      Consumer<LoginGuard> preparation)
+      throws IOException, ServletException {
+    LoginGuard guard = LoginGuard.attach(request, this::checkAsNeeded, sessions.get());
     try {
-      chain.doFilter(prepare(request), response);
+      preparation.accept(guard);
+      chain.doFilter(new BrowserRequest(request, guard), response);
     } finally {
-      OwnedSession.find(request).ifPresent(OwnedSession::finish);
+      guard.finish(request);
     }
   }
 
-  private BrowserRequest prepare(HttpServletRequest request) {
-    BrowserLogin login = BrowserLogin.find(request).orElse(null);
+  /** Decides how long a request waits for the check of its login, which may be null. */
+  private LoginCheck checkAsNeeded(HttpServletRequest request, BrowserLogin login) {
     boolean isOwned = login != null && sessions.get().isPresent();
     if (isOwned || isAuthorizing(request) || isFor(request, settings.get().getTokenEndpoint())) {
       return check(request, login, tenant.get());
@@ -89,7 +114,7 @@ final class BrowserLoginFilter implements Filter {
       return checkIfAvailable(request, login, tenant.get());
     }
     if (login == null && !mayCarryCredentials(request)) {
-      return new BrowserRequest(request, SingletonSupplier.of(this::readOrLastPosition), null);
+      return new LoginCheck(Status.ACTIVE, SingletonSupplier.of(this::readOrLastPosition));
     }
 
     Tenant reader = tenant.get().withTimeout(PAGE_VIEW_TIMEOUT);
@@ -97,7 +122,7 @@ final class BrowserLoginFilter implements Filter {
       return checkIfAvailable(request, login, reader);
     }
     if (!isProbing.compareAndSet(false, true)) {
-      return wrap(request, lastPosition, login);
+      return new LoginCheck(Status.UNVERIFIED, lastPosition);
     }
     try {
       return checkIfAvailable(request, login, reader);
@@ -114,33 +139,25 @@ final class BrowserLoginFilter implements Filter {
     }
   }
 
-  private BrowserRequest checkIfAvailable(
+  private LoginCheck checkIfAvailable(
       HttpServletRequest request, BrowserLogin login, Tenant reader) {
     try {
       return check(request, login, reader);
     } catch (JetonException e) {
       isClusterDown = e.retriable();
-      return wrap(request, lastPosition, login);
+      return new LoginCheck(Status.UNVERIFIED, lastPosition);
     }
   }
 
   /** Ends the login if it was revoked, and hides it if it is suspended. The login may be null. */
-  private BrowserRequest check(HttpServletRequest request, BrowserLogin login, Tenant reader) {
+  private LoginCheck check(HttpServletRequest request, BrowserLogin login, Tenant reader) {
     if (login == null) {
-      return wrap(request, track(reader.position()), null);
+      return new LoginCheck(Status.ACTIVE, track(reader.position()));
     }
     Optional<OwnedSession> owned = OwnedSession.find(request);
     if (!login.users().stream().allMatch(BrowserLogin::isSubject)) {
       long position = track(reader.position());
-      if (owned.isPresent()) {
-        login.end(position);
-      }
-      return wrap(request, position, login);
-    }
-    if (login.authenticatedAt().isEmpty() && RequestTimer.isDuring(request, login.startedAt())) {
-      // An earlier filter has just made this login. Judged by its time, it would also end with the
-      // revocations of the last seconds, because the cluster allows for clock skew.
-      return check(request, login.savePosition(reader.position()), reader);
+      return owned.isPresent() ? end(login, position) : new LoginCheck(Status.UNVERIFIED, position);
     }
 
     AccessClaims[] claims = login.users().stream().map(login::claims).toArray(AccessClaims[]::new);
@@ -151,34 +168,37 @@ final class BrowserLoginFilter implements Filter {
     if (decisions.get(0) instanceof Access.Denied denial) {
       if (denial.cause() == RevocationCause.SUSPENSION) {
         owned.ifPresent(session -> session.track(login, login.recordId().orElse(null)));
-        BrowserRequest suspended = wrap(request, position, login);
         // The cluster itself refuses a suspended user's codes, and a logout must see its user.
         boolean isRefusedLater = isAuthorizing(request) && !isImpersonating;
-        if (!isRefusedLater && !isFor(request, settings.get().getOidcLogoutEndpoint())) {
-          suspended.hideLogin();
-        }
-        return suspended;
+        boolean isVisible =
+            isRefusedLater || isFor(request, settings.get().getOidcLogoutEndpoint());
+        return new LoginCheck(isVisible ? Status.UNVERIFIED : Status.HIDDEN, position);
       }
-      login.end(position);
-    } else if (owned.isPresent() && !owned.get().verify(login, position)) {
-      login.end(position);
-    } else if (isImpersonating && !decisions.get(1).isActive()) {
-      login.endImpersonation();
-    } else if (login.authenticatedAt().isEmpty()) {
-      login.savePosition(position);
+      return end(login, position);
     }
-    return wrap(request, position, null);
+    if (owned.isPresent() && !owned.get().verify(login, position)) {
+      return end(login, position);
+    }
+    if (isImpersonating && !decisions.get(1).isActive()) {
+      login.endImpersonation();
+      // The guard checks the administrator's own login next.
+      return new LoginCheck(Status.ENDED, position);
+    }
+    if (login.authenticatedAt().isEmpty()) {
+      login.complete(position, Optional.empty());
+    }
+    return new LoginCheck(Status.ACTIVE, position);
+  }
+
+  private static LoginCheck end(BrowserLogin login, long position) {
+    login.end();
+    return new LoginCheck(Status.ENDED, position);
   }
 
   private long track(long position) {
     lastPosition = position;
     isClusterDown = false;
     return position;
-  }
-
-  private static BrowserRequest wrap(
-      HttpServletRequest request, long position, BrowserLogin unverified) {
-    return new BrowserRequest(request, () -> position, unverified);
   }
 
   /** Returns false for requests such as health checks, which must not wait for the cluster. */

@@ -7,59 +7,17 @@ import jakarta.servlet.http.HttpServletRequest;
 import jakarta.servlet.http.HttpServletRequestWrapper;
 import jakarta.servlet.http.HttpSession;
 import java.util.Enumeration;
-import java.util.Optional;
-import java.util.function.Supplier;
-import org.springframework.security.core.Authentication;
+import org.springframework.security.core.context.SecurityContext;
 import org.springframework.web.util.WebUtils;
 
-/**
- * A request that knows the cluster's position from before it checked any credentials. Its session
- * stores that position with each login, whichever filter or controller saves the login.
- */
+/** A request whose session passes each read and write of the login to a {@link LoginGuard}. */
 final class BrowserRequest extends HttpServletRequestWrapper {
-  /** Stands in for an unknown position. Every revocation is later. */
-  static final long OLDEST_POSITION = 1;
-
-  private static final String ATTRIBUTE = BrowserRequest.class.getName();
-
-  private final Supplier<Long> position;
-  private final BrowserLogin unverified;
-  private final Optional<OwnedSession> owned;
-  private boolean hidesLogin;
+  private final LoginGuard guard;
   private SessionView view;
 
-  /**
-   * Wraps a request.
-   *
-   * @param position always returns the same position
-   * @param unverified the session's login if a suspension or an outage may conceal its revocation,
-   *     or null. Such a login must never get a newer position
-   */
-  BrowserRequest(HttpServletRequest request, Supplier<Long> position, BrowserLogin unverified) {
+  BrowserRequest(HttpServletRequest request, LoginGuard guard) {
     super(request);
-    this.position = position;
-    this.unverified = unverified;
-    this.owned = OwnedSession.find(request);
-    request.setAttribute(ATTRIBUTE, this);
-  }
-
-  /** Returns the position after which revocations apply to what this thread stores for a user. */
-  static Optional<Long> currentPosition(String user) {
-    return CurrentRequest.get()
-        .map(request -> (BrowserRequest) request.getAttribute(ATTRIBUTE))
-        .map(request -> request.positionFor(user));
-  }
-
-  private long positionFor(String user) {
-    if (unverified != null && unverified.users().contains(user)) {
-      return unverified.authenticatedAt().orElse(OLDEST_POSITION);
-    }
-    return position.get();
-  }
-
-  /** Makes this request anonymous. The login stays in the session, and a logout still ends it. */
-  void hideLogin() {
-    hidesLogin = true;
+    this.guard = guard;
   }
 
   @Override
@@ -70,8 +28,8 @@ final class BrowserRequest extends HttpServletRequestWrapper {
   @Override
   public HttpSession getSession(boolean create) {
     HttpSession session = super.getSession(create);
-    if (session == null) {
-      return null;
+    if (session == null || session instanceof SessionView) {
+      return session;
     }
     if (view == null || view.session != session) {
       view = new SessionView(session);
@@ -88,8 +46,8 @@ final class BrowserRequest extends HttpServletRequestWrapper {
 
     @Override
     public Object getAttribute(String name) {
-      if (hidesLogin && SPRING_SECURITY_CONTEXT_KEY.equals(name)) {
-        return null;
+      if (isGuarded(name)) {
+        return guard.read(session);
       }
       // All requests of a session must lock the same object, and each has its own view.
       return WebUtils.SESSION_MUTEX_ATTRIBUTE.equals(name)
@@ -99,27 +57,21 @@ final class BrowserRequest extends HttpServletRequestWrapper {
 
     @Override
     public void setAttribute(String name, Object value) {
-      Optional<Authentication> saved = BrowserLogin.authenticationIn(value);
-      if (SPRING_SECURITY_CONTEXT_KEY.equals(name) && saved.isPresent()) {
-        saveLogin(BrowserLogin.actor(saved.get()), value);
+      if (isGuarded(name) && BrowserLogin.authenticationIn(value).isPresent()) {
+        guard.save(session, (SecurityContext) value);
       } else {
         session.setAttribute(name, value);
       }
     }
 
-    private void saveLogin(Authentication actor, Object context) {
-      long authenticatedAt = positionFor(actor.getName());
-      synchronized (WebUtils.getSessionMutex(session)) {
-        owned.ifPresent(login -> login.onSave(session, actor, authenticatedAt));
-        BrowserLogin.setAuthenticatedAt(session, authenticatedAt);
-        session.setAttribute(SPRING_SECURITY_CONTEXT_KEY, context);
-      }
+    private boolean isGuarded(String name) {
+      return SPRING_SECURITY_CONTEXT_KEY.equals(name) && !guard.isCalling();
     }
 
     @Override
     public void removeAttribute(String name) {
-      if (SPRING_SECURITY_CONTEXT_KEY.equals(name)) {
-        owned.ifPresent(OwnedSession::onChange);
+      if (isGuarded(name)) {
+        guard.owned().ifPresent(OwnedSession::onChange);
       }
       session.removeAttribute(name);
     }
@@ -152,7 +104,7 @@ final class BrowserRequest extends HttpServletRequestWrapper {
     @Override
     public void setMaxInactiveInterval(int seconds) {
       session.setMaxInactiveInterval(seconds);
-      owned.ifPresent(login -> login.onTimeoutChange(session));
+      guard.owned().ifPresent(login -> login.onTimeoutChange(session));
     }
 
     @Override
@@ -167,8 +119,8 @@ final class BrowserRequest extends HttpServletRequestWrapper {
 
     @Override
     public void invalidate() {
-      owned.ifPresent(OwnedSession::onChange);
       session.invalidate();
+      guard.owned().ifPresent(OwnedSession::onChange);
     }
 
     @Override

@@ -20,9 +20,8 @@ final class CurrentRequest {
   }
 
   /** Returns the client's address, or "". Behind a proxy, the container may report any text. */
-  static String address() {
-    return get()
-        .map(HttpServletRequest::getRemoteAddr)
+  static String address(HttpServletRequest request) {
+    return Optional.ofNullable(request.getRemoteAddr())
         .map(address -> address.replace("[", "").replace("]", ""))
         .filter(ADDRESS.asMatchPredicate())
         .orElse("");

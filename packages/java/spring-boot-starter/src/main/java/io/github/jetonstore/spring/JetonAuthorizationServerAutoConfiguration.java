@@ -2,6 +2,8 @@ package io.github.jetonstore.spring;
 
 import io.github.jetonstore.Pepper;
 import io.github.jetonstore.Tenant;
+import jakarta.servlet.DispatcherType;
+import jakarta.servlet.Filter;
 import java.util.List;
 import java.util.Optional;
 import java.util.function.Supplier;
@@ -12,7 +14,10 @@ import org.springframework.boot.autoconfigure.condition.ConditionalOnBean;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnSingleCandidate;
+import org.springframework.boot.web.servlet.FilterRegistrationBean;
 import org.springframework.context.annotation.Bean;
+import org.springframework.core.Ordered;
+import org.springframework.core.PriorityOrdered;
 import org.springframework.core.env.Environment;
 import org.springframework.security.oauth2.server.authorization.OAuth2Authorization;
 import org.springframework.security.oauth2.server.authorization.OAuth2AuthorizationConsentService;
@@ -32,6 +37,8 @@ import org.springframework.util.function.SingletonSupplier;
 @ConditionalOnClass(OAuth2Authorization.class)
 @ConditionalOnBean(RegisteredClientRepository.class)
 public final class JetonAuthorizationServerAutoConfiguration {
+  private static final int SPRING_SESSION_FILTER_ORDER = Integer.MIN_VALUE + 50;
+
   private final JetonProperties properties;
 
   JetonAuthorizationServerAutoConfiguration(JetonProperties properties) {
@@ -79,6 +86,38 @@ public final class JetonAuthorizationServerAutoConfiguration {
 
   @Bean
   @ConditionalOnSingleCandidate(JetonOAuth2AuthorizationService.class)
+  FilterRegistrationBean<Filter> jetonContainerSessionGuard(BrowserLoginFilter logins) {
+    return guardEarlierFilters(new FirstRegistration(), logins, Ordered.HIGHEST_PRECEDENCE);
+  }
+
+  /** Spring Session's filter replaces the container's session, so its own needs a guard, too. */
+  @Bean
+  @ConditionalOnSingleCandidate(JetonOAuth2AuthorizationService.class)
+  @ConditionalOnClass(name = "org.springframework.session.web.http.SessionRepositoryFilter")
+  FilterRegistrationBean<Filter> jetonSpringSessionGuard(
+      BrowserLoginFilter logins, Environment environment) {
+    int order =
+        environment.getProperty(
+            "spring.session.servlet.filter-order", Integer.class, SPRING_SESSION_FILTER_ORDER);
+    return guardEarlierFilters(new FilterRegistrationBean<>(), logins, order + 1);
+  }
+
+  private static FilterRegistrationBean<Filter> guardEarlierFilters(
+      FilterRegistrationBean<Filter> registration, BrowserLoginFilter logins, int order) {
+    registration.setFilter(logins.forEarlierFilters());
+    registration.setOrder(order);
+    // Spring Security also runs for these dispatches, which no other filter of the starter sees.
+    registration.setDispatcherTypes(
+        DispatcherType.REQUEST, DispatcherType.ASYNC, DispatcherType.ERROR);
+    return registration;
+  }
+
+  /** Registers a filter even before those with {@link Ordered#HIGHEST_PRECEDENCE}. */
+  private static final class FirstRegistration extends FilterRegistrationBean<Filter>
+      implements PriorityOrdered {}
+
+  @Bean
+  @ConditionalOnSingleCandidate(JetonOAuth2AuthorizationService.class)
   RememberMeFilter jetonRememberMeFilter(
       ObjectProvider<SecurityFilterChain> chains,
       ObjectProvider<JetonOAuth2AuthorizationService> authorizations,
@@ -113,11 +152,6 @@ public final class JetonAuthorizationServerAutoConfiguration {
   @Bean
   static SingleUseRegistryReplacer jetonSingleUseRegistryReplacer() {
     return new SingleUseRegistryReplacer();
-  }
-
-  @Bean
-  RequestTimer jetonRequestTimer() {
-    return new RequestTimer();
   }
 
   @Bean

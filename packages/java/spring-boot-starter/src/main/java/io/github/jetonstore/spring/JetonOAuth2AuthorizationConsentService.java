@@ -97,7 +97,7 @@ public final class JetonOAuth2AuthorizationConsentService
     Transaction steps = deletionTransaction(keys);
     // The first put fails if a revocation has overtaken this request. The second put drops the
     // authentication again, because a required reauthentication must not end a consent.
-    BrowserRequest.currentPosition(user)
+    LoginGuard.currentPosition(user)
         .map(position -> record(keys.get(0), user).authenticatedAt(position))
         .ifPresent(guard -> steps.then(Step.putRecord(guard)));
     steps.then(Step.putRecord(record(keys.get(0), user).value(authorities)));

@@ -28,6 +28,7 @@ import io.github.jetonstore.Token;
 import io.github.jetonstore.Transaction;
 import io.github.jetonstore.TransactionResult;
 import io.github.jetonstore.spring.ReadMark.By;
+import jakarta.servlet.http.HttpServletRequest;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.HexFormat;
@@ -177,7 +178,11 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
 
   /** Returns the address to store with a login, or "". */
   String address() {
-    return storesOrigin ? CurrentRequest.address() : "";
+    return CurrentRequest.get().map(this::address).orElse("");
+  }
+
+  String address(HttpServletRequest request) {
+    return storesOrigin ? CurrentRequest.address(request) : "";
   }
 
   Tenant tenant() {
@@ -210,26 +215,33 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
 
     ReadMark unread = new ReadMark(By.ID, 0, 0, null, familyId(authorization));
     Optional<Refusal> refusal = save(authorization, readMark == null ? unread : readMark);
-    Code code = refusal.map(Refusal::code).orElse(null);
     // An authorization that was not loaded through this service is first saved as new. If its id
     // already exists, treat the save as an update of the stored authorization.
-    boolean isUnread = readMark == null && code == Code.ALREADY_EXISTS;
-    if (isUnread || code == Code.VERSION_MISMATCH && hasOnlyCode(authorization)) {
+    if (readMark == null && isRefusedWith(refusal, Code.ALREADY_EXISTS)) {
       OAuth2Authorization existing = findById(authorization.getId());
-
-      // A double click on the consent page saves two authorization codes. Let the second code
-      // replace the first, because the browser follows the second response.
-      if (existing != null
-          && (isUnread
-              || hasOnlyCode(existing)
-                  && !valueOf(existing, CODE).equals(valueOf(authorization, CODE)))) {
+      if (existing != null) {
         refusal = save(authorization, ReadMark.of(existing));
       }
+    }
+    // Each click on the consent page saves an authorization code. Let the later code replace the
+    // earlier one, because the browser follows the last response.
+    while (isRefusedWith(refusal, Code.VERSION_MISMATCH) && hasOnlyCode(authorization)) {
+      OAuth2Authorization existing = findById(authorization.getId());
+      if (existing == null
+          || !hasOnlyCode(existing)
+          || valueOf(existing, CODE).equals(valueOf(authorization, CODE))) {
+        break;
+      }
+      refusal = save(authorization, ReadMark.of(existing));
     }
 
     if (refusal.isPresent()) {
       throw error(refusal.get());
     }
+  }
+
+  private static boolean isRefusedWith(Optional<Refusal> refusal, Code code) {
+    return refusal.filter(refused -> refused.code() == code).isPresent();
   }
 
   private static boolean hasOnlyCode(OAuth2Authorization authorization) {
@@ -380,7 +392,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     }
 
     String user = authorization.getPrincipalName();
-    Optional<Long> ofRequest = BrowserRequest.currentPosition(user);
+    Optional<Long> ofRequest = LoginGuard.currentPosition(user);
     if (isStored) {
       return Optional.of(Math.min(readMark.origin, ofRequest.orElse(readMark.origin)));
     }

@@ -19,7 +19,6 @@ final class OwnedSession {
   private static final System.Logger LOG = System.getLogger("jeton");
   private static final String ATTRIBUTE = OwnedSession.class.getName();
 
-  private final HttpServletRequest request;
   private final SessionRecords records;
   private final List<Consumer<String>> loginListeners = new ArrayList<>();
 
@@ -31,14 +30,21 @@ final class OwnedSession {
   private String formerRecordId;
 
   private RecordKey restoringCookie;
+  private HttpServletRequest request;
 
-  private OwnedSession(HttpServletRequest request, SessionRecords records) {
-    this.request = request;
+  private OwnedSession(SessionRecords records) {
     this.records = records;
   }
 
-  static void attach(HttpServletRequest request, SessionRecords records) {
-    request.setAttribute(ATTRIBUTE, new OwnedSession(request, records));
+  static OwnedSession attach(HttpServletRequest request, SessionRecords records) {
+    OwnedSession session = new OwnedSession(records);
+    request.setAttribute(ATTRIBUTE, session);
+    return session;
+  }
+
+  /** Sets the request as the filters so far have wrapped it, which may change its address. */
+  void setRequest(HttpServletRequest request) {
+    this.request = request;
   }
 
   /** Returns empty unless {@code jeton.owners} is set. */
@@ -57,13 +63,10 @@ final class OwnedSession {
     String id = login.recordId().orElse(null);
     if (id == null) {
       id = OpaqueToken.random().expose();
-      String user = login.users().get(0);
-      if (!login.isCurrent()
-          || !records.store(id, session, user, position, null)
-          || !login.isCurrent()) {
+      if (!records.store(id, request, session, login.user(), position, null)) {
         return false;
       }
-      BrowserLogin.setRecordId(session, user, id);
+      login.complete(position, Optional.of(id));
     } else if (!records.renew(id, session)) {
       return false;
     }
@@ -81,20 +84,23 @@ final class OwnedSession {
     restoringCookie = cookie;
   }
 
-  /** Stores a new login. A login that is saved again keeps its record, which may have ended. */
-  void onSave(HttpSession session, Authentication saved, long authenticatedAt) {
-    onChange();
+  /**
+   * Stores a new login, and returns its record's id. A login that is saved again keeps its record,
+   * which may have ended.
+   */
+  String onSave(HttpSession session, Authentication saved, long authenticatedAt) {
     if (!isSameLogin(saved)) {
+      onChange();
       String id = OpaqueToken.random().expose();
       RecordKey cookie = actor == null ? restoringCookie : null;
       // After a refusal, the id has no record, so the next request ends the login.
-      if (records.store(id, session, saved.getName(), authenticatedAt, cookie)) {
+      if (records.store(id, request, session, saved.getName(), authenticatedAt, cookie)) {
         loginListeners.forEach(listener -> listener.accept(saved.getName()));
       }
       actor = saved;
       recordId = id;
     }
-    BrowserLogin.setRecordId(session, saved.getName(), recordId);
+    return recordId;
   }
 
   private boolean isSameLogin(Authentication saved) {
@@ -135,15 +141,17 @@ final class OwnedSession {
   /**
    * Deletes the record of a login that the request has ended, and not just moved to a new session.
    */
-  void finish() {
-    if (formerRecordId == null
-        || BrowserLogin.find(request)
+  void finish(HttpServletRequest finished) {
+    String former = formerRecordId;
+    formerRecordId = null;
+    if (former == null
+        || BrowserLogin.find(finished)
             .flatMap(BrowserLogin::recordId)
-            .equals(Optional.of(formerRecordId))) {
+            .equals(Optional.of(former))) {
       return;
     }
     try {
-      records.end(formerRecordId);
+      records.end(former);
     } catch (JetonException e) {
       LOG.log(System.Logger.Level.WARNING, "The record of an ended web session was not deleted", e);
     }

@@ -27,6 +27,7 @@ import org.springframework.web.util.WebUtils;
 /** Accepts a cookie of the application's remember-me services only while its login is active. */
 final class RevocableRememberMe implements RememberMeServices {
   private static final System.Logger LOG = System.getLogger("jeton");
+  private static final String RESTORING_ATTRIBUTE = RevocableRememberMe.class.getName();
 
   private final AbstractRememberMeServices services;
   private final RememberedLogins logins;
@@ -51,6 +52,15 @@ final class RevocableRememberMe implements RememberMeServices {
   /** Throws {@link JetonException} during an outage, in which the browser keeps its cookie. */
   @Override
   public Authentication autoLogin(HttpServletRequest request, HttpServletResponse response) {
+    request.setAttribute(RESTORING_ATTRIBUTE, true);
+    try {
+      return restore(request, response);
+    } finally {
+      request.removeAttribute(RESTORING_ATTRIBUTE);
+    }
+  }
+
+  private Authentication restore(HttpServletRequest request, HttpServletResponse response) {
     Cookie presented = WebUtils.getCookie(request, cookieName);
     if (presented == null) {
       return services.autoLogin(request, response);
@@ -62,7 +72,7 @@ final class RevocableRememberMe implements RememberMeServices {
       return null;
     }
 
-    long origin = login == null ? BrowserRequest.OLDEST_POSITION : login.originPosition();
+    long origin = login == null ? LoginGuard.OLDEST_POSITION : login.originPosition();
     // Check before Spring rotates the cookie, or a suspended user's parallel requests look like
     // theft.
     if (login != null && isDenied(login.roots().subject(), origin, request, response)) {
@@ -114,14 +124,15 @@ final class RevocableRememberMe implements RememberMeServices {
   boolean onSetCookie(HttpServletRequest request, Cookie cookie) {
     Authentication user = SecurityContextHolder.getContext().getAuthentication();
     boolean isDeleted = isDeletion(cookie);
-    if (user == null && !isDeleted) {
-      // This is a rotation, which autoLogin stores.
+    if (request.getAttribute(RESTORING_ATTRIBUTE) != null || (user == null && !isDeleted)) {
+      // autoLogin stores a rotation itself. A cookie that it rejects is no logout: Spring also
+      // rejects the second of two tabs, and the first tab must keep its session.
       return true;
     }
     try {
       if (!isDeleted && BrowserLogin.isSubject(user.getName())) {
         long position =
-            BrowserRequest.currentPosition(user.getName()).orElse(BrowserRequest.OLDEST_POSITION);
+            LoginGuard.currentPosition(user.getName()).orElse(LoginGuard.OLDEST_POSITION);
         if (!logins.store(id(cookie), user.getName(), position, lifetime(cookie), null)) {
           return false;
         }

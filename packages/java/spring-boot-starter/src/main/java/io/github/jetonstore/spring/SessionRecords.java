@@ -8,6 +8,7 @@ import io.github.jetonstore.RecordKey;
 import io.github.jetonstore.Records;
 import io.github.jetonstore.Roots;
 import io.github.jetonstore.StoredRecord;
+import jakarta.servlet.http.HttpServletRequest;
 import jakarta.servlet.http.HttpSession;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
@@ -38,10 +39,15 @@ final class SessionRecords {
    * @param cookie the record of the remember-me cookie that has restored the login, or null
    */
   boolean store(
-      String id, HttpSession session, String user, long authenticatedAt, RecordKey cookie) {
+      String id,
+      HttpServletRequest request,
+      HttpSession session,
+      String user,
+      long authenticatedAt,
+      RecordKey cookie) {
     NewRecord record =
         record(id, user, idleTimeout(session))
-            .login(authorizations.address())
+            .login(authorizations.address(CurrentRequest.get().orElse(request)))
             .authenticatedAt(authenticatedAt);
     if (cookie != null) {
       record.madeFrom(cookie).indexKey(cookie.digest());

@@ -1,6 +1,8 @@
 package io.github.jetonstore.spring;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.awaitility.Awaitility.await;
+import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
@@ -21,7 +23,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.FutureTask;
-import java.util.function.Consumer;
+import java.util.concurrent.atomic.AtomicReference;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Tag;
@@ -213,6 +215,38 @@ class AuthorizationServerTest {
     }
   }
 
+  @ParameterizedTest
+  @ValueSource(strings = {"now", "none"})
+  void earlierFilterLogsInAtTheFirstAttempt(String factor) throws Exception {
+    Login login = new Login(server, "faye", "web");
+    tenant.logOut("faye");
+    login.open("/pages/me", "early", "faye", "factor", factor, "only", "yes");
+    assertEquals("faye", login.user(), "the session had a revoked login");
+
+    login.submit("/logout");
+    login.open("/pages/session");
+    tenant.logOut("faye");
+    login.open("/pages/me", "early", "faye", "factor", factor, "only", "yes");
+    assertEquals("faye", login.user(), "the session is older than the logout");
+  }
+
+  @Test
+  void earlierFilterDoesNotBypassASuspension() throws Exception {
+    Login login = new Login(server, "flora", "web");
+    jeton("suspend", "--subject", "flora");
+    assertEquals("nobody", login.open("/pages/me", "early", "flora", "factor", "now").body());
+  }
+
+  @Test
+  void tabKeepsItsSessionIfSpringRejectsTheCookieOfAParallelTab() throws Exception {
+    Login first = rememberedLogin("/persistent", "greta");
+    List<HttpCookie> cookies = first.lastingCookies();
+    assertEquals("greta", first.userAfterRestart("/persistent", cookies));
+    assertThat(new Login(server, "dave", "web").userAfterRestart("/persistent", cookies))
+        .isNotEqualTo("greta");
+    assertEquals("greta", first.user());
+  }
+
   @Test
   void logoutEndsALoginByGetEvenInProgress() throws Exception {
     Login login = new Login(server, "dave", "web");
@@ -250,7 +284,7 @@ class AuthorizationServerTest {
     var request = new MockHttpServletRequest("GET", "/pages/me");
     var context = new SecurityContextImpl(new TestingAuthenticationToken("alice", ""));
     request.getSession().setAttribute("SPRING_SECURITY_CONTEXT", context);
-    BrowserLogin.setAuthenticatedAt(request.getSession(), 7);
+    BrowserLogin.find(request).orElseThrow().complete(7, Optional.empty());
     FilterChain saveAgain =
         (wrapped, response) ->
             ((HttpServletRequest) wrapped)
@@ -262,9 +296,14 @@ class AuthorizationServerTest {
     assertThrows(JetonException.class, () -> filter.doFilter(request, null, saveAgain));
   }
 
+  /** What a request does with its session. A nested {@link #visit} is a parallel request. */
+  private interface Page {
+    void serve(HttpSession session) throws Exception;
+  }
+
   /** Passes a page view with owned sessions through the filter, and returns the resulting login. */
-  private static Optional<BrowserLogin> visit(
-      Tenant checked, HttpSession session, Consumer<HttpSession> page) throws Exception {
+  private static Optional<BrowserLogin> visit(Tenant checked, HttpSession session, Page page)
+      throws Exception {
     var records = new SessionRecords(server.getBean(JetonOAuth2AuthorizationService.class));
     var filter =
         new BrowserLoginFilter(
@@ -272,15 +311,17 @@ class AuthorizationServerTest {
             AuthorizationServerSettings.builder()::build,
             () -> Optional.of(records));
     var request = new MockHttpServletRequest("GET", "/pages/me");
+    request.addHeader("Accept", "text/html");
     request.setSession(session);
     filter.doFilter(
         request,
         null,
-        (wrapped, response) -> page.accept(((HttpServletRequest) wrapped).getSession()));
+        (wrapped, response) ->
+            assertDoesNotThrow(() -> page.serve(((HttpServletRequest) wrapped).getSession())));
     return BrowserLogin.find(request);
   }
 
-  private static Consumer<HttpSession> saveLogin(String user) {
+  private static Page saveLogin(String user) {
     var context = new SecurityContextImpl(new TestingAuthenticationToken(user, ""));
     return session -> session.setAttribute("SPRING_SECURITY_CONTEXT", context);
   }
@@ -306,7 +347,7 @@ class AuthorizationServerTest {
     logIn(session, "wanda");
     jeton("subject", "erase", "wanda");
     // No revocation applies to this position, as if the erasure were forgotten.
-    BrowserLogin.setAuthenticatedAt(session, tenant.position());
+    BrowserLogin.find(session).orElseThrow().complete(tenant.position(), Optional.empty());
     assertThat(visit(tenant, session, page -> {})).isEmpty();
   }
 
@@ -314,9 +355,91 @@ class AuthorizationServerTest {
   void lateSaveDoesNotReplaceAnEndedRecord() throws Exception {
     var session = new MockHttpSession();
     RecordKey key = logIn(session, "vera");
-    Consumer<HttpSession> end = page -> tenant.records().delete(key).orElseThrow();
-    visit(tenant, session, end.andThen(saveLogin("vera")));
+    visit(
+        tenant,
+        session,
+        slow -> {
+          tenant.records().delete(key).orElseThrow();
+          saveLogin("vera").serve(slow);
+        });
     assertThat(visit(tenant, session, page -> {})).isEmpty();
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"gina", "hana"})
+  void lateSaveKeepsANewerLogin(String newUser) throws Exception {
+    var session = new MockHttpSession();
+    logIn(session, "gina");
+    visit(
+        tenant,
+        session,
+        slow -> {
+          tenant.logOut("gina");
+          logIn(session, newUser);
+          saveLogin("gina").serve(slow);
+        });
+    assertThat(visit(tenant, session, page -> {}).map(BrowserLogin::user)).contains(newUser);
+  }
+
+  /** Logs a user in, and starts a parallel request while the cluster stores her record. */
+  private static Optional<BrowserLogin> doubleClick(String user, Page second) throws Exception {
+    var parallel = new AtomicReference<FutureTask<Optional<BrowserLogin>>>();
+    var session =
+        new MockHttpSession() {
+          // The starter reads the timeout just before it writes the record.
+          @Override
+          public int getMaxInactiveInterval() {
+            var request = new FutureTask<>(() -> visit(tenant, this, second));
+            if (parallel.compareAndSet(null, request)) {
+              Thread thread = new Thread(request, "second click");
+              thread.start();
+              await()
+                  .forever()
+                  .until(() -> request.isDone() || thread.getState() == Thread.State.BLOCKED);
+            }
+            return super.getMaxInactiveInterval();
+          }
+        };
+    logIn(session, user);
+    return parallel.get().get();
+  }
+
+  @Test
+  void secondClickSeesTheLoginThatTheFirstIsStoring() throws Exception {
+    doubleClick(
+        "hope", second -> assertThat(second.getAttribute("SPRING_SECURITY_CONTEXT")).isNotNull());
+  }
+
+  @Test
+  void doubleClickCreatesOneLogin() throws Exception {
+    assertThat(doubleClick("hedy", saveLogin("hedy"))).isPresent();
+    assertThat(jeton("subject", "export", "hedy")).containsOnlyOnce("record_kind");
+  }
+
+  @Test
+  void errorPageDoesNotSeeASuspendedUser() throws Exception {
+    Login login = new Login(server, "hilda", "web");
+    assertEquals("hilda", login.open("/pages/error").body());
+    jeton("suspend", "--subject", "hilda");
+    assertEquals("nobody", login.open("/pages/error").body());
+  }
+
+  @Test
+  void parallelRequestDoesNotSeeALoginThatALogoutHasOvertaken() throws Exception {
+    var session = new MockHttpSession();
+    visit(
+        tenant,
+        session,
+        inProgress -> {
+          tenant.logOut("iris");
+          visit(
+              tenant,
+              session,
+              parallel -> {
+                saveLogin("iris").serve(inProgress);
+                assertThat(parallel.getAttribute("SPRING_SECURITY_CONTEXT")).isNull();
+              });
+        });
   }
 
   @Test

@@ -28,12 +28,16 @@ import java.security.Principal;
 import java.time.Duration;
 import java.time.Instant;
 import java.time.temporal.ChronoUnit;
+import java.util.ArrayDeque;
+import java.util.Deque;
 import java.util.HashMap;
 import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.Set;
 import java.util.UUID;
+import java.util.function.Supplier;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Tag;
@@ -59,6 +63,7 @@ import org.springframework.security.oauth2.server.authorization.OAuth2Authorizat
 import org.springframework.security.oauth2.server.authorization.OAuth2TokenType;
 import org.springframework.security.oauth2.server.authorization.client.InMemoryRegisteredClientRepository;
 import org.springframework.security.oauth2.server.authorization.client.RegisteredClient;
+import org.springframework.security.oauth2.server.authorization.client.RegisteredClientRepository;
 import org.springframework.security.oauth2.server.authorization.settings.TokenSettings;
 import org.springframework.web.context.request.RequestContextHolder;
 import org.springframework.web.context.request.ServletRequestAttributes;
@@ -428,7 +433,9 @@ class AuthorizationServiceTest {
     var consents = new JetonOAuth2AuthorizationConsentService(tenant, SECRET);
     var consent = OAuth2AuthorizationConsent.withId("registration", "wendy").scope("notes").build();
     long position = tenant.position();
-    var request = new BrowserRequest(new MockHttpServletRequest(), () -> position, null);
+    var request = new MockHttpServletRequest();
+    var check = new LoginCheck(LoginCheck.Status.ACTIVE, position);
+    LoginGuard.attach(request, (same, login) -> check, Optional.empty()).checkNow();
     tenant.revocations().revoke(Revocations.wholeTenant()).orElseThrow();
     RequestContextHolder.setRequestAttributes(new ServletRequestAttributes(request));
     try {
@@ -437,6 +444,39 @@ class AuthorizationServiceTest {
       RequestContextHolder.resetRequestAttributes();
     }
     assertNull(consents.findById("registration", "wendy"));
+  }
+
+  @Test
+  void lastOfSeveralClicksOnTheConsentPageGetsTheCode() {
+    OAuth2Authorization pending = authorization().build();
+    service.save(pending);
+    Supplier<OAuth2Authorization> click =
+        () ->
+            OAuth2Authorization.from(service.findById(pending.getId()))
+                .token(new OAuth2AuthorizationCode(random(), now, later))
+                .build();
+    Deque<OAuth2Authorization> overtaking = new ArrayDeque<>();
+    OAuth2Authorization last = click.get();
+    // The service looks up the client for each read and write. Other clicks overtake it then.
+    RegisteredClientRepository clients =
+        new RegisteredClientRepository() {
+          @Override
+          public RegisteredClient findById(String id) {
+            Optional.ofNullable(overtaking.poll()).ifPresent(service::save);
+            return CLIENT;
+          }
+
+          @Override
+          public RegisteredClient findByClientId(String clientId) {
+            return CLIENT;
+          }
+
+          @Override
+          public void save(RegisteredClient registered) {}
+        };
+    overtaking.addAll(List.of(click.get(), click.get()));
+    new JetonOAuth2AuthorizationService(tenant, clients, SECRET).save(last);
+    assertEquals(withoutMark(last), withoutMark(service.findById(pending.getId())));
   }
 
   @Test

@@ -3,21 +3,27 @@ package io.github.jetonstore.spring;
 import io.github.jetonstore.Tenant;
 import jakarta.servlet.Filter;
 import jakarta.servlet.http.HttpServletRequest;
+import jakarta.servlet.http.HttpServletResponse;
+import java.io.IOException;
 import java.security.Principal;
 import java.time.Instant;
 import java.util.List;
 import java.util.stream.Stream;
 import org.springframework.beans.factory.ObjectProvider;
+import org.springframework.boot.web.error.ErrorPage;
+import org.springframework.boot.web.error.ErrorPageRegistrar;
 import org.springframework.boot.web.servlet.FilterRegistrationBean;
 import org.springframework.context.annotation.Bean;
 import org.springframework.core.Ordered;
 import org.springframework.core.annotation.Order;
+import org.springframework.http.HttpStatus;
 import org.springframework.security.authentication.UsernamePasswordAuthenticationToken;
 import org.springframework.security.config.annotation.web.builders.HttpSecurity;
 import org.springframework.security.core.authority.FactorGrantedAuthority;
 import org.springframework.security.core.context.SecurityContextImpl;
 import org.springframework.security.web.SecurityFilterChain;
 import org.springframework.security.web.authentication.rememberme.InMemoryTokenRepositoryImpl;
+import org.springframework.web.servlet.ModelAndView;
 import org.springframework.web.servlet.function.RouterFunction;
 import org.springframework.web.servlet.function.RouterFunctions;
 import org.springframework.web.servlet.function.ServerRequest;
@@ -43,6 +49,8 @@ class LoginPages {
   @Bean
   RouterFunction<ServerResponse> pages(ObjectProvider<Tenant> tenant) {
     return RouterFunctions.route()
+        .GET("/pages/session", request -> ServerResponse.ok().body(request.session().getId()))
+        .GET("/pages/error", request -> ServerResponse.ok().build(LoginPages::sendError))
         .GET("/pages/me", LoginPages::showUser)
         .GET("/persistent/pages/me", LoginPages::showUser)
         .GET("/pages/callback", request -> logIn(request, tenant.getObject()))
@@ -50,7 +58,10 @@ class LoginPages {
         .build();
   }
 
-  /** Logs in the user "early" before the starter's filters. "factor" is "none", "now" or a time. */
+  /**
+   * Logs in the user "early" before the starter's filters. "factor" is "none", "now" or a time.
+   * With "only", the request ends there.
+   */
   @Bean
   FilterRegistrationBean<Filter> earlyLogin() {
     Filter filter =
@@ -70,11 +81,24 @@ class LoginPages {
                 .getSession()
                 .setAttribute("SPRING_SECURITY_CONTEXT", new SecurityContextImpl(login));
           }
-          chain.doFilter(request, response);
+          if (request.getParameter("only") == null) {
+            chain.doFilter(request, response);
+          }
         };
     FilterRegistrationBean<Filter> registration = new FilterRegistrationBean<>(filter);
     registration.setOrder(Ordered.HIGHEST_PRECEDENCE);
     return registration;
+  }
+
+  @Bean
+  ErrorPageRegistrar errorPageWithUser() {
+    return pages -> pages.addErrorPages(new ErrorPage(HttpStatus.GONE, "/pages/me"));
+  }
+
+  private static ModelAndView sendError(HttpServletRequest request, HttpServletResponse response)
+      throws IOException {
+    response.sendError(HttpStatus.GONE.value());
+    return null;
   }
 
   private static ServerResponse showUser(ServerRequest request) {

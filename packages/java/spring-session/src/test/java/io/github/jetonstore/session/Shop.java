@@ -50,13 +50,14 @@ class Shop {
   }
 
   /** Starts the application on a free port. */
-  static ConfigurableApplicationContext start(Map<String, Object> settings) {
+  static ConfigurableApplicationContext start(Map<String, Object> settings, Class<?>... beans) {
     Map<String, Object> all = new HashMap<>(settings);
     all.put("server.address", "127.0.0.1");
     all.put("server.port", "0");
     all.put("spring.security.user.name", "alice");
     all.put("spring.security.user.password", "{noop}wonderland");
     SpringApplication application = new SpringApplication(Shop.class);
+    application.addPrimarySources(List.of(beans));
     application.setDefaultProperties(all);
     return application.run();
   }

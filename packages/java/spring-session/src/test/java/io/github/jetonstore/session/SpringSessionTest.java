@@ -9,6 +9,7 @@ import io.github.jetonstore.Cluster;
 import io.github.jetonstore.DevNode;
 import io.github.jetonstore.JetonClient;
 import io.github.jetonstore.RevokeWhere;
+import io.github.jetonstore.Tenant;
 import java.io.IOException;
 import java.util.ArrayList;
 import java.util.List;
@@ -107,6 +108,38 @@ class SpringSessionTest {
         assertTrue(now > before, page + ", after " + before);
         return now;
       }
+    }
+  }
+
+  @Test
+  void starterEndsSessionsWithoutAnySettingOfTheNodes() throws Exception {
+    try (DevNode node = new DevNode();
+        ConfigurableApplicationContext shop =
+            Shop.start(
+                Map.of(
+                    "spring.data.redis.url",
+                    "redis://" + node.address(),
+                    "jeton.endpoints",
+                    node.address(),
+                    "jeton.secret",
+                    "a secret that all instances have",
+                    "jeton.owners",
+                    "true"),
+                StarterLogins.class)) {
+      Tenant tenant = shop.getBean(Tenant.class);
+      Browser browser = new Browser();
+      browser.signIn(shop);
+      assertEquals("alice has 1", browser.open(shop, "/"));
+      tenant.logOut("alice");
+      assertEquals("to /login", browser.open(shop, "/"));
+      browser.signIn(shop);
+      assertEquals("alice has 2", browser.open(shop, "/"));
+
+      tenant.logOut("alice");
+      browser.open(shop, "/?early=alice");
+      assertEquals("alice has 3", browser.open(shop, "/"));
+      browser.signOut(shop);
+      assertEquals("to /login", browser.open(shop, "/"));
     }
   }
 

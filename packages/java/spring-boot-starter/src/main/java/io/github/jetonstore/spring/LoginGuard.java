@@ -1,0 +1,210 @@
+package io.github.jetonstore.spring;
+
+import io.github.jetonstore.spring.LoginCheck.Status;
+import jakarta.servlet.http.HttpServletRequest;
+import jakarta.servlet.http.HttpSession;
+import java.time.Instant;
+import java.util.HashMap;
+import java.util.HashSet;
+import java.util.Map;
+import java.util.Optional;
+import java.util.Set;
+import java.util.concurrent.locks.ReentrantLock;
+import java.util.function.BiFunction;
+import java.util.function.Supplier;
+import org.springframework.security.core.Authentication;
+import org.springframework.security.core.context.SecurityContext;
+import org.springframework.web.util.WebUtils;
+
+/**
+ * Guards one request's access to the login in its web session. The request never reads a login that
+ * it hasn't checked, even if a parallel request has just stored it. Each login that the request
+ * saves gets a position from before its credentials were checked.
+ */
+final class LoginGuard {
+  /** Stands in for an unknown position. Every revocation is later. */
+  static final long OLDEST_POSITION = 1;
+
+  private static final String ATTRIBUTE = LoginGuard.class.getName();
+
+  private final BiFunction<HttpServletRequest, BrowserLogin, LoginCheck> checker;
+  private final Optional<OwnedSession> owned;
+  private final Instant requestStartedAt = Instant.now();
+  private final ReentrantLock lock = new ReentrantLock();
+
+  /** The position for each user whose login the request has found in the session. */
+  private final Map<String, Long> positions = new HashMap<>();
+
+  /** The users whose login a parallel request has replaced with that of another user. */
+  private final Set<String> replacedUsers = new HashSet<>();
+
+  private HttpServletRequest request;
+  private boolean isBeforeSpringSecurity = true;
+
+  /** The position of the first check, which applies to all other users. It is null until then. */
+  private Supplier<Long> firstPosition;
+
+  /** The login that the request has last checked or saved, or null. */
+  private BrowserLogin known;
+
+  private boolean hidesLogin;
+
+  private LoginGuard(
+      BiFunction<HttpServletRequest, BrowserLogin, LoginCheck> checker,
+      Optional<OwnedSession> owned) {
+    this.checker = checker;
+    this.owned = owned;
+  }
+
+  /**
+   * Returns the request's guard, and creates it at the first call.
+   *
+   * @param checker checks a login, which may be null, and removes it if it has ended
+   */
+  static LoginGuard attach(
+      HttpServletRequest request,
+      BiFunction<HttpServletRequest, BrowserLogin, LoginCheck> checker,
+      Optional<SessionRecords> records) {
+    LoginGuard guard = (LoginGuard) request.getAttribute(ATTRIBUTE);
+    if (guard == null) {
+      guard = new LoginGuard(checker, records.map(all -> OwnedSession.attach(request, all)));
+      request.setAttribute(ATTRIBUTE, guard);
+    }
+    guard.request = request;
+    guard.owned.ifPresent(session -> session.setRequest(request));
+    return guard;
+  }
+
+  /** Returns the position after which revocations apply to what this thread stores for a user. */
+  static Optional<Long> currentPosition(String user) {
+    return CurrentRequest.get()
+        .map(request -> (LoginGuard) request.getAttribute(ATTRIBUTE))
+        .filter(guard -> guard.firstPosition != null)
+        .map(guard -> guard.positionFor(user));
+  }
+
+  Optional<OwnedSession> owned() {
+    return owned;
+  }
+
+  /** Returns whether the guard itself accesses the session, and so must see it as it is. */
+  boolean isCalling() {
+    return lock.isHeldByCurrentThread();
+  }
+
+  /** Checks the login, or reads the position for a new one, before Spring Security runs. */
+  void checkNow() {
+    lock.lock();
+    try {
+      isBeforeSpringSecurity = false;
+      check(BrowserLogin.find(request).orElse(null));
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  /** Returns the session's security context, or null if its login has ended or is suspended. */
+  Object read(HttpSession session) {
+    lock.lock();
+    try {
+      BrowserLogin login = findChecked(session);
+      if (login == null) {
+        // Wait for a login that a parallel request is saving. That request has already changed the
+        // session's id, so a redirect to the login page would give the browser a new session.
+        synchronized (WebUtils.getSessionMutex(session)) {
+          login = findChecked(session);
+        }
+      }
+      if (login == null) {
+        return BrowserLogin.contextWithoutLogin(session);
+      }
+      return hidesLogin ? null : login.context();
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  /** Stores a security context that has a user. */
+  void save(HttpSession session, SecurityContext context) {
+    lock.lock();
+    try {
+      // The second request of a double click waits here, and then continues the first one's login.
+      synchronized (WebUtils.getSessionMutex(session)) {
+        findChecked(session);
+        store(session, context);
+      }
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  private void store(HttpSession session, SecurityContext context) {
+    Authentication actor = BrowserLogin.actor(context.getAuthentication());
+    if (replacedUsers.contains(actor.getName())) {
+      return;
+    }
+    Optional<Long> position =
+        isFromEarlierRequest(actor) ? Optional.empty() : Optional.of(positionFor(actor.getName()));
+    Optional<String> recordId =
+        position.flatMap(at -> owned.map(login -> login.onSave(session, actor, at)));
+    known = new BrowserLogin(session, context, context.getAuthentication(), position, recordId);
+    hidesLogin = false;
+    known.store();
+  }
+
+  /** Deletes the record of a login that the request has ended. */
+  void finish(HttpServletRequest finished) {
+    lock.lock();
+    try {
+      owned.ifPresent(session -> session.finish(finished));
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  /** Returns whether an early filter restores an older login, which its own time must judge. */
+  private boolean isFromEarlierRequest(Authentication actor) {
+    return isBeforeSpringSecurity
+        && !positions.containsKey(actor.getName())
+        && BrowserLogin.firstFactorTime(actor).filter(requestStartedAt::isAfter).isPresent();
+  }
+
+  private long positionFor(String user) {
+    return Optional.ofNullable(positions.get(user)).orElseGet(firstPosition);
+  }
+
+  /** Returns the session's login after it has been checked, or null. */
+  private BrowserLogin findChecked(HttpSession session) {
+    while (true) {
+      BrowserLogin login = BrowserLogin.find(session).orElse(null);
+      if (firstPosition != null && (login == null || login.isSameAs(known))) {
+        return login;
+      }
+      check(login);
+    }
+  }
+
+  private void check(BrowserLogin login) {
+    LoginCheck result = checker.apply(request, login);
+    if (firstPosition == null) {
+      firstPosition = result.position();
+    }
+    if (login == null) {
+      return;
+    }
+    if (known != null && !hidesLogin) {
+      replacedUsers.add(known.user());
+    }
+    replacedUsers.remove(login.user());
+    known = login;
+    hidesLogin = result.status() == Status.HIDDEN || result.status() == Status.ENDED;
+    if (result.status() != Status.ENDED) {
+      // A login that may be revoked must never get a newer position.
+      long position =
+          result.status() == Status.ACTIVE
+              ? result.position().get()
+              : login.authenticatedAt().orElse(OLDEST_POSITION);
+      login.users().forEach(user -> positions.put(user, position));
+    }
+  }
+}
