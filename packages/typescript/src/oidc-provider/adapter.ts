@@ -14,30 +14,17 @@ import type { Owners } from "../storage/owners.js";
 import { SealedRecords, type StoredValue, type WriteOptions } from "../storage/sealed-records.js";
 import type { StorageSecrets } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
+import { BrowserSessions, type OnFound } from "./browser-sessions.js";
 import { isSpentInFamily, RefreshFamilies } from "./families.js";
 import { exchangeOf } from "./grace.js";
 import type { Grants } from "./grants.js";
 import type { AdapterOptions } from "./index.js";
 import * as logins from "./logins.js";
+import { payloadOf, type Payload, type PayloadFields } from "./payload.js";
 import { GONE_CODES, ProtocolError } from "./protocol-error.js";
 import { RecordRotation } from "./record-rotation.js";
-import { requests, write, type ProviderRequest } from "./request.js";
-import { possibleNewId } from "./session-move.js";
+import { currentRoute, requests, write, type ProviderRequest } from "./request.js";
 import { originOf, sessions, sourceOf, sources, type Source } from "./source.js";
-
-/** An object that the provider stores. */
-export type Payload = Record<string, unknown>;
-
-/** The payload fields that the adapter reads. */
-interface PayloadFields {
-  readonly grantId?: string;
-  readonly uid?: string;
-  readonly userCode?: string;
-  readonly accountId?: string | number;
-  readonly clientId?: string;
-  readonly exp?: number;
-  readonly authorizations?: Record<string, { grantId?: string; persistsLogout?: boolean }>;
-}
 
 /** The adapter to migrate from. */
 export interface PreviousAdapter {
@@ -73,8 +60,6 @@ const SOURCE_MODELS = new Set([
 const REVOCABLE_MODELS = new Set(["AccessToken", "ClientCredentials", "RefreshToken"]);
 /** The models whose records stand for a login, unless they belong to a family. */
 const LOGIN_MODELS = new Set(["Session", "RefreshToken"]);
-/** The routes of a user's logout. */
-const LOGOUT_ROUTES = new Set<unknown>(["end_session", "end_session_confirm"]);
 /** Models whose records survive the revocation of a grant, even if they contain the grant's id. */
 const MODELS_OUTLIVING_GRANT = new Set(["Grant", "Interaction", "Session"]);
 
@@ -93,6 +78,8 @@ export class JetonAdapter {
   readonly #families: RefreshFamilies;
   readonly #usesFamilies: boolean;
   readonly #previous: PreviousAdapter | undefined;
+  /** Set only for the model `Session`. */
+  readonly #sessions: BrowserSessions | undefined;
 
   /** @internal */
   constructor(tenant: Tenant, config: AdapterConfig) {
@@ -106,6 +93,15 @@ export class JetonAdapter {
     this.#families = new RefreshFamilies({ tenant, records, successors, grants, owners });
     this.#usesFamilies = Boolean(config.subject);
     this.#previous = previous?.(model);
+    if (model === "Session") {
+      this.#sessions = new BrowserSessions({
+        records,
+        grants,
+        previous: this.#previous,
+        find: (id, onFound) => this.#find(id, onFound),
+        findByUid: (uid) => this.findByUid(uid),
+      });
+    }
   }
 
   /**
@@ -117,16 +113,20 @@ export class JetonAdapter {
    */
   async upsert(id: string, payload: Payload, expiresIn?: number): Promise<undefined> {
     const { model, grants, owners } = this.#config;
-    if (model === "Session" && (await this.#moveSession(id, payload, expiresIn))) {
-      return;
+    const hasExpired = typeof expiresIn === "number" && expiresIn <= 0;
+    if (this.#sessions?.isMovingTo(id)) {
+      const options = await this.#withLogin(payload, this.#writeOptions(payload, expiresIn));
+      const successor = this.#records.record(id, JSON.stringify(payload), options);
+      if (await this.#sessions.move(hasExpired ? undefined : successor)) {
+        return;
+      }
     }
-    if (typeof expiresIn === "number" && expiresIn <= 0) {
+    if (hasExpired) {
       await this.destroy(id);
       return;
     }
 
-    if (model === "Session" && (await this.#continuesEndedSession(payload))) {
-      noteRefusedSession();
+    if (this.#sessions && (await this.#sessions.refusesAsEnded(payload))) {
       return;
     }
 
@@ -142,54 +142,9 @@ export class JetonAdapter {
       }
     };
     await write(model, () => Promise.all([put(), grants.hint(grantId, id)]));
-    if (model === "Session" && payload["accountId"] !== undefined) {
-      await this.#endReplacedSession(id);
+    if (this.#sessions && payload["accountId"] !== undefined) {
+      await this.#sessions.endReplaced(id);
     }
-  }
-
-  /** Ends the suspended session whose cookie an accepted login replaces. */
-  async #endReplacedSession(newId: string): Promise<void> {
-    const { suspendedSessionId, isSessionRefused, context } = requests.getStore() ?? {};
-    if (suspendedSessionId && !isSessionRefused && context?.oidc?.session?.jti === newId) {
-      await this.#endHiddenSession(suspendedSessionId);
-    }
-  }
-
-  /**
-   * Completes the change of a session's id that `destroy` has postponed, and returns whether the
-   * session is stored. If the cluster refuses the change, only ends the old id.
-   */
-  async #moveSession(id: string, payload: Payload, expiresIn?: number): Promise<boolean> {
-    const request = requests.getStore();
-    if (request?.sessionMove?.newId !== id) {
-      return false;
-    }
-
-    const { oldId, found } = request.sessionMove;
-    const writeOptions = await this.#withLogin(payload, this.#writeOptions(payload, expiresIn));
-    const successor = this.#records.record(id, JSON.stringify(payload), writeOptions);
-    const hasExpired = expiresIn !== undefined && expiresIn <= 0;
-    let isMoved = false;
-    await write("Session", async () => {
-      await this.#previous?.destroy(oldId);
-      isMoved = !hasExpired && (await this.#records.rename(oldId, found, successor));
-      if (!isMoved && !(await this.#records.end(oldId))) {
-        request.hasDeletedEndedSession = true;
-      }
-      request.sessionMove = undefined;
-    });
-    return isMoved;
-  }
-
-  /**
-   * Returns whether a session only gives a new id to a login that has ended during this request.
-   * If a concurrent request has changed the id first, the login still exists under its `uid`.
-   */
-  async #continuesEndedSession(payload: Payload): Promise<boolean> {
-    if (!requests.getStore()?.hasDeletedEndedSession || originOf(payload) === undefined) {
-      return false;
-    }
-    return (await this.findByUid(String(payload["uid"]))) === undefined;
   }
 
   /** Adds to an owned payload's options when its authentication began, and where a login came from. */
@@ -307,24 +262,14 @@ export class JetonAdapter {
   ): Promise<void> {
     const { model } = this.#config;
     const { code } = refused.refusal;
-    if (model === "Session") {
-      noteRefusedSession();
+    if (this.#sessions && (await this.#sessions.dropsRefusedWrite(id, payload, code))) {
+      return;
     }
 
     // The cluster refuses to store a token if its grant was revoked after this request consumed the
     // code, for example because the code was reused. Don't report that refusal as an error: the
     // client gets an invalid token, just as if the revocation had come a moment later.
     if (code === "REVOKED" && madeFrom !== undefined) {
-      return;
-    }
-
-    // The session has ended after this request read it, and stays ended.
-    if (model === "Session" && code === "ALREADY") {
-      return;
-    }
-    if (model === "Session" && code === "REVOKED" && originOf(payload) !== undefined) {
-      // Some revocations, such as a required reauthentication, can leave the record in place.
-      await this.#records.delete(id);
       return;
     }
 
@@ -343,23 +288,11 @@ export class JetonAdapter {
    * `DEADLINE_EXCEEDED` if the call fails.
    */
   async find(id: string): Promise<Payload | undefined> {
-    const session = {};
-    if (this.#config.model !== "Session") {
-      return await this.#find(id, session);
-    }
-
-    sessions.enterWith(session);
-    // Read the old id first. In the other order, a late move could make both reads miss.
-    const payload = await this.#find(id, session);
-    const newId = payload === undefined ? possibleNewId(id) : undefined;
-    if (newId && (await this.#records.findToEnd(newId)) !== undefined) {
-      return await this.#find(newId, session);
-    }
-    return payload;
+    return await (this.#sessions?.find(id) ?? this.#find(id));
   }
 
-  /** Returns the payload of an id, and notes its login in `session`. */
-  async #find(id: string, session: object): Promise<Payload | undefined> {
+  /** Returns the payload of an id, and passes its record to `onFound`. */
+  async #find(id: string, onFound?: OnFound): Promise<Payload | undefined> {
     const { model, grants, owners } = this.#config;
 
     // A prefetched grant that lacks its owner is read again below, where it gets the owner.
@@ -381,11 +314,7 @@ export class JetonAdapter {
       id,
     );
     if (found === undefined || payload === undefined) {
-      if (model === "Session" && LOGOUT_ROUTES.has(currentRoute())) {
-        await this.#endHiddenSession(id);
-      } else if (model === "Session" && payload === undefined) {
-        await this.#noteSuspension(id);
-      } else if (REVOCABLE_MODELS.has(model) && currentRoute() === "revocation") {
+      if (REVOCABLE_MODELS.has(model) && currentRoute() === "revocation") {
         // The token may exist but be suspended. Nodes of release 0.3.0 can't read a suspended record, but can delete
         // it, so send the deletion anyway.
         await this.destroy(id);
@@ -393,13 +322,7 @@ export class JetonAdapter {
       return payload;
     }
 
-    const request = requests.getStore();
-    if (model === "Session" && request !== undefined) {
-      request.session ??= { id, found };
-    }
-    const { accountId, loginTs } = payload;
-    const { originPosition: origin, roots } = found.record;
-    Object.assign(session, { origin, accountId, loginTs, device: roots.device });
+    onFound?.(found, payload);
     if (owners.areNamed) {
       this.#rememberLogin(id, payload, found);
     }
@@ -528,11 +451,8 @@ export class JetonAdapter {
       request.accessToken = undefined;
     }
 
-    const { oldId, jti: newId } = request?.context.oidc?.session ?? {};
-    if (model === "Session" && oldId === id && request?.session?.id === id && newId) {
-      // The provider stores the new id next, and `upsert` then makes both changes at once. If that
-      // fails, the provider repeats both calls, and this one must still not end the session.
-      request.sessionMove = { oldId, newId, found: request.session.found };
+    if (this.#sessions) {
+      await this.#sessions.destroy(id);
       return;
     }
 
@@ -542,11 +462,7 @@ export class JetonAdapter {
       if (model === "RefreshToken") {
         await this.#endFamily(id);
       }
-      if (model !== "Session") {
-        await this.#records.delete(id);
-      } else if (!(await this.#records.end(id)) && request !== undefined) {
-        request.hasDeletedEndedSession = true;
-      }
+      await this.#records.delete(id);
     });
   }
 
@@ -580,40 +496,6 @@ export class JetonAdapter {
     await this.#previous?.revokeByGrantId(grantId);
     await Promise.allSettled([...(requests.getStore()?.earlyWrites.values() ?? [])]);
     await this.#config.grants.end(grantId);
-  }
-
-  /**
-   * Logs out a suspended session, and revokes its grants except those with `persistsLogout`. The
-   * provider can't do this itself: its logout first writes to the session, which the suspension
-   * prevents.
-   */
-  async #endHiddenSession(id: string): Promise<void> {
-    const stored = await this.#findHidden(id);
-    if (!stored) {
-      return;
-    }
-    const session: PayloadFields = stored;
-    for (const { grantId, persistsLogout } of Object.values(session.authorizations ?? {})) {
-      if (grantId !== undefined && persistsLogout !== true) {
-        await this.#config.grants.end(grantId);
-      }
-    }
-    await this.destroy(id);
-  }
-
-  /** Records whether a session that the request didn't find is only suspended. */
-  async #noteSuspension(id: string): Promise<void> {
-    const request = requests.getStore();
-    // Once the provider has loaded the browser's session, a read may be for any other session.
-    if (request !== undefined && request.context.oidc?.session === undefined) {
-      request.suspendedSessionId = (await this.#findHidden(id)) ? id : undefined;
-    }
-  }
-
-  async #findHidden(id: string): Promise<Payload | undefined> {
-    return (
-      payloadOf(await this.#records.findToEnd(id)) ?? (await this.#previous?.find(id)) ?? undefined
-    );
   }
 
   async #newest(other: string, lookup: PreviousLookup): Promise<Payload | undefined> {
@@ -771,36 +653,12 @@ export class JetonAdapter {
   }
 }
 
-function noteRefusedSession(): void {
-  const request = requests.getStore();
-  if (request !== undefined) {
-    request.isSessionRefused = true;
-  }
-}
-
-/**
- * Returns the provider's name for the endpoint of the current request, such as `token`. Returns
- * `undefined` if the `refreshGrace` middleware is not installed.
- */
-function currentRoute(): string | undefined {
-  return requests.getStore()?.context.oidc?.route;
-}
-
 /**
  * Returns the read options for the current request. Suspended records are included only for the
  * revocation endpoint, which must find them and never grants access.
  */
 function readOptions(): RecordReadOptions {
   return { includeSuspended: currentRoute() === "revocation" };
-}
-
-/** Converts a record to the provider's payload. An ended session has a record, but no payload. */
-function payloadOf(found: StoredValue | undefined, asIfUnused = false): Payload | undefined {
-  const consumedAt = asIfUnused ? undefined : found?.record.consumedAt;
-  const payload = found?.text === undefined ? undefined : (JSON.parse(found.text) as Payload);
-  return payload && consumedAt
-    ? { ...payload, consumed: Math.floor(consumedAt.getTime() / 1_000) }
-    : payload;
 }
 
 function isText(value: unknown): value is string {

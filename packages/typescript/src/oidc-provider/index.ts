@@ -10,12 +10,14 @@ import { fieldsOf } from "../arguments.js";
 import type { Tenant } from "../tenant.js";
 import { Owners, type OwnerOptions } from "../storage/owners.js";
 import { StorageSecrets, type SecretOptions } from "../storage/secrets.js";
-import { JetonAdapter, type Payload, type PreviousAdapter } from "./adapter.js";
+import { JetonAdapter, type PreviousAdapter } from "./adapter.js";
 import { Grants } from "./grants.js";
 import { trackLogins } from "./logins.js";
+import type { Payload } from "./payload.js";
 
 export type { Secrets } from "../storage/secrets.js";
-export type { JetonAdapter, Payload, PreviousAdapter } from "./adapter.js";
+export type { JetonAdapter, PreviousAdapter } from "./adapter.js";
+export type { Payload } from "./payload.js";
 export { refreshGrace } from "./grace.js";
 export type { ProviderContext } from "./request.js";
 export { ProtocolError } from "./protocol-error.js";

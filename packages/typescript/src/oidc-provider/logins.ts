@@ -18,7 +18,7 @@ import { Authentication } from "../authentication.js";
 import { valueAt, type Owners } from "../storage/owners.js";
 import type { StoredValue } from "../storage/sealed-records.js";
 import type { Tenant } from "../tenant.js";
-import type { Payload } from "./adapter.js";
+import type { Payload } from "./payload.js";
 import { requests } from "./request.js";
 
 /** What one request has read about its user's authentication. */

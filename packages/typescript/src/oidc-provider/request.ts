@@ -125,6 +125,14 @@ export function openRequest(): ProviderRequest | undefined {
 }
 
 /**
+ * Returns the provider's name for the endpoint of the current request, such as `token`. Returns
+ * `undefined` if the `refreshGrace` middleware is not installed.
+ */
+export function currentRoute(): string | undefined {
+  return requests.getStore()?.context.oidc?.route;
+}
+
+/**
  * Sends a write. A write listed in `EARLY_WRITE_ROUTES` returns without waiting for its acknowledgement. Any other
  * write waits for its own acknowledgement and for all pending writes of the request.
  */

@@ -134,7 +134,7 @@ test("token reuse is detected even if the write that starts the grace period is 
 type Transaction = Parameters<Tenant["transact"]>[0];
 
 /** Tells the change of a session's id from the deletion of the interaction, which precedes it. */
-function isSessionMove({ steps = [] }: Transaction): boolean {
+function isSessionMove({ steps }: Transaction): boolean {
   return steps.length > 1;
 }
 

@@ -1,0 +1,26 @@
+/** The objects that the provider stores. */
+
+import type { StoredValue } from "../storage/sealed-records.js";
+
+/** An object that the provider stores. */
+export type Payload = Record<string, unknown>;
+
+/** The payload fields that the adapter reads. */
+export interface PayloadFields {
+  readonly grantId?: string;
+  readonly uid?: string;
+  readonly userCode?: string;
+  readonly accountId?: string | number;
+  readonly clientId?: string;
+  readonly exp?: number;
+  readonly authorizations?: Record<string, { grantId?: string; persistsLogout?: boolean }>;
+}
+
+/** Converts a record to the provider's payload. An ended session has a record, but no payload. */
+export function payloadOf(found: StoredValue | undefined, asIfUnused = false): Payload | undefined {
+  const consumedAt = asIfUnused ? undefined : found?.record.consumedAt;
+  const payload = found?.text === undefined ? undefined : (JSON.parse(found.text) as Payload);
+  return payload && consumedAt
+    ? { ...payload, consumed: Math.floor(consumedAt.getTime() / 1_000) }
+    : payload;
+}
