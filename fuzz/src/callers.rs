@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jeton_core::redis::owner::{PathContent, read_path};
 use jeton_core::token::NativeToken;
-use jeton_server::config::Layers;
+use jeton_server::config::ConfigLayers;
 use jeton_server::{fuzzing, text};
 use jeton_wire::decode::CheckedRequest;
 use jeton_wire::pb::v1;
@@ -54,7 +54,7 @@ pub fn fuzz_json(input: &[u8]) -> bool {
 pub fn fuzz_settings(input: &[u8]) -> bool {
     let Ok(text) = text::decode(input) else { return false };
     let file = Some(("jeton.toml".into(), text.into_owned()));
-    Layers { file, ..Layers::default() }.load().is_ok()
+    ConfigLayers { file, ..ConfigLayers::default() }.load().is_ok()
 }
 
 /// Extracts the user id from a Redis session value, and returns whether one was found. The input

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use jeton_core::backup::{self, BackupSummary, Header, Plan};
+use jeton_core::backup::{self, BackupHeader, BackupSummary, RestorePlan};
 use jeton_core::ids::{LogIndex, UnixMs};
 use jeton_core::inspect;
 use jeton_core::tables::{MemTables, ReadTables as _, Tables as _};
@@ -80,7 +80,7 @@ pub fn fuzz_backup(input: &[u8]) -> bool {
 
     let (_, file) = disk_with_file("backup", &bytes);
     let Ok(mut reader) = BackupReader::from_file(file, Path::new("backup")) else { return false };
-    let Ok(header) = Header::decode(&reader.marker().opaque) else { return false };
+    let Ok(header) = BackupHeader::decode(&reader.marker().opaque) else { return false };
 
     let mut backup_summary = BackupSummary::default();
     let mut tables = MemTables::new();
@@ -93,7 +93,7 @@ pub fn fuzz_backup(input: &[u8]) -> bool {
         }
     }
 
-    let plan = Plan {
+    let plan = RestorePlan {
         base: u64::MAX >> 12,
         index: LogIndex(2),
         now: UnixMs(2_000_000_000_000),

@@ -6,9 +6,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use jeton_core::backup::{self, Header};
+use jeton_core::backup::{self, BackupHeader};
 use jeton_core::ids::{ClusterId, UnixMs};
-use jeton_core::machine::Meta;
+use jeton_core::machine::StateMeta;
 use jeton_core::text::hex;
 use jeton_server::{Config, fuzzing};
 use jeton_storage::state::write_backup;
@@ -176,8 +176,8 @@ pub fn backups() -> Vec<Vec<u8>> {
             let cluster = ClusterId([7; 16]);
             let made_at = UnixMs(1_800_000_000_000);
             let release = "0.2.0".to_owned();
-            let meta = Meta::default();
-            Ok(Header { cluster, node: 1, meta, made_at, rows, release }.encode())
+            let meta = StateMeta::default();
+            Ok(BackupHeader { cluster, node: 1, meta, made_at, rows, release }.encode())
         };
 
         let from = Path::new("/node/base");

@@ -11,8 +11,8 @@ use jeton_core::ids::{DurationMs, LogIndex, UnixMs};
 use jeton_core::inspect;
 use jeton_core::level::Level;
 use jeton_core::limits::BATCH_COMMANDS_MAX;
-use jeton_core::machine::{ApplyError, Machine, Meta};
-use jeton_core::reply::{Event, Replies, Reply};
+use jeton_core::machine::{ApplyError, Machine, StateMeta};
+use jeton_core::reply::{ApplyObserver, Event, Reply};
 use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{MemTables, Tables as _};
 
@@ -24,7 +24,7 @@ const GOLDEN_TIMESTAMP: UnixMs = UnixMs(1_800_000_000_000);
 /// A reply sink that encodes each reply, to exercise the encoder, and then discards it.
 struct DiscardingReplies;
 
-impl Replies for DiscardingReplies {
+impl ApplyObserver for DiscardingReplies {
     fn wants_replies(&self) -> bool {
         true
     }
@@ -35,7 +35,7 @@ impl Replies for DiscardingReplies {
 }
 
 /// A state with nearly every kind of row, at the latest level.
-static INITIAL_STATE: LazyLock<(Meta, MemTables)> = LazyLock::new(|| {
+static INITIAL_STATE: LazyLock<(StateMeta, MemTables)> = LazyLock::new(|| {
     let mut golden_rows = read_golden_file("rows-1.txt");
     let (_, meta) = golden_rows.pop().expect("the file ends with the counters");
     let mut tables = MemTables::new();

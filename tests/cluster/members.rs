@@ -42,7 +42,7 @@ async fn new_member_that_catches_up_from_a_base_file_serves_reads_and_can_become
 
     // Add a node as a learner (`false`). It serves reads, but doesn't vote.
     let new_node = world.cluster.grow()?;
-    let id = world.cluster.join(new_node, false).await?;
+    let id = world.cluster.join_as_learner(new_node).await?;
     let status = world.cluster.status(new_node).await?;
     ensure!(status.base_index.is_some(), "the new node received no base file: {status:?}");
     ensure!(!voters(&world).await?.contains(&id), "the learner is a voter");
@@ -143,7 +143,7 @@ async fn no_call_fails_during_repeated_leadership_transfers() -> Result<()> {
 async fn removed_leader_steps_down_and_triggers_no_elections() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
     let new_node = world.cluster.grow()?;
-    world.cluster.join(new_node, true).await?;
+    world.cluster.join_as_voter(new_node).await?;
     let families = world.create_families("mallory", 2).await?;
     let load = RotationLoad::start(&world, 16).await?;
     load.wait_for_rotations(100).await?;
@@ -234,7 +234,7 @@ async fn a_node_that_lost_its_disk_is_refused_and_can_be_replaced() -> Result<()
     let admin = world.cluster.client(leader)?.admin();
     admin.remove_member(id, CALL_TIMEOUT).await?;
     world.cluster.restart(damaged_node)?;
-    let new_id = world.cluster.join(damaged_node, true).await?;
+    let new_id = world.cluster.join_as_voter(damaged_node).await?;
     ensure!(new_id != id, "node id {id} was reused");
     ensure!(voters(&world).await?.contains(&new_id), "the new node is not a voter");
     load.wait_for_rotations(100).await?;
@@ -298,7 +298,7 @@ async fn node_that_lost_its_log_and_state_is_refused_and_can_be_replaced() -> Re
     world.cluster.client(leader)?.admin().remove_member(id, CALL_TIMEOUT).await?;
     std::fs::remove_dir_all(&data)?;
     world.cluster.restart(damaged_node)?;
-    let new_id = world.cluster.join(damaged_node, true).await?;
+    let new_id = world.cluster.join_as_voter(damaged_node).await?;
     ensure!(new_id != id, "node id {id} was reused");
     ensure!(voters(&world).await?.contains(&new_id), "the new node is not a voter");
     load.wait_for_rotations(100).await?;

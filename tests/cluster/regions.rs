@@ -4,7 +4,7 @@ use anyhow::{Result, bail, ensure};
 use futures::future::try_join_all;
 use jeton_client::RedisConnection;
 use jeton_core::ids::TenantId;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use jeton_harness::cluster::ClusterSpec;
 use tokio::time::{Duration, Instant, sleep};
 
@@ -40,7 +40,7 @@ async fn connect_redis(world: &TestWorld, node: usize) -> Result<RedisConnection
 async fn increment(connection: &mut RedisConnection, keys: &[&str]) -> Result<Vec<i64>> {
     let scripts: Vec<_> = keys.iter().map(|key| vec!["EVAL", INCREMENT_SCRIPT, "1", key]).collect();
     let number = |reply| match reply {
-        RedisAnswer::Int(number) => Ok(number),
+        RedisReply::Int(number) => Ok(number),
         other => bail!("a script returned {other:?}"),
     };
     connection.ask(&scripts).await?.into_iter().map(number).collect()
@@ -94,7 +94,7 @@ async fn pipelined_scripts_share_log_entries_and_fail_independently() -> Result<
     let replies = connection
         .ask(&[count.clone(), unknown_script, count.clone(), failing_script, count])
         .await?;
-    use RedisAnswer::{Error, Int};
+    use RedisReply::{Error, Int};
     ensure!(matches!(replies[..], [Int(2), Error(_), Int(3), Error(_), Int(4)]), "{replies:?}");
     Ok(())
 }
@@ -136,7 +136,7 @@ async fn script_queued_at_a_frozen_leader_does_not_run_after_later_commands() ->
     // new leader is elected, or fails with an unknown outcome.
     connection.ask(&[vec!["EVAL", INCREMENT_SCRIPT, "1", "shared"]]).await?;
     let set = connection.ask(&[vec!["SET", "shared", "1000"]]).await?;
-    ensure!(set == [RedisAnswer::Ok], "{set:?}");
+    ensure!(set == [RedisReply::Ok], "{set:?}");
 
     // Resume the old leader, which must discard the script that is still queued there. If it ran
     // that script, the increment below would return 1002 instead of 1001.

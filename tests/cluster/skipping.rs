@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use jeton_client::{Check, Cut, RedisConnection, Validation};
 use jeton_core::ids::TenantId;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use jeton_harness::cluster::{Cluster, ClusterSpec};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -91,7 +91,7 @@ async fn documented_steps_skip_a_command_that_crashes_the_cluster() -> Result<()
     // Retry, because the cluster may not yet be at the level that supports Redis keys.
     let set = [args(&["SET", "template", &"x".repeat(250_000)])];
     let store_template = async {
-        while matches!(app.ask(&set).await?[..], [RedisAnswer::Error(_)]) {
+        while matches!(app.ask(&set).await?[..], [RedisReply::Error(_)]) {
             sleep(POLL_INTERVAL).await;
         }
         anyhow::Ok(())
@@ -104,7 +104,7 @@ async fn documented_steps_skip_a_command_that_crashes_the_cluster() -> Result<()
     transaction.push(args(&["EXEC"]));
     // The node crashes before it replies, or reports that the outcome is unknown.
     let reply = app.ask(&transaction).await.map(|mut replies| replies.pop());
-    ensure!(matches!(reply, Err(_) | Ok(Some(RedisAnswer::Error(_)))), "EXEC succeeded");
+    ensure!(matches!(reply, Err(_) | Ok(Some(RedisReply::Error(_)))), "EXEC succeeded");
     let cluster = &mut world.cluster;
     wait_for_majority_crash(cluster).await?;
 
@@ -181,7 +181,7 @@ async fn documented_steps_skip_a_command_that_crashes_the_cluster() -> Result<()
         }
         let exists = [args(&["EXISTS", "template"]), args(&["EXISTS", "0", "8999"])];
         let exists_replies = connect_redis(&world.cluster, node).await?.ask(&exists).await?;
-        ensure!(exists_replies == [RedisAnswer::Int(1), RedisAnswer::Int(0)], "{exists_replies:?}");
+        ensure!(exists_replies == [RedisReply::Int(1), RedisReply::Int(0)], "{exists_replies:?}");
     }
 
     // Wait until all nodes report the same digest for a position after a new write.

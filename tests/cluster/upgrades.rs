@@ -317,7 +317,7 @@ async fn old_and_new_releases_accept_each_others_base_files() -> Result<()> {
     make_leader(&world.cluster, 0).await?;
     write_base_files(&world.cluster).await?;
     let old_node = world.cluster.grow()?;
-    world.cluster.join(old_node, true).await?;
+    world.cluster.join_as_voter(old_node).await?;
     ensure!(world.cluster.status(old_node).await?.base_index.is_some(), "no base file arrived");
     expect_active(&world, old_node, &head).await?;
 
@@ -326,7 +326,7 @@ async fn old_and_new_releases_accept_each_others_base_files() -> Result<()> {
     write_base_files(&world.cluster).await?;
     world.cluster.set_binary_for_new_nodes(&new_binary);
     let new_node = world.cluster.grow()?;
-    world.cluster.join(new_node, false).await?;
+    world.cluster.join_as_learner(new_node).await?;
     ensure!(world.cluster.status(new_node).await?.base_index.is_some(), "no base file arrived");
     expect_active(&world, new_node, &head).await?;
     load.wait_for_rotations(200).await?;
@@ -388,7 +388,7 @@ async fn old_and_new_releases_accept_each_others_base_files() -> Result<()> {
 #[ignore = "needs the released binaries in JETON_RELEASES"]
 #[allow(clippy::disallowed_methods, reason = "the test writes a configuration file")]
 async fn data_directory_of_every_release_opens_with_both_storage_engines() -> Result<()> {
-    let scratch = jeton_harness::scratch::Scratch::new()?;
+    let scratch = jeton_harness::scratch::ScratchDir::new()?;
     let config = scratch.path().join("jeton.toml");
     for version in [released::OLDEST, "0.2.0", released::LATEST] {
         std::fs::write(&config, "")?;

@@ -479,8 +479,11 @@ impl FaultInjector {
     fn crash(&mut self, sim: &mut Sim<'_>, node: usize) {
         // A killed process loses no written data. A power cut loses a random part of the unsynced
         // data.
-        let loss =
-            if chance(30) { CrashLoss::Nothing } else { CrashLoss::Some(choose(Rng::random)) };
+        let loss = if chance(30) {
+            CrashLoss::Nothing
+        } else {
+            CrashLoss::RandomSubset(choose(Rng::random))
+        };
         self.crash_with_loss(sim, node, loss);
 
         let delay = if chance(30) {

@@ -37,7 +37,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use jeton_core::planted::Fault;
+use jeton_core::planted::PlantedFault;
 use parking_lot::Mutex;
 
 /// The environment variable that selects a single seed to simulate in this process.
@@ -59,19 +59,19 @@ const PARTIAL_FAILURE_SEEDS: Range<u64> = 3_000_000..3_000_026;
 /// The scripted partial failures that are simulated in every test run.
 const QUICK_PARTIAL_FAILURE_SEEDS: [u64; 2] = [3_000_002, 3_000_013];
 /// The deliberate bugs in the handling of partial failures that only the scheduled checks plant.
-const SCHEDULED_FAULTS: [Fault; 3] =
-    [Fault::HastyReturn, Fault::StaleLinks, Fault::UnfencedRollback];
+const SCHEDULED_FAULTS: [PlantedFault; 3] =
+    [PlantedFault::HastyReturn, PlantedFault::StaleLinks, PlantedFault::UnfencedRollback];
 /// The deliberate bugs (planted faults) that a simulation with the first seed in [`SEEDS`] doesn't
 /// detect. Each bug is paired with a seed that is likely to detect it, which the test tries first.
-const LIKELY_SEEDS: [(Fault, u64); 8] = [
-    (Fault::DivergentReplica, 11),
-    (Fault::ForgottenReply, 1),
-    (Fault::IdleWinner, 1),
-    (Fault::IgnoredPromise, 1),
-    (Fault::ShortWait, 1_000_020),
-    (Fault::UncountedVotes, 3),
-    (Fault::UnsyncedPromise, 1),
-    (Fault::WallTimeLease, 6),
+const LIKELY_SEEDS: [(PlantedFault, u64); 8] = [
+    (PlantedFault::DivergentReplica, 11),
+    (PlantedFault::ForgottenReply, 1),
+    (PlantedFault::IdleWinner, 1),
+    (PlantedFault::IgnoredPromise, 1),
+    (PlantedFault::ShortWait, 1_000_020),
+    (PlantedFault::UncountedVotes, 3),
+    (PlantedFault::UnsyncedPromise, 1),
+    (PlantedFault::WallTimeLease, 6),
 ];
 /// The number of short simulations that run twice with the same seed, to check that they are
 /// deterministic.
@@ -96,7 +96,7 @@ enum PassCondition {
     /// must produce the same report.
     Seed { seed: u64, repeat: bool },
     /// With this deliberate bug enabled, the simulation must fail for at least one seed.
-    Planted(Fault),
+    Planted(PlantedFault),
 }
 
 /// Simulates the seed in [`SEED_ENV`] if that variable is set. Otherwise acts as a test harness,
@@ -180,7 +180,7 @@ fn tests() -> Result<Vec<Test>> {
     let older_regressions =
         &regressions[..regressions.len().saturating_sub(RECENT_REGRESSION_COUNT)];
 
-    let planted_bug_tests = Fault::ALL.iter().map(|fault| Test {
+    let planted_bug_tests = PlantedFault::ALL.iter().map(|fault| Test {
         check: PassCondition::Planted(*fault),
         is_scheduled: SCHEDULED_FAULTS.contains(fault)
             || LIKELY_SEEDS.iter().any(|(slow, _)| slow == fault),
@@ -227,19 +227,19 @@ impl PassCondition {
                 Ok(report)
             }
             Self::Planted(fault) => {
-                ensure!(Fault::CAN_BE_PLANTED, FAULTS_DISABLED_MESSAGE);
+                ensure!(PlantedFault::CAN_BE_PLANTED, FAULTS_DISABLED_MESSAGE);
                 let seeds: &[u64] = match fault {
-                    Fault::ShortWait
-                    | Fault::UnlistedEnd
-                    | Fault::ForgottenMember
-                    | Fault::ForgottenSetting => &LOCAL_SEEDS,
-                    Fault::UnnoticedOutage | Fault::MissingPulse => &OUTAGE_SEEDS,
-                    Fault::StuckLeader => &[3_000_002],
-                    Fault::HastyReturn => &[3_000_021],
-                    Fault::UnnoticedStall => &[3_000_005],
-                    Fault::StaleLinks => &[3_000_007],
-                    Fault::ImpatientLink => &[3_000_009],
-                    Fault::UnfencedRollback => &[3_000_011],
+                    PlantedFault::ShortWait
+                    | PlantedFault::UnlistedEnd
+                    | PlantedFault::ForgottenMember
+                    | PlantedFault::ForgottenSetting => &LOCAL_SEEDS,
+                    PlantedFault::UnnoticedOutage | PlantedFault::MissingPulse => &OUTAGE_SEEDS,
+                    PlantedFault::StuckLeader => &[3_000_002],
+                    PlantedFault::HastyReturn => &[3_000_021],
+                    PlantedFault::UnnoticedStall => &[3_000_005],
+                    PlantedFault::StaleLinks => &[3_000_007],
+                    PlantedFault::ImpatientLink => &[3_000_009],
+                    PlantedFault::UnfencedRollback => &[3_000_011],
                     _ => &SEEDS,
                 };
 
@@ -267,16 +267,16 @@ fn failure_reason(output: &str) -> &str {
     lines.skip_while(|line| *line != "Caused by:").nth(1).unwrap_or(error).trim()
 }
 
-fn planted_fault_from_env() -> Result<Option<Fault>> {
+fn planted_fault_from_env() -> Result<Option<PlantedFault>> {
     let Ok(name) = std::env::var(FAULT_ENV) else { return Ok(None) };
-    ensure!(Fault::CAN_BE_PLANTED, FAULTS_DISABLED_MESSAGE);
-    let fault = Fault::ALL.iter().find(|fault| format!("{fault:?}") == name);
+    ensure!(PlantedFault::CAN_BE_PLANTED, FAULTS_DISABLED_MESSAGE);
+    let fault = PlantedFault::ALL.iter().find(|fault| format!("{fault:?}") == name);
     Ok(Some(*fault.with_context(|| format!("unknown fault {name}"))?))
 }
 
 /// Simulates a seed in a child process. The inner result is the seed's report, or its whole output
 /// if the seed failed.
-fn simulate(seed: u64, fault: Option<Fault>) -> Result<Result<String, String>> {
+fn simulate(seed: u64, fault: Option<PlantedFault>) -> Result<Result<String, String>> {
     let mut command = Command::new(std::env::current_exe()?);
     // Don't save linearizability histories. CI rechecks every saved history, and simulations would
     // produce too many.

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use jeton_raft::Incoming;
+use jeton_raft::IncomingPeerConnections;
 use jeton_raft::peer::Connector;
 use jeton_raft::peer::resolver::Resolver;
 use jeton_tls::{Dialer, IncomingConnection, Network, Stream};
@@ -85,7 +85,7 @@ impl Connector for SimulatedNetwork {
 }
 
 /// Accepts connections on a port of the current simulated host, until the node stops.
-pub async fn listen(port: u16) -> io::Result<Incoming> {
+pub async fn listen(port: u16) -> io::Result<IncomingPeerConnections> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
     let (sender, incoming) = mpsc::channel(ACCEPT_BACKLOG);
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use jeton_core::ids::UnixMs;
 use jeton_core::level::Level;
-use jeton_raft::{Clock, Seams};
+use jeton_raft::{Clock, NodeDependencies};
 use jeton_server::config::Timing;
 use jeton_server::{App, Config};
 use jeton_storage::disk::MemDisk;
@@ -214,22 +214,22 @@ impl Machine {
     }
 
     async fn run(&self, cluster: ClusterConfig) -> anyhow::Result<()> {
-        let mut seams = Seams {
+        let mut dependencies = NodeDependencies {
             disk: Arc::new(self.disk()),
             clock: self.clock.clone(),
             connector: Arc::new(SimulatedNetwork),
             resolver: Arc::new(SimulatedNetwork),
             peer_connections: Some(listen(CLIENT_PORT + 1).await?),
             level: self.level.get(),
-            ..Seams::default()
+            ..NodeDependencies::default()
         };
         if cluster.treats_bases_as_large {
-            seams.index_bytes_min = 0;
-            seams.permit_bytes_min = 0;
+            dependencies.index_bytes_min = 0;
+            dependencies.permit_bytes_min = 0;
         }
 
         let clients = listen(CLIENT_PORT).await?;
-        let app = App::build_simulated(seams, clients, self.config(cluster)).await?;
+        let app = App::build_simulated(dependencies, clients, self.config(cluster)).await?;
         Ok(app.run(std::future::pending()).await?)
     }
 

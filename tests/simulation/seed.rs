@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use jeton_core::level::Level;
-use jeton_core::planted::Fault;
+use jeton_core::planted::PlantedFault;
 use jeton_server::config::Timing;
 use rand::Rng as _;
 use rand::seq::IndexedRandom as _;
@@ -66,7 +66,7 @@ impl fmt::Display for Report {
 }
 
 /// Simulates a seed on a new thread, so that the seed also determines the order of hash maps.
-pub fn run(seed: u64, planted: Option<Fault>) -> Result<Report> {
+pub fn run(seed: u64, planted: Option<PlantedFault>) -> Result<Report> {
     if let Some(fault) = planted {
         fault.plant();
     }

@@ -4,12 +4,12 @@
 //! Raft log positions are strings in JSON, because some JSON parsers lose precision on 64-bit
 //! numbers.
 
+mod cli_output;
 pub mod duration;
 pub mod errors;
 pub mod escape;
 pub mod exit;
 pub mod numbers;
-mod printout;
 pub mod refusal;
 mod table;
 pub mod terminal;
@@ -21,12 +21,12 @@ use std::os::fd::AsFd as _;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
 
-pub use printout::{Json, Printout, or_dash};
-use terminal::{BAD, CAUTION, Screen, without_progress};
+pub use cli_output::{CliOutput, Json, or_dash};
+use terminal::{BAD, CAUTION, TerminalCapabilities, without_progress};
 
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
-pub enum Format {
+pub enum OutputFormat {
     /// For people: aligned columns.
     #[default]
     Table,
@@ -34,28 +34,32 @@ pub enum Format {
     Json,
 }
 
-impl Format {
+impl OutputFormat {
     /// Prints a result. A closed pipe (`| head`) is not an error.
-    pub fn print(self, printout: &Printout) -> anyhow::Result<()> {
-        self.print_next(printout).map(drop)
+    pub fn print(self, output: &CliOutput) -> anyhow::Result<()> {
+        self.print_next(output).map(drop)
     }
 
     /// Prints one result of a command that prints results continuously. Returns `false` if the
     /// reader of standard output has closed the pipe.
-    pub fn print_next(self, printout: &Printout) -> anyhow::Result<bool> {
-        write(&self.render_for(printout, Screen::detect(io::stdout()))?)
+    pub fn print_next(self, output: &CliOutput) -> anyhow::Result<bool> {
+        write(&self.render_for(output, TerminalCapabilities::detect(io::stdout()))?)
     }
 
     /// Formats a result without colour or line wrapping, as needed for a file.
-    pub fn text(self, printout: &Printout) -> anyhow::Result<String> {
-        self.render_for(printout, Screen::default())
+    pub fn text(self, output: &CliOutput) -> anyhow::Result<String> {
+        self.render_for(output, TerminalCapabilities::default())
     }
 
     /// Formats a result with the width and colour support of `screen`.
-    pub fn render_for(self, printout: &Printout, screen: Screen) -> anyhow::Result<String> {
+    pub fn render_for(
+        self,
+        output: &CliOutput,
+        screen: TerminalCapabilities,
+    ) -> anyhow::Result<String> {
         Ok(match self {
-            Self::Table => printout.render(screen),
-            Self::Json => escape::json(&serde_json::to_string(printout)?).into_owned() + "\n",
+            Self::Table => output.render(screen),
+            Self::Json => escape::json(&serde_json::to_string(output)?).into_owned() + "\n",
         })
     }
 }
@@ -90,8 +94,11 @@ pub async fn stdout_closed() {
 /// Writes a line to standard error. Ignores write errors, such as a closed terminal.
 pub fn print_stderr(line: &str) {
     // Don't wrap or colour JSON: programs expect one object per line.
-    let screen =
-        if line.starts_with('{') { Screen::default() } else { Screen::detect(io::stderr()) };
+    let screen = if line.starts_with('{') {
+        TerminalCapabilities::default()
+    } else {
+        TerminalCapabilities::detect(io::stderr())
+    };
     let mut text = screen.fit(&escape::lines(line));
 
     for (label, style) in [("error:", BAD.bold()), ("warning:", CAUTION.bold())] {

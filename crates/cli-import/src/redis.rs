@@ -39,7 +39,7 @@ use copy::Copier;
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::TenantScoped;
 use jeton_cli_base::output::exit::{Exit, UsageError};
-use jeton_cli_base::output::{Format, print_stderr, time};
+use jeton_cli_base::output::{OutputFormat, print_stderr, time};
 use jeton_cli_base::runtime::CommandFuture;
 use jeton_cli_base::runtime::unix_signals::UnixSignals;
 use journal::Journal;
@@ -126,11 +126,11 @@ impl RedisArgs {
 }
 
 /// Runs the command.
-pub fn run(args: TenantScoped<ImportCommand>, format: Format) -> CommandFuture<'static> {
+pub fn run(args: TenantScoped<ImportCommand>, format: OutputFormat) -> CommandFuture<'static> {
     Box::pin(import(args, format))
 }
 
-async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Result<Exit> {
+async fn import(args: TenantScoped<ImportCommand>, format: OutputFormat) -> anyhow::Result<Exit> {
     let TenantScoped { connection, tenant, command: ImportCommand::Import(redis_args) } = args;
     let address = Address::parse(&redis_args.url).map_err(|reason| {
         UsageError::error(format!("the URL of Redis {reason}: write redis://host:6379/0"))
@@ -162,14 +162,14 @@ async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Re
     });
     let notes: Vec<String> = database_notes.collect();
 
-    let (printout, is_success) = if redis_args.dry_run {
+    let (output, is_success) = if redis_args.dry_run {
         let mut dry_run_summary = DryRunSummary::default();
         let mut scan = Scan::new(redis_args.key_filter());
         while let Some(page) = scan.next_page(&mut source).await? {
             page.keys.iter().for_each(|key| dry_run_summary.add(key, &owner_resolver));
         }
         (
-            dry_run_summary.printout(!owner_resolver.rules.is_empty(), notes),
+            dry_run_summary.output(!owner_resolver.rules.is_empty(), notes),
             dry_run_summary.is_success(),
         )
     } else {
@@ -198,7 +198,7 @@ async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Re
         totals.final_report(&copier.compare().await?, notes)
     };
 
-    format.print(&printout)?;
+    format.print(&output)?;
     Ok(if is_success { Exit::Ok } else { Exit::Refused })
 }
 
@@ -208,7 +208,7 @@ async fn copy(
     copier: &mut Copier<'_>,
     args: &RedisArgs,
     notes: &[String],
-    format: Format,
+    format: OutputFormat,
 ) -> anyhow::Result<CopyPassCounts> {
     let mut totals = CopyPassCounts::default();
     let mut signals = UnixSignals::shutdown()?;
@@ -228,7 +228,7 @@ async fn copy(
         return Ok(totals);
     }
 
-    format.print_next(&totals.printout())?;
+    format.print_next(&totals.output())?;
     notes.iter().for_each(|note| print_stderr(note));
     print_stderr("Following Redis. Change REDIS_URL of your apps now, then press Ctrl-C.");
     // Wait for a shutdown signal between passes. A timeout means that none has arrived.
@@ -245,7 +245,7 @@ async fn copy(
             counts.refused.0.clear();
         }
         if counts != CopyPassCounts::default() {
-            format.print_next(&counts.printout())?;
+            format.print_next(&counts.output())?;
         }
     }
 

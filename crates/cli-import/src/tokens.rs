@@ -50,9 +50,9 @@ use dates::DateOrder;
 use duplicates::{DuplicateFinder, Duplicates};
 use entry::{RowContent, RowParser};
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::Connection;
+use jeton_cli_base::input::flags::ConnectionFlags;
 use jeton_cli_base::output::exit::{Exit, UsageError};
-use jeton_cli_base::output::{Format, duration, time};
+use jeton_cli_base::output::{OutputFormat, duration, time};
 use jeton_cli_base::runtime::CommandFuture;
 use jeton_cli_base::runtime::parallel;
 use jeton_cli_base::runtime::progress::Progress;
@@ -150,18 +150,18 @@ fn parse_column(text: &str) -> Result<(Field, String), String> {
 /// Runs the command.
 pub fn run<'a>(
     args: &'a ImportArgs,
-    connection: &'a Connection,
+    connection: &'a ConnectionFlags,
     tenant: &'a str,
-    format: Format,
+    format: OutputFormat,
 ) -> CommandFuture<'a> {
     Box::pin(import(args, connection, tenant, format))
 }
 
 async fn import(
     args: &ImportArgs,
-    connection: &Connection,
+    connection: &ConnectionFlags,
     tenant: &str,
-    format: Format,
+    format: OutputFormat,
 ) -> anyhow::Result<Exit> {
     let name = args.file.display();
     let source = ExportReader::open(&args.file);

@@ -22,7 +22,7 @@ mod status_list;
 
 use clap::{Args, Subcommand};
 
-use jeton_cli_base::output::{Format, print_stderr};
+use jeton_cli_base::output::{OutputFormat, print_stderr};
 use jeton_cli_base::runtime::CommandFuture;
 use jeton_cli_base::runtime::interrupt::unless_interrupted;
 use operations::{FamiliesArgs, LoadArgs, consume, lock, mixed, read, rotate, validate};
@@ -87,8 +87,8 @@ pub enum BenchCommand {
 }
 
 /// Runs the benchmark.
-pub fn run(args: BenchArgs, format: Format) -> CommandFuture<'static> {
-    if cfg!(debug_assertions) && format == Format::Table {
+pub fn run(args: BenchArgs, format: OutputFormat) -> CommandFuture<'static> {
+    if cfg!(debug_assertions) && format == OutputFormat::Table {
         print_stderr("warning: this build is not optimized; measure with cargo build --release");
     }
     Box::pin(unless_interrupted(async move {

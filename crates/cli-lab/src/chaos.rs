@@ -20,7 +20,7 @@ use crate::demo::random_seed;
 use crate::demo::view::ProgressDisplay;
 use jeton_cli_base::input::parse::setting;
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, Printout, print_stderr};
+use jeton_cli_base::output::{CliOutput, OutputFormat, print_stderr};
 use jeton_cli_base::runtime::CommandFuture;
 use jeton_cli_base::runtime::interrupt::unless_interrupted;
 use jeton_cli_base::runtime::progress::with_timer_bar;
@@ -116,11 +116,11 @@ pub struct ChaosArgs {
 }
 
 /// Runs the command.
-pub fn run(args: ChaosArgs, format: Format) -> CommandFuture<'static> {
+pub fn run(args: ChaosArgs, format: OutputFormat) -> CommandFuture<'static> {
     Box::pin(run_chaos(args, format))
 }
 
-async fn run_chaos(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
+async fn run_chaos(args: ChaosArgs, format: OutputFormat) -> anyhow::Result<Exit> {
     // `--isolated` names the network namespace in which the command ran before it re-executed
     // itself. The process is isolated only if its current namespace is a different one.
     let namespace = std::fs::read_link(NETWORK_NAMESPACE_PATH).ok();
@@ -169,7 +169,7 @@ async fn run_chaos(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
     for violation in report.violations.iter().take(PRINTED_VIOLATIONS_MAX) {
         print_stderr(violation);
     }
-    format.print(&printout(&report, &plan))?;
+    format.print(&output(&report, &plan))?;
     Ok(if report.ok() { Exit::Ok } else { Exit::Refused })
 }
 
@@ -197,15 +197,15 @@ fn reexec_in_new_namespaces() -> anyhow::Result<()> {
     }
 }
 
-fn printout(report: &Report, plan: &Plan) -> Printout {
+fn output(report: &Report, plan: &Plan) -> CliOutput {
     let Report { operations, objects, faults, skipped, violations, .. } = report;
-    let mut printout = Printout::default()
+    let mut output = CliOutput::default()
         .field("seed", plan.seed)
         .field("nodes", plan.nodes)
         .field("operations", *operations)
         .labelled("objects", "histories judged", *objects);
 
-    let mut injected_faults = Printout::default();
+    let mut injected_faults = CliOutput::default();
     for (fault, FaultCount { times, on_all_nodes }) in faults {
         let suffix = match on_all_nodes {
             0 => String::new(),
@@ -213,20 +213,20 @@ fn printout(report: &Report, plan: &Plan) -> Printout {
         };
         injected_faults = injected_faults.row(fault.name(), format!("{times} ×{suffix}")).json(
             fault.name(),
-            Printout::default().json("times", *times).json("on_all_nodes", *on_all_nodes),
+            CliOutput::default().json("times", *times).json("on_all_nodes", *on_all_nodes),
         );
     }
 
-    let mut skipped_part = Printout::default();
+    let mut skipped_part = CliOutput::default();
     for (fault, reason) in skipped {
         skipped_part =
             skipped_part.labelled(fault.name(), fault.name(), format!("left out: {reason}"));
     }
-    printout = printout.part("faults", injected_faults).part("left_out", skipped_part);
+    output = output.part("faults", injected_faults).part("left_out", skipped_part);
 
     if let Some((write_gap, preceding_fault)) = report.longest_gap {
         let write_gap_ms = millis(write_gap);
-        printout = printout
+        output = output
             .row(
                 "longest time without a write",
                 format!("{write_gap_ms} ms after {preceding_fault} had ended"),
@@ -236,7 +236,7 @@ fn printout(report: &Report, plan: &Plan) -> Printout {
     }
 
     let artifacts = if plan.keep { "data and logs" } else { "history and logs" };
-    printout
+    output
         .field("violations", violations.len())
         .json_if("kept", report.evidence_dir.as_ref().map(|dir| dir.display().to_string()))
         .notes(report.evidence_dir.as_ref().map(|dir| format!("{artifacts}: {}", dir.display())))
@@ -278,7 +278,7 @@ mod tests {
         };
 
         assert_eq!(
-            serde_json::to_string(&printout(&report, &plan)).unwrap(),
+            serde_json::to_string(&output(&report, &plan)).unwrap(),
             "{\"seed\":7,\"nodes\":3,\"operations\":9,\"objects\":1,\
              \"faults\":{\"kill\":{\"times\":4,\"on_all_nodes\":1}},\
              \"left_out\":{\"power\":\"left out: needs root\"},\"longest_gap_ms\":812,\

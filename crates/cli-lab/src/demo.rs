@@ -20,10 +20,10 @@ use parking_lot::Mutex;
 
 use jeton_cli_base::input::parse::setting;
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, print_stderr};
+use jeton_cli_base::output::{OutputFormat, print_stderr};
 use jeton_cli_base::runtime::CommandFuture;
 use jeton_cli_base::runtime::interrupt::unless_interrupted;
-use report::{is_ok, printout};
+use report::{is_ok, output};
 use view::{NodeLine, ProgressDisplay};
 
 /// Timeout for the three nodes to form a cluster.
@@ -87,11 +87,11 @@ pub struct DemoArgs {
 }
 
 /// Runs the command.
-pub fn run(args: DemoArgs, format: Format) -> CommandFuture<'static> {
+pub fn run(args: DemoArgs, format: OutputFormat) -> CommandFuture<'static> {
     Box::pin(demonstrate(args, format))
 }
 
-async fn demonstrate(args: DemoArgs, format: Format) -> anyhow::Result<Exit> {
+async fn demonstrate(args: DemoArgs, format: OutputFormat) -> anyhow::Result<Exit> {
     let seed = match args.seed {
         Some(seed) => seed,
         None => random_seed()?,
@@ -112,7 +112,7 @@ async fn demonstrate(args: DemoArgs, format: Format) -> anyhow::Result<Exit> {
         }
     }
 
-    format.print(&printout(&drill))?;
+    format.print(&output(&drill))?;
     Ok(if ok { Exit::Ok } else { Exit::Refused })
 }
 

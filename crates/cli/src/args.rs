@@ -20,7 +20,7 @@ use crate::data::{
 };
 use crate::node::{backup, config, dev, inspect, recover, server};
 use jeton_cli_base::input::flags::{ClusterScoped, TenantScoped};
-use jeton_cli_base::output::Format;
+use jeton_cli_base::output::OutputFormat;
 use jeton_cli_import::redis;
 use jeton_cli_lab::{bench, chaos, demo};
 
@@ -37,7 +37,7 @@ pub struct Cli {
     /// The output format: a table for people, or one JSON object on one line.
     #[arg(short, long, global = true, value_enum, default_value_t, value_name = "FORMAT")]
     #[arg(env = "JETON_OUTPUT", display_order = GLOBAL_FLAG_DISPLAY_ORDER)]
-    pub output: Format,
+    pub output: OutputFormat,
     /// Don't ask before a mass logout or a deletion. Without a terminal, no command asks.
     #[arg(long, global = true, display_order = GLOBAL_FLAG_DISPLAY_ORDER)]
     pub yes: bool,
@@ -235,9 +235,9 @@ mod tests {
     #[test]
     fn output_flag_is_accepted_before_or_after_subcommand() {
         for line in ["jeton -o json cluster status", "jeton cluster status -o json"] {
-            assert_eq!(parse(line).unwrap().output, Format::Json, "{line}");
+            assert_eq!(parse(line).unwrap().output, OutputFormat::Json, "{line}");
         }
-        assert_eq!(parse("jeton cluster status").unwrap().output, Format::Table);
+        assert_eq!(parse("jeton cluster status").unwrap().output, OutputFormat::Table);
     }
 
     #[test]

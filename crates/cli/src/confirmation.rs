@@ -13,7 +13,7 @@ use crate::args::{Cli, Command};
 use crate::data::revoke::{self, RevokeArgs};
 use crate::data::subject::SubjectCommand;
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::{ClusterScoped, Connection};
+use jeton_cli_base::input::flags::{ClusterScoped, ConnectionFlags};
 use jeton_cli_base::output::numbers::format_count;
 use jeton_cli_base::output::{escape, print_stderr};
 
@@ -106,7 +106,7 @@ fn prompt(question: &str) -> Result<String> {
 /// `UNKNOWN_LOGIN_COUNT` if the cluster is too busy, and a description that also names the tenant
 /// and the cluster.
 async fn count_logins(
-    connection: &Connection,
+    connection: &ConnectionFlags,
     tenant: &str,
     criteria: &Cut,
 ) -> Result<(u64, String)> {
@@ -128,7 +128,7 @@ async fn count_logins(
     Ok((logins, format!("{description} in {}", describe_tenant(connection, tenant))))
 }
 
-fn describe_tenant(connection: &Connection, tenant: &str) -> String {
+fn describe_tenant(connection: &ConnectionFlags, tenant: &str) -> String {
     format!(
         "the tenant {tenant} of the cluster at {}",
         connection.endpoints.first().map_or("", String::as_str)
@@ -164,7 +164,7 @@ async fn revocation_warning(args: &RevokeArgs) -> Result<Option<String>> {
     Ok(Some(sentences.join(" ")))
 }
 
-async fn node_removal_warning(connection: &Connection, node: u64) -> Result<String> {
+async fn node_removal_warning(connection: &ConnectionFlags, node: u64) -> Result<String> {
     let status = connect::client(connection).await?.admin().status(connection.timeout).await?;
     let Some(member_to_remove) = status.members.iter().find(|member| member.node_id == node) else {
         return Ok(format!("jeton status lists no node {node}. A removal can't be undone."));
@@ -186,7 +186,7 @@ async fn node_removal_warning(connection: &Connection, node: u64) -> Result<Stri
     ))
 }
 
-async fn tenant_deletion_warning(connection: &Connection, tenant: &str) -> Result<String> {
+async fn tenant_deletion_warning(connection: &ConnectionFlags, tenant: &str) -> Result<String> {
     let admin = connect::client(connection).await?.admin();
     let logins = admin.get_tenant(tenant, connection.timeout).await?.logins.map(|active| {
         format!(

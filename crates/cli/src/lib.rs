@@ -35,7 +35,7 @@ use jeton_cli_base::input::argv::Arguments;
 use jeton_cli_base::input::{environment, precedence};
 use jeton_cli_base::output::errors::{self, add_tenant_context, print_error, print_parse_error};
 use jeton_cli_base::output::exit::{CheckStatus, Exit};
-use jeton_cli_base::output::{Format, print_stderr};
+use jeton_cli_base::output::{OutputFormat, print_stderr};
 use jeton_cli_base::runtime::progress;
 use jeton_cli_lab::{bench, chaos, demo};
 use jeton_core::release;
@@ -66,8 +66,8 @@ pub fn main() -> ExitCode {
     // Determine the output format before parsing, so that parse errors use it too.
     let format = arguments.format.clone().or_else(|| std::env::var("JETON_OUTPUT").ok());
     let format = match format.as_deref() {
-        Some("json") => Format::Json,
-        _ => Format::Table,
+        Some("json") => OutputFormat::Json,
+        _ => OutputFormat::Table,
     };
 
     // Decide whether a flag, an environment variable or the profile supplies each value.

@@ -116,7 +116,7 @@ impl KeySource {
             Self::File(path) => {
                 // If the read below hangs, `_hang_guard` makes the process log which file it is
                 // waiting for.
-                let _hang_guard = jeton_tls::waiting::Wait::for_file(path);
+                let _hang_guard = jeton_tls::waiting::SlowCallGuard::for_file(path);
                 let text = std::fs::read_to_string(path).map(Zeroizing::new);
                 let text = text.map_err(|error| format!("{}: {error}", path.display()))?;
                 Some(ApiKey::new(&text).map_err(|error| format!("{}: {error}", path.display()))?)

@@ -9,8 +9,8 @@ use futures::future::BoxFuture;
 use jeton_tls::{Dialer, OutgoingConnection};
 use jeton_types::command::RedisError;
 use jeton_types::ids::TenantId;
-use jeton_types::reply::RedisAnswer;
-use jeton_wire::resp::Version as RespVersion;
+use jeton_types::reply::RedisReply;
+use jeton_wire::resp::RespVersion;
 use tokio::io::{
     AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, ReadHalf, WriteHalf,
 };
@@ -81,7 +81,7 @@ impl RedisConnection {
             let password = key.as_ref().map_or("", |key| key.reveal());
             let replies = connection.ask(&[vec!["AUTH", tenant.as_str(), password]]).await?;
             match replies.into_iter().next() {
-                Some(RedisAnswer::Error(error)) => {
+                Some(RedisReply::Error(error)) => {
                     last_error = io::Error::new(io::ErrorKind::PermissionDenied, error.to_string());
                 }
                 _ => return Ok(connection),
@@ -103,13 +103,13 @@ impl RedisConnection {
     pub async fn ask<W: AsRef<[u8]>>(
         &mut self,
         commands: &[Vec<W>],
-    ) -> io::Result<Vec<RedisAnswer>> {
+    ) -> io::Result<Vec<RedisReply>> {
         let mut bytes = Vec::new();
         for args in commands {
             // A command is encoded as an array of bulk strings, so the reply encoder serves for
             // commands, too.
             let args = args.iter().map(|arg| Bytes::copy_from_slice(arg.as_ref()));
-            let args = RedisAnswer::List(args.map(RedisAnswer::Text).collect());
+            let args = RedisReply::List(args.map(RedisReply::Text).collect());
             RespVersion::Two.write(&args, &mut bytes);
         }
 
@@ -136,7 +136,7 @@ fn invalid_input(message: impl ToString) -> io::Error {
 }
 
 /// Reads one RESP2 reply. `depth` is the number of arrays that enclose it.
-fn read_reply(reader: &mut Reader, depth: usize) -> BoxFuture<'_, io::Result<RedisAnswer>> {
+fn read_reply(reader: &mut Reader, depth: usize) -> BoxFuture<'_, io::Result<RedisReply>> {
     Box::pin(async move {
         let protocol_error =
             || io::Error::new(io::ErrorKind::InvalidData, "this is not the Redis protocol");
@@ -153,29 +153,29 @@ fn read_reply(reader: &mut Reader, depth: usize) -> BoxFuture<'_, io::Result<Red
         let (kind, rest) = line.trim_end().split_at_checked(1).ok_or_else(protocol_error)?;
         let parse_integer = || rest.parse::<i64>().map_err(|_| protocol_error());
         Ok(match kind {
-            "+" if rest == "OK" => RedisAnswer::Ok,
-            "+" => RedisAnswer::Word(rest.into()),
+            "+" if rest == "OK" => RedisReply::Ok,
+            "+" => RedisReply::Word(rest.into()),
             "-" => RedisError::new(rest).into(),
-            ":" => RedisAnswer::Int(parse_integer()?),
+            ":" => RedisReply::Int(parse_integer()?),
             "$" => match usize::try_from(parse_integer()?) {
-                Err(_) => RedisAnswer::Nil,
+                Err(_) => RedisReply::Nil,
                 Ok(len) if len <= BULK_STRING_BYTES_MAX => {
                     // Also read the CRLF that follows the string.
                     let mut text = vec![0; len + 2];
                     reader.read_exact(&mut text).await?;
                     text.truncate(len);
-                    RedisAnswer::Text(text.into())
+                    RedisReply::Text(text.into())
                 }
                 Ok(_) => return Err(protocol_error()),
             },
             "*" => match usize::try_from(parse_integer()?) {
-                Err(_) => RedisAnswer::NilList,
+                Err(_) => RedisReply::NilList,
                 Ok(count) if depth < DEPTH_MAX => {
                     let mut replies = Vec::new();
                     for _ in 0..count {
                         replies.push(read_reply(reader, depth + 1).await?);
                     }
-                    RedisAnswer::List(replies)
+                    RedisReply::List(replies)
                 }
                 Ok(_) => return Err(protocol_error()),
             },

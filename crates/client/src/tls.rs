@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use jeton_tls::{ClientTls, Files, Oldest};
+use jeton_tls::{ClientTls, MinTlsVersion, PemFiles};
 use jeton_types::text::error_chain;
 
 /// The TLS settings of a client. The client reads the files for each connection, so renewed files
@@ -17,9 +17,9 @@ use jeton_types::text::error_chain;
 /// ```
 #[derive(Debug, Clone, Default)]
 pub struct Tls {
-    files: Files,
+    files: PemFiles,
     server_name: Option<String>,
-    min_version: Oldest,
+    min_version: MinTlsVersion,
 }
 
 impl Tls {
@@ -32,8 +32,8 @@ impl Tls {
 
     /// Validates the files, and builds the TLS configuration.
     pub(crate) fn build(self) -> Result<Arc<ClientTls>, String> {
-        let Files { certificate, key, .. } = &self.files;
-        // In `Files`, an empty path means that the file is not configured.
+        let PemFiles { certificate, key, .. } = &self.files;
+        // In `PemFiles`, an empty path means that the file is not configured.
         let is_set = |path: &Path| !path.as_os_str().is_empty();
         if is_set(certificate) != is_set(key) {
             return Err("has a certificate or a key, and needs both".to_owned());
@@ -70,7 +70,7 @@ impl Tls {
     /// Lowers the minimum version from TLS 1.3 to TLS 1.2, for nodes that support no later version.
     #[must_use]
     pub fn or_1_2(mut self) -> Self {
-        self.min_version = Oldest::V1_2;
+        self.min_version = MinTlsVersion::V1_2;
         self
     }
 }

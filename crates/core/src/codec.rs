@@ -44,20 +44,20 @@ mod write;
 
 use output::ByteCounter;
 pub use plain::PlainError;
-use plain::{Plain, Reader, Writer};
+use plain::{PlainCodec, Reader, Writer};
 
 /// The first byte of a value that is encoded in form 1, the oldest version of the encoding. An
 /// empty value, such as that of an index entry, consists of this byte alone.
-pub const FORMAT: u8 = Form::First as u8;
+pub const FORMAT: u8 = EncodingVersion::First as u8;
 
 /// The leading byte of a value in form 4, which uses varints. Only rows with a [`plain`] layout use
-/// this form. The serde codec never sees it, so it is not a variant of [`Form`].
+/// this form. The serde codec never sees it, so it is not a variant of [`EncodingVersion`].
 pub(crate) const COMPACT_FORM: u8 = 4;
 
 /// The version of a value's encoding. The module documentation has a table of all forms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Form {
+pub(crate) enum EncodingVersion {
     /// Only the original fields of each structure.
     First = 1,
     /// The original fields, followed by a trailer with the fields that were added later.
@@ -66,7 +66,7 @@ pub(crate) enum Form {
     Counted = 3,
 }
 
-impl Form {
+impl EncodingVersion {
     fn from_number(number: u8) -> Option<Self> {
         [Self::First, Self::Extended, Self::Counted].into_iter().find(|form| *form as u8 == number)
     }
@@ -160,7 +160,7 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
 /// [`DecodeError`] if there are more than `bytes_max` bytes, or they are not exactly one value.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8], bytes_max: usize) -> Result<T, DecodeError> {
     let (found, body) = split_form(bytes, bytes_max)?;
-    let form = Form::from_number(found).ok_or(DecodeError::Format { found })?;
+    let form = EncodingVersion::from_number(found).ok_or(DecodeError::Format { found })?;
     let (value, excess) = read::read(form, body).map_err(|error| match error {
         CodecError::UnknownField => DecodeError::Unknown,
         other => DecodeError::Malformed(other),
@@ -280,7 +280,7 @@ pub(crate) fn read_rows<Key, T: DeserializeOwned>(
 
 /// Encodes `row` in the plain layout, followed by `added_fields`: the fields that newer releases
 /// have added to the row. They are omitted if all of them have their default values.
-pub(crate) fn encode_plain<T: Plain, Added: Plain + Serialize + Default + PartialEq>(
+pub(crate) fn encode_plain<T: PlainCodec, Added: PlainCodec + Serialize + Default + PartialEq>(
     row: &T,
     added_fields: &Added,
     is_compact: bool,
@@ -292,9 +292,9 @@ pub(crate) fn encode_plain<T: Plain, Added: Plain + Serialize + Default + Partia
     let form = if is_compact {
         COMPACT_FORM
     } else if let Some(additions_form) = encoded_additions.first() {
-        (Form::Extended as u8).max(*additions_form)
+        (EncodingVersion::Extended as u8).max(*additions_form)
     } else {
-        Form::First as u8
+        EncodingVersion::First as u8
     };
 
     // Most rows fit into 512 bytes, so the buffer rarely has to grow.
@@ -303,7 +303,7 @@ pub(crate) fn encode_plain<T: Plain, Added: Plain + Serialize + Default + Partia
     row.write(&mut writer);
 
     // Form 2 stores the added fields in the plain layout. Forms 3 and 4 store their serde encoding.
-    if form == Form::Extended as u8 {
+    if form == EncodingVersion::Extended as u8 {
         added_fields.write(&mut writer)
     } else {
         writer.bytes.extend_from_slice(&encoded_additions)
@@ -313,7 +313,7 @@ pub(crate) fn encode_plain<T: Plain, Added: Plain + Serialize + Default + Partia
 
 /// Decodes the output of [`encode_plain`]. Returns the row, and the fields that newer releases have
 /// added to it.
-pub(crate) fn decode_plain<T: Plain, Added: Plain + DeserializeOwned + Default>(
+pub(crate) fn decode_plain<T: PlainCodec, Added: PlainCodec + DeserializeOwned + Default>(
     bytes: &[u8],
 ) -> RowsResult<(T, Added)> {
     let read = || {
@@ -325,14 +325,16 @@ pub(crate) fn decode_plain<T: Plain, Added: Plain + DeserializeOwned + Default>(
         // added. They are a serde-encoded value with its own form byte, exactly as in a row of form
         // 3.
         let form = match found {
-            COMPACT_FORM if reader.rest.is_empty() => Form::First,
-            COMPACT_FORM => Form::Counted,
-            _ => Form::from_number(found).ok_or(DecodeError::Format { found })?,
+            COMPACT_FORM if reader.rest.is_empty() => EncodingVersion::First,
+            COMPACT_FORM => EncodingVersion::Counted,
+            _ => EncodingVersion::from_number(found).ok_or(DecodeError::Format { found })?,
         };
         let added_fields = match form {
-            Form::First => Added::default(),
-            Form::Extended => Added::read(&mut reader).map_err(DecodeError::Plain)?,
-            Form::Counted => decode(std::mem::take(&mut reader.rest), limits::ROW_BYTES_MAX)?,
+            EncodingVersion::First => Added::default(),
+            EncodingVersion::Extended => Added::read(&mut reader).map_err(DecodeError::Plain)?,
+            EncodingVersion::Counted => {
+                decode(std::mem::take(&mut reader.rest), limits::ROW_BYTES_MAX)?
+            }
         };
         reject_trailing((row, added_fields), reader.rest.len())
     };

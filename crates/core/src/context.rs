@@ -19,9 +19,11 @@ use serde::Serialize;
 use crate::budget::Work;
 use crate::codec::encode;
 use crate::context::level::Level;
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::ids::{FamilyId, LeaseMs, Position, TenantId, UnixMs};
-use crate::reply::{Done, Event, EventKind, Refusal, Replies, Reply, RevocationCause, RevokedBy};
+use crate::reply::{
+    ApplyObserver, Event, EventKind, Refusal, Reply, RevocationCause, RevokedBy, Success,
+};
 use crate::revocation::feed::Change;
 use crate::tables::digest::row_digest;
 use crate::tables::{RowsResult, Tables, unmetered};
@@ -36,7 +38,7 @@ pub(crate) struct Context<'a> {
     /// the commit of a draft (buffered writes) may write to it.
     pub(crate) tables: &'a mut dyn Tables,
     /// Receives replies and events.
-    pub(crate) replies: &'a mut dyn Replies,
+    pub(crate) replies: &'a mut dyn ApplyObserver,
     /// The cache behind [`Context::tenant`].
     pub(crate) tenants: &'a mut TenantCache,
     /// Digest of all rows.
@@ -150,15 +152,15 @@ impl Context<'_> {
 
     /// Converts a command handler's outcome to a reply. The handler's writes persist even if it
     /// refused the command.
-    pub(crate) fn reply_from_outcome(&self, outcome: Outcome) -> RowsResult<Reply> {
+    pub(crate) fn reply_from_outcome(&self, outcome: ApplyResult) -> RowsResult<Reply> {
         Ok(match outcome {
-            Ok(done) => self.reply(Ok(done)),
+            Ok(success) => self.reply(Ok(success)),
             Err(error) => self.reply(Err(error.refusal()?)),
         })
     }
 
     /// Returns a reply with this command's log position and time.
-    pub(crate) fn reply(&self, outcome: Result<Done, Refusal>) -> Reply {
+    pub(crate) fn reply(&self, outcome: Result<Success, Refusal>) -> Reply {
         Reply { position: self.position, at: self.now, outcome }
     }
 }

@@ -1,11 +1,11 @@
 //! The error type of the state machine's commands and reads.
 
 use crate::command::Violation;
-use crate::reply::{Done, Refusal};
+use crate::reply::{Refusal, Success};
 use crate::tables::TablesError;
 
 /// The result of applying a command.
-pub(crate) type Outcome = Result<Done, Error>;
+pub(crate) type ApplyResult = Result<Success, Error>;
 
 /// A refusal or a storage failure. `?` propagates both. The code that creates the reply separates
 /// them with [`Error::refusal`].

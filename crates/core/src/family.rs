@@ -26,7 +26,7 @@ use bytes::Bytes;
 use crate::ids::{FamilyId, UnixMs};
 use crate::reply::{RevocationCause, RevokedBy};
 use crate::revocation::liveness::{Liveness, liveness};
-use crate::revocation::suspension::Suspended;
+use crate::revocation::suspension::SuspensionRow;
 use crate::revocation::{self, denial, predicate, roots};
 use crate::rows::keys::{self, Root};
 use crate::session;
@@ -99,7 +99,7 @@ pub(crate) fn load(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<
     }
 
     let direct_revocation =
-        row.own_revocation.clone().or(row.suspended.clone().map(Suspended::into_revoked_by));
+        row.own_revocation.clone().or(row.suspended.clone().map(SuspensionRow::into_revoked_by));
     let earliest_revocation =
         roots::earliest(direct_revocation, roots::revoked_by(rows, &row.roots(family))?);
     Ok(Some(LoadedFamily { key, bytes, row, revoked: earliest_revocation }))

@@ -74,12 +74,12 @@ mod tests {
     };
     use crate::ids::{DurationMs, HolderId, LogIndex, Position, RequestId, UnixMs};
     use crate::machine::Machine;
-    use crate::reply::{Event, Replies, Reply};
+    use crate::reply::{ApplyObserver, Event, Reply};
     use crate::tables::MemTables;
 
     struct NoReplies;
 
-    impl Replies for NoReplies {
+    impl ApplyObserver for NoReplies {
         fn wants_replies(&self) -> bool {
             false
         }

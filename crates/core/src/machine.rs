@@ -1,28 +1,29 @@
 //! Applies the entries of the log in order. All writes go through here.
 //!
-//! A machine consists of a few counters ([`Meta`]) and a cache of decoded tenants; everything else
-//! is in rows. The store saves the rows and counters of an entry together. So after a crash, both
-//! match the same entry. Applying the later entries again gives the same rows, replies and digest.
+//! A machine consists of a few counters ([`StateMeta`]) and a cache of decoded tenants; everything
+//! else is in rows. The store saves the rows and counters of an entry together. So after a crash,
+//! both match the same entry. Applying the later entries again gives the same rows, replies and
+//! digest.
 
 use crate::admin::{audit, identity, local_checks, member_name, oauth_client};
 use crate::budget::{Budget, Work};
 use crate::command::{Command, Entry, Operation, RequestName};
 use crate::context::level::{self, Level, UnsupportedLevel};
 use crate::context::{Context, TenantCache, clock, outages};
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::family::{create, revoke, rotate, touch, update};
 use crate::ids::{LogIndex, Position, TenantId, UnixMs};
 use crate::lock::{acquire, expire, hold};
 use crate::maintenance::{clock_correction, personal_data, sweep, tenant_deletion};
-use crate::reply::{Done, Refusal, Replies, Reply};
+use crate::reply::{ApplyObserver, Refusal, Reply, Success};
 use crate::request::{self, ReplyLookup, admission};
 use crate::revocation::{self, denial, feed, grant, revoker, suspension};
 use crate::signals::{issuer, signal, stream, tracked};
-use crate::tables::{Metered, RowsResult, Tables, TablesError};
+use crate::tables::{MeteredTables, RowsResult, Tables, TablesError};
 use crate::tenant::{self, Tenant};
 use crate::{limits, record, redis, session, transact};
 
-pub use crate::rows::meta::Meta;
+pub use crate::rows::meta::StateMeta;
 
 /// The upper bound of the clock (the end of year 9999). It prevents an invalid timestamp from
 /// causing overflows in time arithmetic.
@@ -44,7 +45,7 @@ pub enum ApplyError {
 /// passed in with each entry.
 #[derive(Debug)]
 pub struct Machine {
-    meta: Meta,
+    meta: StateMeta,
     tenants: TenantCache,
     /// The highest feature level that this release can apply.
     supported_level: Level,
@@ -54,7 +55,7 @@ pub struct Machine {
 
 impl Default for Machine {
     fn default() -> Self {
-        Self::restore(&Meta::default())
+        Self::restore(&StateMeta::default())
     }
 }
 
@@ -67,7 +68,7 @@ impl Machine {
 
     /// Creates a machine from saved counters. `meta` must have been saved together with the rows.
     #[must_use]
-    pub fn restore(meta: &Meta) -> Self {
+    pub fn restore(meta: &StateMeta) -> Self {
         Self {
             meta: meta.clone(),
             tenants: TenantCache::new(),
@@ -84,7 +85,7 @@ impl Machine {
 
     /// Returns the machine's counters.
     #[must_use]
-    pub fn meta(&self) -> &Meta {
+    pub fn meta(&self) -> &StateMeta {
         &self.meta
     }
 
@@ -110,7 +111,7 @@ impl Machine {
         tables: &mut dyn Tables,
         index: LogIndex,
         entry: &Entry,
-        replies: &mut dyn Replies,
+        replies: &mut dyn ApplyObserver,
     ) -> Result<(), ApplyError> {
         let level = match self.level {
             Some(level) => level,
@@ -152,7 +153,7 @@ impl Machine {
             let reply = if offset < limits::BATCH_COMMANDS_MAX {
                 self.meta.position = Position::new(self.meta.base, index, offset);
                 replies.begin_command(offset);
-                self.run_command(&mut Metered::new(&mut *tables, &budget), command, replies)?
+                self.run_command(&mut MeteredTables::new(&mut *tables, &budget), command, replies)?
             } else {
                 // The log entry has too many commands to give this command a position. This is only
                 // a safeguard, because such an entry can't be proposed or decoded.
@@ -179,7 +180,7 @@ impl Machine {
         &mut self,
         tables: &mut dyn Tables,
         command: &Command,
-        replies: &mut dyn Replies,
+        replies: &mut dyn ApplyObserver,
     ) -> Result<Reply, ApplyError> {
         if let Operation::RaiseLevel(level) = command.operation {
             level.check_supported(self.supported_level)?;
@@ -190,7 +191,7 @@ impl Machine {
             let at = self.meta.clock;
             let digest = self.meta.digest();
             replies.digest(position, digest);
-            return Ok(Reply { position, at, outcome: Ok(Done::Digest(digest)) });
+            return Ok(Reply { position, at, outcome: Ok(Success::Digest(digest)) });
         }
 
         let mut ctx = self.ctx(tables, replies);
@@ -210,7 +211,7 @@ impl Machine {
     fn ctx<'a>(
         &'a mut self,
         tables: &'a mut dyn Tables,
-        replies: &'a mut dyn Replies,
+        replies: &'a mut dyn ApplyObserver,
     ) -> Context<'a> {
         Context {
             tables,
@@ -259,11 +260,11 @@ fn apply_command(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> 
 
 /// Raises the cluster's feature level. Starts to build the index by subject if the new level
 /// introduces it.
-fn raise_level(ctx: &mut Context<'_>, level: Level) -> Outcome {
+fn raise_level(ctx: &mut Context<'_>, level: Level) -> ApplyResult {
     let old_level = ctx.level;
-    let done = level::raise(ctx, level)?;
+    let success = level::raise(ctx, level)?;
     personal_data::backfill::begin(ctx, old_level)?;
-    Ok(done)
+    Ok(success)
 }
 
 /// Applies a tenant's write command, after validating its request id and tenant. A few operations
@@ -364,8 +365,8 @@ fn apply_with_reply_cache(
 /// - a command that was refused because of a rate limit or pending sweeps.
 fn is_cacheable(reply: &Reply) -> bool {
     match &reply.outcome {
-        Ok(Done::KeysRan(ran)) => ran.answers.is_some(),
-        Ok(Done::RecordFound(_))
+        Ok(Success::KeysRan(ran)) => ran.answers.is_some(),
+        Ok(Success::RecordFound(_))
         | Err(Refusal::RateLimited { .. } | Refusal::SweepsPending { .. }) => false,
         _ => true,
     }
@@ -377,7 +378,7 @@ fn apply_rule(
     tenant: &Tenant,
     request_name: RequestName,
     operation: &Operation,
-) -> Outcome {
+) -> ApplyResult {
     let tenant_id = &tenant.id;
     match operation {
         Operation::SetTenant(command) => tenant::set(ctx, tenant, command),

@@ -5,15 +5,15 @@
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
-/// Declares the enum `Fault`, and the list of its variants, `Fault::ALL`.
+/// Declares the enum `PlantedFault`, and the list of its variants, `PlantedFault::ALL`.
 macro_rules! faults {
     ($( $(#[doc = $doc:literal])+ $name:ident, )*) => {
         /// A deliberate bug that a test can enable. Each variant describes the faulty behaviour.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         #[repr(u8)]
-        pub enum Fault { $( $(#[doc = $doc])+ $name, )* }
+        pub enum PlantedFault { $( $(#[doc = $doc])+ $name, )* }
 
-        impl Fault {
+        impl PlantedFault {
             /// All faults.
             pub const ALL: &[Self] = &[$( Self::$name, )*];
         }
@@ -108,7 +108,7 @@ faults! {
 /// The number of the enabled fault, or `u8::MAX` if there is none.
 static PLANTED_FAULT: AtomicU8 = AtomicU8::new(u8::MAX);
 
-impl Fault {
+impl PlantedFault {
     /// Whether this build supports fault injection.
     pub const CAN_BE_PLANTED: bool = cfg!(any(debug_assertions, feature = "planted-faults"));
 

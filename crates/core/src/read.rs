@@ -17,7 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::codec::{read_row, read_rows};
-use crate::command::{Binding, Presented, RecordKindSettings, RequestName, Rotate};
+use crate::command::{Binding, PresentedRefreshToken, RecordKindSettings, RequestName, Rotate};
 use crate::context::clock;
 use crate::error::Error;
 use crate::family::rotate::{self, RotationDecision, RotationRequest};
@@ -32,7 +32,7 @@ use crate::request::admission;
 use crate::revocation::access::{self, Access, AccessClaims};
 use crate::revocation::liveness::Liveness;
 use crate::rows::keys;
-use crate::rows::meta::Meta;
+use crate::rows::meta::StateMeta;
 use crate::session::SessionRow;
 use crate::tables::{ReadTables, TablesError};
 use crate::tenant::{Tenant, TenantRow};
@@ -127,7 +127,7 @@ pub fn family(
 ///
 /// # Errors
 /// As [`family`].
-pub fn past_family(
+pub fn family_including_ended(
     tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
@@ -175,7 +175,7 @@ pub fn family_by_token(
     tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
-    token: &Presented,
+    token: &PresentedRefreshToken,
 ) -> Result<FamilyView, Error> {
     let loaded_tenant = Tenant::require(tables, tenant)?;
     let rows = loaded_tenant.rows(tables, now);
@@ -192,7 +192,7 @@ pub fn family_by_token(
 pub fn client_by_token(
     tables: &dyn ReadTables,
     tenant: &TenantId,
-    token: &Presented,
+    token: &PresentedRefreshToken,
 ) -> Result<ClientId, Error> {
     let loaded_tenant = Tenant::require(tables, tenant)?;
     // Look the token up as if the time were zero. No family's retention period has passed at that
@@ -228,7 +228,7 @@ pub fn validate(
     tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
-    token: &Presented,
+    token: &PresentedRefreshToken,
     client: Option<&ClientId>,
     binding: Option<&Binding>,
 ) -> Result<FamilyView, Error> {
@@ -289,7 +289,7 @@ pub fn record_to_delete(
     key: &KeyDigest,
 ) -> Result<RecordView, Error> {
     let loaded_tenant = load_tenant_if_kind_readable(tables, tenant, kind)?;
-    let rows = loaded_tenant.rows(tables, clock::certain_time(tables, now)?);
+    let rows = loaded_tenant.rows(tables, clock::real_time_lower_bound(tables, now)?);
     Ok(view::get_deletable(rows, kind, key)?.ok_or(Refusal::NotFound)?)
 }
 
@@ -322,7 +322,7 @@ pub fn newest_record_to_delete(
     index: &KeyDigest,
 ) -> Result<RecordView, Error> {
     let loaded_tenant = load_tenant_if_kind_readable(tables, tenant, kind)?;
-    let rows = loaded_tenant.rows(tables, clock::certain_time(tables, now)?);
+    let rows = loaded_tenant.rows(tables, clock::real_time_lower_bound(tables, now)?);
     Ok(view::newest(rows, kind, index, view::get_deletable)?.ok_or(Refusal::NotFound)?)
 }
 
@@ -361,7 +361,7 @@ pub fn records_to_delete(
 ) -> Result<RecordPage, Error> {
     let loaded_tenant = load_tenant_if_kind_readable(tables, tenant, kind)?;
     let rows_max = rows_max.clamp(1, limits::PAGE_ROWS_MAX) as usize;
-    let rows = loaded_tenant.rows(tables, clock::certain_time(tables, now)?);
+    let rows = loaded_tenant.rows(tables, clock::real_time_lower_bound(tables, now)?);
     Ok(view::page(rows, kind, index, after, rows_max, view::get_deletable)?)
 }
 
@@ -499,7 +499,7 @@ fn has_rows_of_any_kind(tables: &dyn ReadTables, kinds: &[u8]) -> Result<bool, T
 /// [`TablesError`] if the rows can't be read.
 pub fn try_rotation(
     tables: &dyn ReadTables,
-    meta: &Meta,
+    meta: &StateMeta,
     now: UnixMs,
     tenant: Option<&TenantSnapshot>,
     request: &RequestName,

@@ -37,7 +37,7 @@ use bytes::Bytes;
 use crate::codec::{FORMAT, decode_row, encode, read_row};
 use crate::context::{Context, clock, subject_index};
 use crate::ids::{KeyDigest, Position, RecordKind, TenantId, UnixMs};
-use crate::planted::Fault;
+use crate::planted::PlantedFault;
 use crate::reply::RevokedBy;
 use crate::revocation::roots;
 use crate::rows::keys;
@@ -209,7 +209,7 @@ pub(crate) fn write(
     let new_entries = new.map_or_else(Vec::new, |row| row.entries(tenant_id, kind, key));
     let empty_value = Bytes::from_static(&[FORMAT]);
     // Tests can plant this bug on purpose, to check that it is detected.
-    let leaks_entries = Fault::LeftIndexEntry.is_planted();
+    let leaks_entries = PlantedFault::LeftIndexEntry.is_planted();
     for entry in old_entries.iter().filter(|entry| !new_entries.contains(entry) && !leaks_entries) {
         ctx.delete(entry, &empty_value);
     }

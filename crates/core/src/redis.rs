@@ -43,5 +43,5 @@ pub use draft::{Draft, KeySource};
 pub(crate) use head::KeyHead;
 pub(crate) use read::unexpired_head;
 pub use read::{KeyPage, find, find_page, guard, guards_hold, page, run_reads};
-pub use row::{FoundKey, KeyEnd, KeyOwner, KeyType, KeyValue, PagesOrigin, StoredKey};
+pub use row::{FoundKey, KeyExpiry, KeyOwner, KeyType, KeyValue, PagesOrigin, StoredKey};
 pub(crate) use write::{OWNED_KEY_SWEEP_INTERVAL, correct_field_expiries, erase, visit};

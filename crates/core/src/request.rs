@@ -28,15 +28,15 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{decode_row, encode, read_row};
 use crate::command::{Operation, Part, RequestName, Rotate};
 use crate::context::Context;
-use crate::context::clock::Jump;
-use crate::context::expiry::{self, VisitResult};
+use crate::context::clock::ClockJump;
+use crate::context::expiry::{self, SweepAction};
 use crate::context::level::Level;
 use crate::family::rotate::{self, RotationDecision, RotationRequest};
 use crate::ids::{
     DurationMs, FamilyId, KeyDigest, RecordKind, RequestId, SessionId, TenantId, UnixMs,
 };
-use crate::planted::Fault;
-use crate::reply::{Done, Refusal, Reply, RevokedBy, TransactionRun};
+use crate::planted::PlantedFault;
+use crate::reply::{Refusal, Reply, RevokedBy, Success, TransactionRun};
 use crate::rows::keys;
 use crate::tables::digest::bytes_digest;
 use crate::tables::{ReadTables, RowsResult};
@@ -81,9 +81,9 @@ macro_rules! reported_active {
         Some(match ($operation, &$reply.outcome) {
             ($kind::CreateFamily(create), _) => ActiveItem::Family(create.family),
             ($kind::UpdateFamily(update), _) => ActiveItem::Family(update.family),
-            (_, Ok(Done::Rotated(rotated))) => ActiveItem::Family(rotated.family),
-            (_, Ok(Done::Replayed(replayed))) => ActiveItem::Family(replayed.rotated.family),
-            (_, Ok(Done::Adopted(adopted))) => ActiveItem::Family(adopted.rotated.family),
+            (_, Ok(Success::Rotated(rotated))) => ActiveItem::Family(rotated.family),
+            (_, Ok(Success::Replayed(replayed))) => ActiveItem::Family(replayed.rotated.family),
+            (_, Ok(Success::Adopted(adopted))) => ActiveItem::Family(adopted.rotated.family),
             ($kind::CreateSession(create), _) => ActiveItem::Session(create.session.clone()),
             ($kind::TouchSession(touch), _) => ActiveItem::Session(touch.session.clone()),
             ($kind::PutRecord(put), _) => ActiveItem::Record(put.kind.clone(), put.key),
@@ -117,7 +117,7 @@ impl StoredReply {
     /// Returns when the stored reply expires, ignoring clock jumps.
     pub(crate) fn expires_at(&self) -> UnixMs {
         let retention = match self.reply.outcome {
-            Ok(Done::KeysRan(_)) => REDIS_REPLY_RETENTION,
+            Ok(Success::KeysRan(_)) => REDIS_REPLY_RETENTION,
             _ => REPLY_RETENTION,
         };
         self.reply.at.plus(retention).max(self.kept_until)
@@ -131,15 +131,15 @@ impl StoredReply {
             return Ok(expires_at);
         }
 
-        let extended_deadline =
-            Jump::last(ctx.tables)?.and_then(|jump| jump.reply_retention_deadline(self.reply.at));
+        let extended_deadline = ClockJump::last(ctx.tables)?
+            .and_then(|jump| jump.reply_retention_deadline(self.reply.at));
         Ok(extended_deadline.map_or(expires_at, |extended| extended.max(expires_at)))
     }
 }
 
 /// Tells the sweep whether a stored reply has expired, or when to check it again.
-pub(crate) fn visit(ctx: &Context<'_>, _: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
-    Ok(VisitResult::from_expiry(
+pub(crate) fn visit(ctx: &Context<'_>, _: &[u8], bytes: &Bytes) -> RowsResult<SweepAction> {
+    Ok(SweepAction::from_expiry(
         decode_row::<StoredReply>(bytes)?.expiry_allowing_for_jump(ctx)?,
         ctx.now,
     ))
@@ -187,7 +187,8 @@ pub(crate) fn find_reply(
     };
 
     let stored_reply: StoredReply = decode_row(&row)?;
-    if ctx.now >= stored_reply.expiry_allowing_for_jump(ctx)? || Fault::ForgottenReply.is_planted()
+    if ctx.now >= stored_reply.expiry_allowing_for_jump(ctx)?
+        || PlantedFault::ForgottenReply.is_planted()
     {
         return Ok(ReplyLookup::Missing(Some(row)));
     }
@@ -221,7 +222,7 @@ pub(crate) fn is_rotation_before_jump(
         return Ok(false);
     }
 
-    let Some(jump) = Jump::last(ctx.tables)? else { return Ok(false) };
+    let Some(jump) = ClockJump::last(ctx.tables)? else { return Ok(false) };
     let first_sent_at = ctx.now.minus(request.age);
     let was_sent_before_jump = jump.reply_retention_deadline(first_sent_at).is_some();
     if jump.span() < limits::REQUEST_TTL || !was_sent_before_jump {
@@ -263,8 +264,9 @@ fn collect_active_items(
     operation: &Operation,
     reply: &Reply,
 ) -> RowsResult<Vec<ActiveItem>> {
-    let Ok(done) = &reply.outcome else { return Ok(Vec::new()) };
-    let (Operation::Transact(command), Done::Transacted(transaction)) = (operation, done) else {
+    let Ok(success) = &reply.outcome else { return Ok(Vec::new()) };
+    let (Operation::Transact(command), Success::Transacted(transaction)) = (operation, success)
+    else {
         return Ok(ActiveItem::reported_by(operation, reply).into_iter().collect());
     };
     let Some(tenant) = ctx.tenant(tenant_id)? else { return Ok(Vec::new()) };

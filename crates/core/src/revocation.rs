@@ -58,22 +58,22 @@ pub(crate) use jeton_types::mask::{
 
 use crate::codec::{decode_row, read_row};
 use crate::command::{Criteria, Except, RequireReauthentication, RevokeWhere};
-use crate::context::expiry::{self, VisitResult};
+use crate::context::expiry::{self, SweepAction};
 use crate::context::level::{self, Level};
 use crate::context::{Context, clock};
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::ids::{self, DurationMs, Position, UnixMs};
 use crate::limits;
-use crate::planted::Fault;
+use crate::planted::PlantedFault;
 use crate::record::logins;
-use crate::reply::{Done, EventKind, Refusal, RevocationCause, RevokedBy, RevokedWhere};
-use crate::revocation::access::{Claims, Mark};
+use crate::reply::{EventKind, Refusal, RevocationCause, RevokedBy, RevokedWhere, Success};
+use crate::revocation::access::{Claims, RevocationMark};
 use crate::revocation::roots::Roots;
 use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult};
-use crate::tenant::{self, Restored, Tenant, TenantRow, TenantRows};
+use crate::tenant::{self, RestoreEffects, Tenant, TenantRow, TenantRows};
 
-use spared::Spared;
+use spared::SparedLogins;
 
 /// How long a cutoff is stored. It must outlast every login that it revokes.
 ///
@@ -91,7 +91,7 @@ pub(crate) struct Cutoff {
     pub(crate) at: UnixMs,
     reason: Option<Arc<str>>,
     /// The families and sessions that the cutoff exempts.
-    spared: Spared,
+    spared: SparedLogins,
     /// Identifies the archive of the older cutoffs that had the same row key. The id is the
     /// position of the first of those cutoffs. `None` if no older cutoff was archived.
     series: Option<Position>,
@@ -114,12 +114,12 @@ impl Cutoff {
 
 /// Tells the sweep whether to remove a cutoff, or when to check it again. A tenant-wide cutoff is
 /// never removed, because it also revokes records without roots, which may never expire.
-pub(crate) fn visit(ctx: &Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
+pub(crate) fn visit(ctx: &Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<SweepAction> {
     let no_names = [None; 4];
     if ctx.level >= Level::OF_LASTING_CUTOFFS && keys::parse_cutoff_names(key) == Some(no_names) {
-        return Ok(VisitResult::Later(ctx.now.plus(CUTOFF_LIFETIME), None));
+        return Ok(SweepAction::Reschedule(ctx.now.plus(CUTOFF_LIFETIME), None));
     }
-    Ok(VisitResult::from_expiry(decode_row::<Cutoff>(bytes)?.ends_at(), ctx.now))
+    Ok(SweepAction::from_expiry(decode_row::<Cutoff>(bytes)?.ends_at(), ctx.now))
 }
 
 /// Writes a cutoff under `key` and replaces the older one.
@@ -128,7 +128,7 @@ fn put(
     tenant: &Tenant,
     key: Vec<u8>,
     reason: Option<&Arc<str>>,
-    spared: Spared,
+    spared: SparedLogins,
 ) -> RowsResult<()> {
     let old_cutoff: Option<Cutoff> = read_row(ctx.tables, &key)?;
     let position = ctx.position;
@@ -155,9 +155,9 @@ pub(crate) fn cutoff_mark(
     key: &[u8],
     cause: RevocationCause,
     claims: &Claims<'_>,
-) -> RowsResult<Option<Mark>> {
+) -> RowsResult<Option<RevocationMark>> {
     let Some(cutoff) = read_row::<Cutoff>(rows.tables, key)? else { return Ok(None) };
-    let mark = Mark { cause, position: cutoff.position, at: cutoff.at };
+    let mark = RevocationMark { cause, position: cutoff.position, at: cutoff.at };
     let cutoff_applies = cutoff.is_in_force(rows)? && !cutoff.spared.spares_claims(claims);
     Ok(cutoff_applies.then_some(mark))
 }
@@ -221,7 +221,7 @@ fn revoking_cutoff(
     // misses the logins from the 8 log entries before it.
     let positions_per_log_entry: u64 = 1 << Position::PLACE_BITS;
     let fault_margin =
-        if Fault::LenientCutoff.is_planted() { 8 * positions_per_log_entry } else { 0 };
+        if PlantedFault::LenientCutoff.is_planted() { 8 * positions_per_log_entry } else { 0 };
     let is_login_older = login_position.0 + fault_margin < cutoff.position.0;
     if !is_login_older || !cutoff.is_in_force(rows)? || cutoff.spared.spares(roots) {
         return Ok(None);
@@ -325,7 +325,7 @@ pub(crate) fn find_cutoff_since(
     // login, so treat it as revoked unless the operator chose to keep logins.
     let revoking_restore =
         tenant.restored.as_ref().filter(|restore| !restore.kept && issued_at <= restore.at);
-    Ok(revoking_restore.map(Restored::to_revocation))
+    Ok(revoking_restore.map(RestoreEffects::to_revocation))
 }
 
 /// Refuses criteria whose `created_before` is in the future.
@@ -355,7 +355,7 @@ pub(crate) fn revoke_where(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &RevokeWhere,
-) -> Outcome {
+) -> ApplyResult {
     let RevokeWhere { matching, except, .. } = command;
     command.check()?;
     check_created_before(matching, ctx.now)?;
@@ -369,9 +369,12 @@ pub(crate) fn revoke_where(
     // Only active logins can be exceptions. Evaluate them at the last confirmed time, so that a
     // login is still spared if it only appears expired because the clock has jumped.
     let tracks_clock_jumps = ctx.level >= Level::OF_DOUBTED_JUMPS;
-    let confirmed_now =
-        if tracks_clock_jumps { clock::certain_time(ctx.tables, ctx.now)? } else { ctx.now };
-    let spared = Spared::resolve(tenant.rows(ctx.tables, confirmed_now), matching, except)?;
+    let confirmed_now = if tracks_clock_jumps {
+        clock::real_time_lower_bound(ctx.tables, ctx.now)?
+    } else {
+        ctx.now
+    };
+    let spared = SparedLogins::resolve(tenant.rows(ctx.tables, confirmed_now), matching, except)?;
     let kept = spared.to_except();
 
     let updated_tenant = logins::record_cutoff(ctx, tenant, command)?;
@@ -382,7 +385,7 @@ pub(crate) fn revoke_where(
         write_cutoff(ctx, tenant, command, spared)?;
     }
 
-    Ok(Done::RevokedWhere(Box::new(RevokedWhere { predicate: is_predicate, kept })))
+    Ok(Success::RevokedWhere(Box::new(RevokedWhere { predicate: is_predicate, kept })))
 }
 
 /// Writes a cutoff without exceptions for the subject, client, device and session in `matching`.
@@ -392,7 +395,7 @@ pub(crate) fn revoke_exact(
     matching: Criteria,
 ) -> RowsResult<()> {
     let command = RevokeWhere { matching, ..RevokeWhere::default() };
-    write_cutoff(ctx, tenant, &command, Spared::default())
+    write_cutoff(ctx, tenant, &command, SparedLogins::default())
 }
 
 /// Writes a cutoff for the command's subject, client, device and session, and emits its events.
@@ -400,7 +403,7 @@ fn write_cutoff(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &RevokeWhere,
-    spared: Spared,
+    spared: SparedLogins,
 ) -> RowsResult<()> {
     let tenant_id = &tenant.id;
     let root_names = command.matching.keys();
@@ -432,7 +435,7 @@ pub(crate) fn require_reauthentication(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &RequireReauthentication,
-) -> Outcome {
+) -> ApplyResult {
     let tenant_id = &tenant.id;
     command.check()?;
 
@@ -440,7 +443,7 @@ pub(crate) fn require_reauthentication(
     let matching = Criteria { subject: Some(command.subject.clone()), ..Criteria::default() };
     let has_exceptions = false;
     let listing = ended::prepare_listing(ctx, tenant, &matching, has_exceptions)?;
-    put(ctx, tenant, key, command.reason.as_ref(), Spared::default())?;
+    put(ctx, tenant, key, command.reason.as_ref(), SparedLogins::default())?;
 
     if !tenant.reauthentications {
         tenant::store(
@@ -458,5 +461,5 @@ pub(crate) fn require_reauthentication(
     );
     ended::finish_listing(ctx, tenant_id, listing)?;
     // `Cut` is the reply for a cutoff that has been written.
-    Ok(Done::Cut)
+    Ok(Success::Cut)
 }

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use crate::codec::{decode_row, encode};
 use crate::command::Proof;
 use crate::context::Context;
-use crate::context::expiry::VisitResult;
+use crate::context::expiry::SweepAction;
 use crate::error::Error;
 use crate::ids::{Position, SessionId, SubjectId, UnixMs};
 use crate::limits;
@@ -122,7 +122,7 @@ pub(crate) fn permanent_revocation(
 
 /// Garbage-collects a session. Clears its payload and attributes one retention period after it
 /// ended, and has its row removed once no token can depend on it.
-pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
+pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<SweepAction> {
     let mut row: SessionRow = decode_row(bytes)?;
     let tenant_id = keys::parse_tenant(key).expect("a session's row key contains its tenant");
     let session = keys::parse_session(key).expect("a session's row key contains its id");
@@ -136,18 +136,18 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
             index::subject_entry_key(&tenant_id, &row.subject, &session),
             until,
         )?;
-        return Ok(VisitResult::Later(until, None));
+        return Ok(SweepAction::Reschedule(until, None));
     }
 
     if ctx.now >= row.forgotten_at() {
         outliving::store_denial(ctx, &tenant_id, Root::Session(&session), row.idle_expires_at)?;
         devices::remove(ctx, &tenant_id, &session, &row)?;
-        return Ok(VisitResult::Remove);
+        return Ok(SweepAction::Remove);
     }
 
     let has_changed = clear_expired_data(&mut row, ctx.now);
     let changed_row = has_changed.then(|| encode(&row));
-    Ok(VisitResult::Later(next_visit(&row, ctx.now), changed_row))
+    Ok(SweepAction::Reschedule(next_visit(&row, ctx.now), changed_row))
 }
 
 /// Returns why a session has ended (logout, revocation, expiry or removal), or `None` if it hasn't.

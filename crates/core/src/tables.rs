@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use crate::budget::{Budget, Work};
 
-pub use metered::Metered;
+pub use metered::MeteredTables;
 pub(crate) use metered::{LOGIN_KINDS, unmetered};
 
 /// A failure of the row store, such as an I/O error. A missing row is not a failure. The state

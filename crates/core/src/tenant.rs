@@ -17,11 +17,11 @@ use crate::command::{
 };
 use crate::context::Context;
 use crate::context::level::Level;
-use crate::error::{Error, Outcome};
+use crate::error::{ApplyResult, Error};
 use crate::ids::{Kid, Position, RecordKind, TenantId, UnixMs};
 use crate::limits;
 use crate::record::logins::TenantCutoffs;
-use crate::reply::{Done, EventKind, Refusal, RevocationCause, RevokedBy, TenantView};
+use crate::reply::{EventKind, Refusal, RevocationCause, RevokedBy, Success, TenantView};
 use crate::revocation::predicate::{self, Predicate};
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult};
@@ -76,7 +76,7 @@ pub(crate) struct TenantRow {
     pub(crate) predicates: u16,
     pub(crate) created_at: UnixMs,
     /// The newest restore from a backup, if there was one.
-    pub(crate) restored: Option<Restored>,
+    pub(crate) restored: Option<RestoreEffects>,
     /// The latest possible expiry of the access tokens that were issued before `access_ttl_max` was
     /// lowered.
     pub(crate) older_tokens_until: UnixMs,
@@ -90,7 +90,7 @@ pub(crate) struct TenantRow {
 /// The effects of a restore from a backup on a tenant: see [`crate::maintenance::backup`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "Restored")]
-pub(crate) struct Restored {
+pub(crate) struct RestoreEffects {
     /// Position of the restore. Everything from the backup is older.
     pub(crate) position: Position,
     pub(crate) at: UnixMs,
@@ -108,7 +108,7 @@ pub(crate) struct Restored {
     pub(crate) ends_records: bool,
 }
 
-impl Restored {
+impl RestoreEffects {
     /// Returns whether the restore revokes a login that began at the log position `origin`. Unless
     /// the operator chose to keep logins, all logins from the backup are revoked, because the
     /// backup lacks later revocations.
@@ -257,7 +257,7 @@ pub(crate) fn store(ctx: &mut Context<'_>, id: &TenantId, row: &TenantRow) -> Ro
     ctx.write(keys::tenant(id), row)
 }
 
-pub(crate) fn create(ctx: &mut Context<'_>, id: &TenantId, command: &CreateTenant) -> Outcome {
+pub(crate) fn create(ctx: &mut Context<'_>, id: &TenantId, command: &CreateTenant) -> ApplyResult {
     command.settings.check()?;
     if ctx.tenant(id)?.is_some() {
         return Err(Refusal::AlreadyExists.into());
@@ -273,7 +273,7 @@ pub(crate) fn create(ctx: &mut Context<'_>, id: &TenantId, command: &CreateTenan
     }
 
     insert(ctx, id, command, FIRST_KID)?;
-    Ok(Done::TenantCreated)
+    Ok(Success::TenantCreated)
 }
 
 /// Writes the rows of a new tenant, whose first key has the number `kid`.
@@ -310,12 +310,12 @@ pub(crate) fn insert(
     Ok(())
 }
 
-pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetTenant) -> Outcome {
+pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetTenant) -> ApplyResult {
     command.changes.check()?;
     Refusal::check_version(command.version, tenant.version)?;
 
     let version = tenant.version + 1;
-    let settings = command.changes.over(&tenant.settings);
+    let settings = command.changes.applied_to(&tenant.settings);
     let mut updated_row = TenantRow { settings, version, ..tenant.row.clone() };
 
     let latest_old_expiry = tenant.latest_token_expiry(ctx.now);
@@ -336,14 +336,14 @@ pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetTenant) -
     };
 
     store(ctx, &tenant.id, &updated_row)?;
-    Ok(Done::TenantSet { version })
+    Ok(Success::TenantSet { version })
 }
 
 pub(crate) fn rotate_key(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &RotateTenantKey,
-) -> Outcome {
+) -> ApplyResult {
     let key = keys::tenant_keys(&tenant.id);
     let mut row: TenantKeysRow = read_row(ctx.tables, &key)?.unwrap_or_default();
 
@@ -352,7 +352,7 @@ pub(crate) fn rotate_key(
     let now = ctx.now;
     let key_retention_ms = limits::FAMILY_LIFETIME_MAX.0 + limits::RETENTION.0;
     let key_retention = crate::ids::DurationMs(key_retention_ms);
-    row.keys.retain(|key| key.retired_at.is_none_or(|at| !at.passed(key_retention, now)));
+    row.keys.retain(|key| key.retired_at.is_none_or(|at| !at.has_elapsed(key_retention, now)));
 
     let next_kid = tenant.kid.0.checked_add(1).map(Kid);
     let kid = next_kid.ok_or_else(|| Refusal::limit("Kid", usize::from(u16::MAX)))?;
@@ -370,14 +370,14 @@ pub(crate) fn rotate_key(
     updated_row.compromised.retain(|kid| row.keys.iter().any(|key| key.kid == *kid));
     ctx.write(key, &row)?;
     store(ctx, &tenant.id, &updated_row)?;
-    Ok(Done::TenantKeyRotated { kid })
+    Ok(Success::TenantKeyRotated { kid })
 }
 
 pub(crate) fn mark_compromised(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &MarkKeyCompromised,
-) -> Outcome {
+) -> ApplyResult {
     let stored_keys: TenantKeysRow =
         read_row(ctx.tables, &keys::tenant_keys(&tenant.id))?.unwrap_or_default();
     if stored_keys.keys.iter().all(|key| key.kid != command.kid) {
@@ -392,5 +392,5 @@ pub(crate) fn mark_compromised(
         let no_family = None;
         ctx.event(&tenant.id, no_family, EventKind::KeyCompromised { kid: command.kid });
     }
-    Ok(Done::KeyMarkedCompromised)
+    Ok(Success::KeyMarkedCompromised)
 }

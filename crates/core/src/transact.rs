@@ -29,9 +29,9 @@ use crate::codec::encode;
 use crate::command::{Part, ROTATED_TWICE, RequestName, Transact};
 use crate::context::Context;
 use crate::context::level::Level;
-use crate::error::{Error, Outcome};
+use crate::error::{ApplyResult, Error};
 use crate::family::{create, opaque, revoke, rotate, touch, update};
-use crate::reply::{Done, Refusal, Reply, Transacted, TransactionRun};
+use crate::reply::{Refusal, Reply, Success, Transacted, TransactionRun};
 use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 use crate::{limits, record, session};
@@ -45,7 +45,7 @@ pub(crate) fn transact(
     tenant: &Tenant,
     request: RequestName,
     command: &Transact,
-) -> Outcome {
+) -> ApplyResult {
     command.check()?;
     let first_unmet_index = compare::first_unmet(ctx, tenant, request, &command.compare)?;
     let conditions_met = first_unmet_index.is_none();
@@ -94,7 +94,7 @@ pub(crate) fn transact(
         }
     }
 
-    Ok(Done::Transacted(Box::new(Transacted { unmet: first_unmet_index, ran: run_result })))
+    Ok(Success::Transacted(Box::new(Transacted { unmet: first_unmet_index, ran: run_result })))
 }
 
 /// Performs the operations in order, until one is refused, or the work budget is exhausted.
@@ -132,7 +132,7 @@ fn run_operations(
             apply_operation(ctx, tenant, request, operation)?
         };
 
-        if matches!(reply.outcome, Err(_) | Ok(Done::Superseded { .. })) {
+        if matches!(reply.outcome, Err(_) | Ok(Success::Superseded { .. })) {
             return Ok(TransactionRun::Stopped { operation: index, answer: Box::new(reply) });
         }
         if ctx.tables.is_spent() {

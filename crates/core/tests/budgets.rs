@@ -11,7 +11,7 @@ use jeton_core::level::Level;
 use jeton_core::machine::Machine;
 use jeton_core::read::{self, FamilyQuery, MatchCounter, MatchScope};
 use jeton_core::reply::*;
-use jeton_core::tables::Metered;
+use jeton_core::tables::MeteredTables;
 use jeton_core::{clock, limits, redis};
 
 use crate::fixture::{State, acme, family, number};
@@ -20,12 +20,12 @@ use crate::story::redis::parse;
 /// The outcomes, work and events of applying one log entry.
 #[derive(Default)]
 struct EntryReport {
-    outcomes: Vec<Result<Done, Refusal>>,
+    outcomes: Vec<Result<Success, Refusal>>,
     work: Work,
     events: Vec<Event>,
 }
 
-impl Replies for EntryReport {
+impl ApplyObserver for EntryReport {
     fn wants_replies(&self) -> bool {
         true
     }
@@ -73,7 +73,7 @@ fn apply(state: &mut State, operations: Vec<Operation>) -> EntryReport {
 
 /// Applies one command, and returns its outcome. Asserts that its work exceeds its budget by at
 /// most [`Work::STEP`].
-fn apply_within_budget(state: &mut State, operation: Operation) -> Result<Done, Refusal> {
+fn apply_within_budget(state: &mut State, operation: Operation) -> Result<Success, Refusal> {
     let work_limit = operation.budget();
     let mut report = apply(state, vec![operation]);
     assert!(
@@ -84,7 +84,7 @@ fn apply_within_budget(state: &mut State, operation: Operation) -> Result<Done, 
     report.outcomes.remove(0)
 }
 
-fn too_costly() -> Result<Done, Refusal> {
+fn too_costly() -> Result<Success, Refusal> {
     Err(Refusal::LimitReached { limit: "WORK_MAX".into(), max: limits::WORK_MAX as u64 })
 }
 
@@ -101,13 +101,13 @@ fn transaction(steps: Vec<RedisCommand>) -> Operation {
 fn assert_succeeds(state: &mut State, steps: Vec<RedisCommand>) {
     let count = steps.len();
     let first_command = format!("{:.80}", format!("{:?}", steps[0]));
-    let Ok(Done::KeysRan(ran)) = apply_within_budget(state, transaction(steps)) else {
+    let Ok(Success::KeysRan(ran)) = apply_within_budget(state, transaction(steps)) else {
         panic!("{count} times {first_command} was refused")
     };
 
     let replies = ran.answers.unwrap();
     assert_eq!(replies.len(), count, "{first_command}");
-    assert!(!replies.iter().any(|reply| matches!(reply, RedisAnswer::Error(_))), "{first_command}");
+    assert!(!replies.iter().any(|reply| matches!(reply, RedisReply::Error(_))), "{first_command}");
 }
 
 fn join_arguments(count: usize, word: impl Fn(usize) -> String) -> String {
@@ -299,7 +299,7 @@ fn run_to_completion(state: &mut State, step: &Operation) -> usize {
     for steps in 1..1_000 {
         state.now = state.now.plus(DurationMs(1));
         match apply_within_budget(state, step.clone()).unwrap() {
-            Done::Swept { more: true, .. } | Done::Collected { more: true, .. } => {}
+            Success::Swept { more: true, .. } | Success::Collected { more: true, .. } => {}
             _ => return steps,
         }
     }
@@ -368,7 +368,7 @@ fn listing_and_counting_families_completes_even_with_a_budget_of_zero_per_step()
     let mut after = None;
     loop {
         let budget = Budget::new(Work::NONE);
-        let rows = Metered::new(&state.tables, &budget);
+        let rows = MeteredTables::new(&state.tables, &budget);
         let page = read::families(&rows, state.now, &acme(), &query, after, 32).unwrap();
         assert!(page.families.len() <= 1);
         (listed_count, after) = (listed_count + page.families.len() as u64, page.next);
@@ -382,7 +382,9 @@ fn listing_and_counting_families_completes_even_with_a_budget_of_zero_per_step()
     let mut counter = MatchCounter::new(matching, MatchScope::Proposed(Except::default()));
     let mut count_steps = std::iter::repeat_with(|| {
         let budget = Budget::new(Work::NONE);
-        counter.count_more(&Metered::new(&state.tables, &budget), state.now, &acme(), 32).unwrap()
+        counter
+            .count_more(&MeteredTables::new(&state.tables, &budget), state.now, &acme(), 32)
+            .unwrap()
     });
     let count = count_steps.by_ref().take(1_000).flatten().next().unwrap();
     assert_eq!((listed_count, count.families, count.exact), (LARGE_FAMILIES, LARGE_FAMILIES, true));
@@ -406,7 +408,7 @@ fn state_with_large_records() -> State {
         let new = PutRecord {
             kind: kind(),
             key: key(index),
-            when: PutWhen::Absent,
+            when: PutCondition::Absent,
             value: value.clone(),
             lifetime: None,
             index: vec![key(0)],
@@ -431,7 +433,7 @@ fn reading_or_updating_many_large_records_is_refused_but_deleting_them_succeeds(
 
     // Finding the newest record would have to read all records with the index key.
     let budget = Budget::new(Work::COMMAND);
-    let rows = Metered::new(&state.tables, &budget);
+    let rows = MeteredTables::new(&state.tables, &budget);
     let newest_record = read::newest_record(&rows, state.now, &acme(), &kind(), &key(0));
     assert_eq!(newest_record.unwrap_err().refusal().unwrap(), too_costly().unwrap_err());
 
@@ -467,7 +469,7 @@ fn large_redis_keys_can_be_watched_and_flushed_within_budget() {
 
     // Watching a paged collection is cheap, because only its metadata is read.
     let budget = Budget::new(Work::COMMAND);
-    let rows = Metered::new(&state.tables, &budget);
+    let rows = MeteredTables::new(&state.tables, &budget);
     let guard = redis::guard(&rows, state.now, &acme(), 0, b"list").unwrap();
     assert!(guard.changed.is_some() && budget.spent() < Work::ORDINARY);
 

@@ -6,7 +6,7 @@ use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::level::Level;
 use jeton_core::reply::*;
-use jeton_core::tables::Metered;
+use jeton_core::tables::MeteredTables;
 use jeton_core::text::hex;
 use jeton_core::{codec, inspect, redis};
 use proptest::prelude::*;
@@ -108,11 +108,11 @@ fn state_at_level(level: Level) -> State {
 }
 
 /// Runs the Redis commands in `lines`, which are separated by ` ; `, as one atomic batch.
-fn run(state: &mut State, lines: &str) -> Vec<RedisAnswer> {
+fn run(state: &mut State, lines: &str) -> Vec<RedisReply> {
     let steps = lines.split(" ; ").map(|line| parse(line, 0).0.unwrap()).collect();
     let run = RunKeys { steps, whole: true, ..RunKeys::default() };
     match state.execute(Operation::RunKeys(Box::new(run))) {
-        Ok(Done::KeysRan(ran)) => ran.answers.unwrap(),
+        Ok(Success::KeysRan(ran)) => ran.answers.unwrap(),
         other => panic!("{lines:.80}: {other:?}"),
     }
 }
@@ -120,7 +120,7 @@ fn run(state: &mut State, lines: &str) -> Vec<RedisAnswer> {
 /// Runs sweep steps until nothing is left to remove.
 fn sweep(state: &mut State) {
     let build_sweep = || Operation::Sweep(Sweep { rows_max: 20 });
-    while matches!(state.execute(build_sweep()), Ok(Done::Swept { more: true, .. })) {}
+    while matches!(state.execute(build_sweep()), Ok(Success::Swept { more: true, .. })) {}
 }
 
 /// Returns the keys and values of all Redis rows in hexadecimal.
@@ -189,13 +189,13 @@ fn full_redis_set_can_grow_after_an_upgrade() {
     };
 
     // Before the upgrade, a set must fit in one row, so the second batch is refused.
-    assert_eq!(run(&mut state, &sadd_command(0)), [RedisAnswer::Int(4_000)]);
+    assert_eq!(run(&mut state, &sadd_command(0)), [RedisReply::Int(4_000)]);
     assert!(format_reply(&run(&mut state, &sadd_command(1))[0]).contains("a value has at most"));
 
     // After the upgrade, the set is split into pages and keeps growing.
     state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
     (1..8).for_each(|part| {
-        assert_eq!(run(&mut state, &sadd_command(part)), [RedisAnswer::Int(4_000)])
+        assert_eq!(run(&mut state, &sadd_command(part)), [RedisReply::Int(4_000)])
     });
 
     // Reads that need only a few members must not load the whole set.
@@ -203,11 +203,11 @@ fn full_redis_set_can_grow_after_an_upgrade() {
     for (line, expected) in [("SCARD s", 32_000), ("SISMEMBER s x", 0), ("SINTERCARD 2 s few", 1)] {
         let budget = Budget::new(Work::ORDINARY);
         let steps = [parse(line, 0).0.unwrap()];
-        let rows = Metered::new(&state.tables, &budget);
+        let rows = MeteredTables::new(&state.tables, &budget);
         let replies = redis::run_reads(&rows, state.now, &acme(), 0, &steps, true).unwrap();
         assert_eq!(
             (replies, budget.is_spent()),
-            (vec![RedisAnswer::Int(expected)], false),
+            (vec![RedisReply::Int(expected)], false),
             "{line}"
         );
     }
@@ -264,7 +264,7 @@ fn members_of_maximum_size_that_differ_only_in_the_last_byte_stay_distinct() {
     // A hash field and its value may each have 256 KiB, but not one byte more.
     let replies = run(&mut state, "HSET h f*262144 v*262144 ; HSET h a b c v*262145");
     assert!(format_reply(&replies[1]).contains("a value has at most"));
-    assert_eq!(run(&mut state, "HSTRLEN h f*262144 ; HLEN h"), [262_144, 1].map(RedisAnswer::Int));
+    assert_eq!(run(&mut state, "HSTRLEN h f*262144 ; HLEN h"), [262_144, 1].map(RedisReply::Int));
 }
 
 #[test]

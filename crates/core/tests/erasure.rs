@@ -23,7 +23,7 @@ pub fn record(key: u64, value: &str, roots: RecordRoots) -> Operation {
     Operation::PutRecord(Box::new(PutRecord {
         kind: RecordKind::new("code").unwrap(),
         key: KeyDigest(number(key)),
-        when: PutWhen::Always,
+        when: PutCondition::Always,
         value: Bytes::from(value.to_owned()),
         lifetime: Some(DurationMs::from_secs(3_000_000)),
         index: Vec::new(),
@@ -121,7 +121,7 @@ pub fn erase_step(
     let step = EraseSubject { tenant: acme(), subject: subject(name), place: cursor, rows_max };
     match state.execute(Operation::EraseSubject(Box::new(step))) {
         // Round-trip the cursor through its encoding, as a real caller would.
-        Ok(Done::SubjectErased { next, .. }) => {
+        Ok(Success::SubjectErased { next, .. }) => {
             next.map(|next| codec::decode(&codec::encode(&next), 2_048).unwrap())
         }
         other => panic!("{other:?}"),
@@ -385,7 +385,7 @@ fn first_erasure_step_revokes_existing_logins() {
 
     let revocation = RevokeFamily { family: FamilyId(number(1)), reason: None, reused_from: None };
     let done = state.execute(Operation::RevokeFamily(revocation)).unwrap();
-    assert_eq!(done, Done::Revoked { already: true }, "revoked by the first step");
+    assert_eq!(done, Success::Revoked { already: true }, "revoked by the first step");
 
     // A step with a cursor is refused for a subject whose erasure never started.
     let unknown_subject = SubjectId::new("carol").unwrap();

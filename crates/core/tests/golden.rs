@@ -13,18 +13,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jeton_core::access::AccessClaims;
 use jeton_core::audit::{ChainId, chain};
-use jeton_core::clock::Jump;
+use jeton_core::clock::ClockJump;
 use jeton_core::codec::{self, DecodeError};
 use jeton_core::command::*;
 use jeton_core::identity::{ApiKey, Grant, Identity, KeyHash, Role, change_count, identities};
 use jeton_core::ids::*;
-use jeton_core::issuer::{Hidden, Issuer, SigningKey};
+use jeton_core::issuer::{Issuer, SecretBytes, SigningKey};
 use jeton_core::level::{self, Level};
-use jeton_core::machine::{Machine, Meta};
+use jeton_core::machine::{Machine, StateMeta};
 use jeton_core::member_name::member_names;
 use jeton_core::oauth_client::{self, OauthClient, OauthKind, Reach};
 use jeton_core::reply::*;
-use jeton_core::stream::{Acknowledged, Delivery, EventPosition, Status, Stream};
+use jeton_core::stream::{AcknowledgedEvents, Delivery, EventPosition, Status, Stream};
 use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{MemTables, Tables as _};
 use jeton_core::text::hex;
@@ -53,7 +53,7 @@ pub fn golden(name: &str, lines: &[(String, String)]) -> Vec<(String, String)> {
 
 struct ReplyCollector(Vec<Reply>);
 
-impl Replies for ReplyCollector {
+impl ApplyObserver for ReplyCollector {
     fn wants_replies(&self) -> bool {
         true
     }
@@ -69,8 +69,8 @@ fn acme() -> TenantId {
     TenantId::new("acme").unwrap()
 }
 
-fn token(generation: u64) -> PresentedToken {
-    PresentedToken {
+fn token(generation: u64) -> PresentedNativeToken {
+    PresentedNativeToken {
         kid: Kid(1),
         family: FamilyId([0xfa; 16]),
         generation: Generation(generation),
@@ -142,7 +142,7 @@ fn put_record(lifetime: Option<DurationMs>) -> PutRecord {
     PutRecord {
         kind: RecordKind::new("code").unwrap(),
         key: KeyDigest([0xc0; 16]),
-        when: PutWhen::Absent,
+        when: PutCondition::Absent,
         value: Bytes::from_static(b"sealed grant"),
         lifetime,
         index: vec![KeyDigest([0xc1; 16])],
@@ -636,7 +636,7 @@ fn row_encodings_are_stable_and_decode() {
 
     let mut golden_lines = golden("rows-1.txt", &lines);
     let (_, meta) = golden_lines.pop().unwrap();
-    let meta: Meta = codec::decode(&hex::decode(&meta).unwrap(), 1_024).unwrap();
+    let meta: StateMeta = codec::decode(&hex::decode(&meta).unwrap(), 1_024).unwrap();
 
     // The golden rows form a state that accepts further commands.
     let mut tables = MemTables::new();
@@ -654,7 +654,7 @@ fn row_encodings_are_stable_and_decode() {
     let mut replies = ReplyCollector(Vec::new());
     let next_entry = entry(99, Operation::Rotate(Box::new(sample_rotate(6))));
     Machine::restore(&meta).apply(&mut tables, LogIndex(100), &next_entry, &mut replies).unwrap();
-    assert!(matches!(&replies.0[0].outcome, Ok(Done::Rotated(_))));
+    assert!(matches!(&replies.0[0].outcome, Ok(Success::Rotated(_))));
 }
 
 /// An older release detects an unsupported level from this entry and this row, so their encodings
@@ -833,7 +833,7 @@ fn issuer_and_stream_encodings_are_stable() {
     };
     let key = SigningKey {
         id: "k1".into(),
-        private: Hidden(vec![165; 3]),
+        private: SecretBytes(vec![165; 3]),
         signs_from: TIMESTAMP,
         ends_at: Some(TIMESTAMP),
     };
@@ -841,7 +841,7 @@ fn issuer_and_stream_encodings_are_stable() {
     let endpoints = "https://jeton.example".into();
     let issuer = Some(Issuer { url, endpoints, keys: vec![key] });
 
-    let authorization = Some(Hidden(b"Bearer secret".to_vec()));
+    let authorization = Some(SecretBytes(b"Bearer secret".to_vec()));
     let stream = Stream {
         owner: "rp".into(),
         audience: "https://rp.example".into(),
@@ -856,7 +856,7 @@ fn issuer_and_stream_encodings_are_stable() {
     };
 
     let id = StreamId::new("s").unwrap();
-    let acknowledged = Acknowledged {
+    let acknowledged = AcknowledgedEvents {
         through: EventPosition { position: Position(9_000), part: 7 },
         at: TIMESTAMP,
         ahead: vec![EventPosition { position: Position(9_001), part: 2 }],
@@ -1183,7 +1183,8 @@ fn revoking_unknown_tokens_writes_one_row_of_bounded_size_and_stable_encoding() 
     };
 
     let revoke = |last_byte: u8| {
-        let token = Presented::Opaque(SecretDigest(u128::from(last_byte).to_be_bytes()));
+        let token =
+            PresentedRefreshToken::Opaque(SecretDigest(u128::from(last_byte).to_be_bytes()));
         Operation::RevokeToken(RevokeToken { token, client: ClientId::new("web").unwrap() })
     };
 
@@ -1214,7 +1215,7 @@ fn status_list_indices_are_evenly_spread_and_stable() {
         reuse_name: false,
     };
 
-    let private = Hidden(vec![165; 3]);
+    let private = SecretBytes(vec![165; 3]);
     let signs_from = TIMESTAMP;
     let key = SigningKey { id: "k1".into(), private, signs_from, ends_at: None };
     let url = "https://id.example".into();
@@ -1241,7 +1242,7 @@ fn status_list_indices_are_evenly_spread_and_stable() {
 
     // Divide the list into 16 equal ranges. Each should get about 62 of the 1,000 tokens.
     let index = |reply: &Reply| match &reply.outcome {
-        Ok(Done::AccessTokenTracked(reference)) => reference.index,
+        Ok(Success::AccessTokenTracked(reference)) => reference.index,
         other => panic!("{other:?}"),
     };
     let indices: Vec<u32> = replies.0[3..].iter().map(index).collect();
@@ -1314,7 +1315,7 @@ fn encodings_of_service_interruptions_and_the_grace_setting_are_stable() {
 #[test]
 fn encodings_of_login_records_thefts_and_revokers_are_stable() {
     let login = PutRecord {
-        when: PutWhen::Always,
+        when: PutCondition::Always,
         roots: RecordRoots { subject: SubjectId::new("alice").ok(), ..RecordRoots::default() },
         login: Some(RecordLogin { ip: Some("192.0.2.1".into()), anonymous: false }),
         ..put_record(Some(DurationMs::from_secs(60)))
@@ -1380,7 +1381,7 @@ fn clock_jump_encoding_is_stable() {
     golden_lines.iter().for_each(|(key, value)| {
         tables.put(hex::decode(key).unwrap(), hex::decode(value).unwrap())
     });
-    let jump = Jump::last(&tables).unwrap().unwrap();
+    let jump = ClockJump::last(&tables).unwrap().unwrap();
     assert_eq!(jump.to.since(jump.from), DurationMs::from_secs(3_600));
 }
 
@@ -1483,9 +1484,9 @@ fn stored_tenant_keys_verify_token_macs() {
 
     assert_eq!(keys.current(), Kid(2));
     assert!(keys.verify(&token, &mac));
-    assert!(!keys.verify(&PresentedToken { kid: Kid(2), ..token }, &mac));
-    assert!(!keys.verify(&PresentedToken { kid: Kid(9), ..token }, &mac));
-    assert!(!keys.verify(&PresentedToken { generation: Generation(5), ..token }, &mac));
+    assert!(!keys.verify(&PresentedNativeToken { kid: Kid(2), ..token }, &mac));
+    assert!(!keys.verify(&PresentedNativeToken { kid: Kid(9), ..token }, &mac));
+    assert!(!keys.verify(&PresentedNativeToken { generation: Generation(5), ..token }, &mac));
 
     assert!(read::tenant_keys(&tables, &TenantId::new("nobody").unwrap()).unwrap().is_none());
     let page = read::tenants(&tables, None, 10).unwrap();

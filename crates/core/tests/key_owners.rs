@@ -1,10 +1,10 @@
 //! Tests which user owns a Redis key, and that a revoked user's keys can't be written back.
 //!
 //! A *late save* comes from a web request that loaded a session before it ended, and writes it back
-//! afterwards. The state machine drops such a write and counts it in `KeysRan::late`. It recognizes
-//! late saves by a tombstone, a row of the kind `redis_ended`.
+//! afterwards. The state machine drops such a write and counts it in `RunKeysResult::late`. It
+//! recognizes late saves by a tombstone, a row of the kind `redis_ended`.
 
-use jeton_core::backup::{self, BackupSummary, Header, Plan};
+use jeton_core::backup::{self, BackupHeader, BackupSummary, RestorePlan};
 use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::level::Level;
@@ -66,14 +66,14 @@ impl App {
         RunKeys { steps, whole: atomic, owner_rules: self.rules.clone(), ..RunKeys::default() }
     }
 
-    fn try_run(&mut self, lines: &str, atomic: bool) -> Result<KeysRan, Refusal> {
+    fn try_run(&mut self, lines: &str, atomic: bool) -> Result<RunKeysResult, Refusal> {
         match self.state.execute(Operation::RunKeys(Box::new(self.command(lines, atomic))))? {
-            Done::KeysRan(result) => Ok(*result),
+            Success::KeysRan(result) => Ok(*result),
             other => panic!("{other:?}"),
         }
     }
 
-    fn run(&mut self, lines: &str) -> KeysRan {
+    fn run(&mut self, lines: &str) -> RunKeysResult {
         self.try_run(lines, false).unwrap()
     }
 
@@ -109,8 +109,8 @@ impl App {
             let step =
                 EraseSubject { tenant: acme(), subject: alice(), place: cursor, rows_max: 100 };
             match self.state.execute(Operation::EraseSubject(Box::new(step))).unwrap() {
-                Done::SubjectErased { next: None, .. } => return,
-                Done::SubjectErased { next, .. } => cursor = next,
+                Success::SubjectErased { next: None, .. } => return,
+                Success::SubjectErased { next, .. } => cursor = next,
                 other => panic!("{other:?}"),
             }
         }
@@ -132,11 +132,17 @@ impl App {
         let cluster = ClusterId([1; 16]);
         let meta = machine.meta().clone();
         let release = "test".into();
-        let header =
-            Header { cluster, node: 1, meta, made_at: now, rows: backup_summary.rows, release };
+        let header = BackupHeader {
+            cluster,
+            node: 1,
+            meta,
+            made_at: now,
+            rows: backup_summary.rows,
+            release,
+        };
         let base = now.0 * 1_000;
         let keep = Default::default();
-        let plan = Plan {
+        let plan = RestorePlan {
             base,
             index: LogIndex(2),
             now,
@@ -160,7 +166,7 @@ impl App {
         // for a while. In that case, keep sweeping for another 15 minutes, in steps of 30 s.
         for _ in 0..if time > DurationMs::from_secs(60) { 30 } else { 1 } {
             let sweep = || Operation::Sweep(Sweep { rows_max: 100 });
-            while matches!(self.state.execute(sweep()), Ok(Done::Swept { more: true, .. })) {}
+            while matches!(self.state.execute(sweep()), Ok(Success::Swept { more: true, .. })) {}
             if time > DurationMs::from_secs(60) {
                 self.state.now = self.state.now.plus(DurationMs::from_secs(30));
             }
@@ -514,7 +520,7 @@ fn outcome_while_suspended(login: &str, line: &str, atomic: bool) -> &'static st
 
     let result = app.try_run(line, atomic).unwrap();
     let rows = [app.rows("redis_key"), app.rows("redis_page")].concat();
-    let refusal = RedisAnswer::from(RedisError::OwnerSuspended);
+    let refusal = RedisReply::from(RedisError::OwnerSuspended);
     if !session_rows.iter().all(|row| rows.contains(row)) {
         "ended"
     } else if result.refused == Some(RedisError::OwnerSuspended)
@@ -836,7 +842,7 @@ fn encodings_related_to_redis_key_ownership_are_stable() {
     let golden_lines = golden("key-owners-1.txt", &lines);
     let bytes = |line: usize| hex::decode(&golden_lines[line].1).unwrap();
     assert_eq!(codec::decode::<RunKeys>(&bytes(0), 1_000).unwrap(), command);
-    assert_eq!(codec::decode::<KeysRan>(&bytes(1), 1_000).unwrap(), result);
+    assert_eq!(codec::decode::<RunKeysResult>(&bytes(1), 1_000).unwrap(), result);
     for (key, row) in &golden_lines[2..] {
         let json = inspect::json(&hex::decode(key).unwrap(), &hex::decode(row).unwrap().into());
         assert!(!json.contains("damaged"), "{json}");

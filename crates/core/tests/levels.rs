@@ -8,7 +8,7 @@ use jeton_core::command::{Command, Entry, Operation};
 use jeton_core::ids::{DurationMs, LogIndex, UnixMs};
 use jeton_core::level::{self, Level, UnsupportedLevel};
 use jeton_core::machine::{ApplyError, Machine};
-use jeton_core::reply::{Done, Event, Replies, Reply};
+use jeton_core::reply::{ApplyObserver, Event, Reply, Success};
 use jeton_core::tables::{MemTables, Tables as _};
 use jeton_core::{codec, inspect};
 
@@ -19,7 +19,7 @@ const FUTURE_LEVEL: Level = Level(Level::KNOWN.0 + 1);
 
 struct DiscardedReplies;
 
-impl Replies for DiscardedReplies {
+impl ApplyObserver for DiscardedReplies {
     fn wants_replies(&self) -> bool {
         false
     }
@@ -51,7 +51,7 @@ fn a_level_is_raised_and_never_lowered() {
     let initial_rows = state.tables.clone();
     for (requested_level, in_force) in [(0, 0), (2, 2), (1, 2), (2, 2)] {
         let done = state.execute(Operation::RaiseLevel(Level(requested_level)));
-        assert_eq!(done, Ok(Done::LevelInForce(Level(in_force))), "raised to {requested_level}");
+        assert_eq!(done, Ok(Success::LevelInForce(Level(in_force))), "raised to {requested_level}");
         assert_eq!(state.machine.level(), Some(Level(in_force)));
         assert_eq!(level::in_force(&state.tables).unwrap(), Level(in_force));
         assert_eq!(state.tables == initial_rows, in_force == 0, "the first level has no row");

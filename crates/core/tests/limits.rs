@@ -12,12 +12,12 @@ use jeton_core::command::*;
 use jeton_core::feed::Change;
 use jeton_core::identity::{ApiKey, Grant, Identity, KeyHash, Role};
 use jeton_core::ids::*;
-use jeton_core::issuer::{Hidden, Issuer, SigningKey};
+use jeton_core::issuer::{Issuer, SecretBytes, SigningKey};
 use jeton_core::level::Level;
 use jeton_core::limits::*;
 use jeton_core::oauth_client::{OauthClient, Reach};
 use jeton_core::reply::*;
-use jeton_core::stream::{Acknowledged, Delivery, EventPosition, Status, Stream};
+use jeton_core::stream::{AcknowledgedEvents, Delivery, EventPosition, Status, Stream};
 
 use crate::fixture::{self, State, T0, acme, family, tenant};
 use crate::story::redis::parse;
@@ -35,7 +35,7 @@ fn plus_one_ms(span: DurationMs) -> DurationMs {
 }
 
 fn rotation_with(change: impl FnOnce(&mut Rotate)) -> Operation {
-    let token = PresentedToken {
+    let token = PresentedNativeToken {
         kid: Kid(1),
         family: FamilyId([0xfa; 16]),
         generation: Generation(0),
@@ -67,7 +67,7 @@ fn record(change: impl FnOnce(&mut PutRecord)) -> Operation {
     let mut put = PutRecord {
         kind: RecordKind::new("code").unwrap(),
         key: KeyDigest([0xc0; 16]),
-        when: PutWhen::Always,
+        when: PutCondition::Always,
         value: Bytes::new(),
         lifetime: Some(DurationMs(60_000)),
         index: Vec::new(),
@@ -319,7 +319,7 @@ fn cases() -> Vec<FieldLimitCase> {
 }
 
 /// Returns the limit or field that the request violated, if any.
-fn violated_limit(outcome: &Result<Done, Refusal>) -> Option<&str> {
+fn violated_limit(outcome: &Result<Success, Refusal>) -> Option<&str> {
     match outcome {
         Err(Refusal::LimitReached { limit, .. }) => Some(limit),
         Err(Refusal::Invalid { field, .. }) => Some(field),
@@ -463,7 +463,7 @@ fn local_checks_cover_at_most_64_kinds() {
     // The setting already lists the maximum number of record kinds. Adding another kind returns
     // success, but leaves the setting unchanged.
     let one_more = set_local_checks(SetLocalChecks::AddKind(numbered_kind(LOCAL_KINDS_MAX)));
-    assert_eq!(one_more, Ok(Done::LocalChecksSet { already: true }));
+    assert_eq!(one_more, Ok(Success::LocalChecksSet { already: true }));
 }
 
 #[test]
@@ -487,7 +487,7 @@ fn lock_has_at_most_10000_waiters() {
     state.execute(acquire("l", "holder", hour, DurationMs(0))).unwrap();
     for n in 0..LOCK_WAITERS_MAX {
         let acquire_outcome = state.execute(acquire("l", &n.to_string(), hour, minute));
-        assert!(matches!(acquire_outcome, Ok(Done::Queued { .. })), "{n}: {acquire_outcome:?}");
+        assert!(matches!(acquire_outcome, Ok(Success::Queued { .. })), "{n}: {acquire_outcome:?}");
     }
 
     let over_limit_outcome = state.execute(acquire("l", "one more", hour, minute));
@@ -581,7 +581,7 @@ fn issuers_and_streams_have_limits() {
     let set_issuer = |url: &str, keys: usize| {
         let key = |n: usize| SigningKey {
             id: Arc::from(n.to_string()),
-            private: Hidden(vec![n as u8]),
+            private: SecretBytes(vec![n as u8]),
             signs_from: T0,
             ends_at: None,
         };
@@ -638,7 +638,7 @@ fn issuers_and_streams_have_limits() {
         limit_refusal("STREAMS_MAX", STREAMS_MAX)
     );
     state.now = state.now.plus(DurationMs(1));
-    assert_eq!(state.execute(set_stream(STREAMS_MAX, 0)), Ok(Done::StreamSet { version: 1 }));
+    assert_eq!(state.execute(set_stream(STREAMS_MAX, 0)), Ok(Success::StreamSet { version: 1 }));
 
     // A receiver may acknowledge only a limited number of events out of order.
     let acknowledge = |ahead: usize| {
@@ -646,14 +646,14 @@ fn issuers_and_streams_have_limits() {
         let ahead = (0..ahead as u64).map(event).collect();
         let tenant = acme();
         let id = StreamId::new("1").unwrap();
-        let acknowledged = Acknowledged { ahead, ..Acknowledged::default() };
+        let acknowledged = AcknowledgedEvents { ahead, ..AcknowledgedEvents::default() };
         Operation::AcknowledgeEvents(Box::new(AcknowledgeEvents { tenant, id, acknowledged }))
     };
 
-    assert_eq!(state.execute(acknowledge(ACKNOWLEDGED_AHEAD_MAX)), Ok(Done::Acknowledged));
+    assert_eq!(state.execute(acknowledge(ACKNOWLEDGED_AHEAD_MAX)), Ok(Success::Acknowledged));
     // A stream stores at most `ACKNOWLEDGED_AHEAD_MAX` out-of-order acknowledgements. Further
     // acknowledgements are dropped, so the receiver will get those events again.
-    assert_eq!(state.execute(acknowledge(ACKNOWLEDGED_AHEAD_MAX + 1)), Ok(Done::Acknowledged));
+    assert_eq!(state.execute(acknowledge(ACKNOWLEDGED_AHEAD_MAX + 1)), Ok(Success::Acknowledged));
     let stored_stream =
         jeton_core::stream::load(&state.tables, &acme(), &StreamId::new("1").unwrap()).unwrap();
     assert_eq!(stored_stream.unwrap().1.ahead.len(), ACKNOWLEDGED_AHEAD_MAX);
@@ -737,7 +737,7 @@ fn keys_of_the_redis_protocol_have_limits() {
         let steps = vec![parse(line, 0).0.unwrap()];
         let run = RunKeys { db, steps, ..RunKeys::default() };
         match state.execute_as("acme", Operation::RunKeys(Box::new(run)), age) {
-            Ok(Done::KeysRan(ran)) => format!("{:?}", ran.answers.unwrap()[0]),
+            Ok(Success::KeysRan(ran)) => format!("{:?}", ran.answers.unwrap()[0]),
             other => format!("{other:?}"),
         }
     };
@@ -778,7 +778,7 @@ fn command_with_oversized_reply_has_no_effect() {
         let steps = lines.iter().map(|line| parse(line, 0).0.unwrap()).collect();
         let run = RunKeys { steps, ..RunKeys::default() };
         match state.execute_as("acme", Operation::RunKeys(Box::new(run)), DurationMs(0)) {
-            Ok(Done::KeysRan(ran)) => ran.answers.unwrap(),
+            Ok(Success::KeysRan(ran)) => ran.answers.unwrap(),
             other => panic!("{other:?}"),
         }
     };

@@ -182,7 +182,7 @@ fn put_record(state: &mut State, kind: &str, id: u64, change: impl FnOnce(&mut P
     let mut put = PutRecord {
         kind: RecordKind::new(kind).unwrap(),
         key: KeyDigest(number(id)),
-        when: PutWhen::Always,
+        when: PutCondition::Always,
         value: "v".into(),
         lifetime: Some(DurationMs::from_secs(60)),
         index: Vec::new(),

@@ -24,7 +24,7 @@ const T0: UnixMs = UnixMs(1_800_000_000_000);
 #[derive(Default)]
 struct ReplyCollector(Vec<Reply>, Vec<Event>);
 
-impl Replies for ReplyCollector {
+impl ApplyObserver for ReplyCollector {
     fn wants_replies(&self) -> bool {
         true
     }
@@ -237,13 +237,13 @@ impl World {
     }
 
     /// Returns the current token of a family, or an unknown token if the family doesn't exist.
-    fn current_token(&self, name: u8) -> Presented {
+    fn current_token(&self, name: u8) -> PresentedRefreshToken {
         let (generation, digest) =
             self.newest_tokens.get(&name).copied().unwrap_or((0, self.digest()));
         let kid = Kid(1);
         let family = self.family_id(name);
         let generation = Generation(generation);
-        Presented::Native(PresentedToken { kid, family, generation, digest })
+        PresentedRefreshToken::Native(PresentedNativeToken { kid, family, generation, digest })
     }
 
     /// Executes a step and returns its reply. Clock and sweep steps return `None`.
@@ -465,7 +465,7 @@ impl World {
                 self.newest_tokens.insert(*name, (0, create.digest));
             }
             (Step::Rotate { name, ip }, Operation::Rotate(rotate)) => {
-                let Done::Rotated(rotated) = done else { return };
+                let Success::Rotated(rotated) = done else { return };
                 let model_family = self.families.get_mut(name).unwrap();
                 assert_eq!(model_family.revoked_position, None, "a revoked login accepted a write");
                 model_family.ip = (*ip > 0).then_some(*ip).or(model_family.ip);
@@ -529,7 +529,7 @@ impl World {
         }
 
         // The reply lists the excepted families that the revocation has kept.
-        let Ok(Done::RevokedWhere(revoked)) = &reply.outcome else { panic!("{reply:?}") };
+        let Ok(Success::RevokedWhere(revoked)) = &reply.outcome else { panic!("{reply:?}") };
         for family in &revoked.kept.families {
             let view = read::family(&self.tables, self.now, &tenant(), *family).unwrap();
             let is_retained = matches!(view.dead, None | Some(Refusal::Revoked(_)));

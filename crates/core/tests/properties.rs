@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use jeton_core::backup::{self, BackupSummary, Header, Plan};
+use jeton_core::backup::{self, BackupHeader, BackupSummary, RestorePlan};
 use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::level::Level;
@@ -48,11 +48,11 @@ pub fn assert_restored_state_works(world: &World, keep_logins: bool) {
     let now = meta.clock;
     let release = String::new();
     let header =
-        Header { cluster, node: 1, meta, made_at: now, rows: backup_summary.rows, release };
+        BackupHeader { cluster, node: 1, meta, made_at: now, rows: backup_summary.rows, release };
     let keep = backup_summary.tenants.iter().filter(|_| keep_logins).cloned().collect();
     let base = 1 << 50;
     let index = LogIndex(2);
-    let plan = Plan { base, index, now, proofs_until: now, keep, revokes_credentials: true };
+    let plan = RestorePlan { base, index, now, proofs_until: now, keep, revokes_credentials: true };
     let meta = backup::restore(&mut tables, &header, &backup_summary, &plan).unwrap();
     assert_eq!(world::digest(&tables), meta.rows, "the digest must match the restored rows");
 
@@ -68,7 +68,7 @@ pub fn assert_restored_state_works(world: &World, keep_logins: bool) {
         machine.apply(&mut tables, LogIndex(index), &entry, &mut collector).unwrap();
         assert_eq!(world::digest(&tables), machine.meta().rows);
         match &collector.replies[0].outcome {
-            Ok(Done::Swept { more: true, .. }) => assert!(index < 1_000, "endless sweep"),
+            Ok(Success::Swept { more: true, .. }) => assert!(index < 1_000, "endless sweep"),
             other => return assert!(other.is_ok(), "{other:?}"),
         }
     }

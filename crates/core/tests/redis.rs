@@ -244,17 +244,17 @@ fn refused_redis_command_leaves_the_stored_keys_unchanged() {
         format!("RPUSH l {large_element}"),
         format!("RPUSH m {large_element}"),
     ] {
-        assert!(!matches!(execute_line(&line), RedisAnswer::Error(_)));
+        assert!(!matches!(execute_line(&line), RedisReply::Error(_)));
     }
 
     let rename = format!("RENAME a {long_name}");
     let set = format!("MSET a w {long_name} w");
     for line in [rename, set, "LMOVE l m LEFT LEFT".to_owned()] {
-        assert!(matches!(execute_line(&line), RedisAnswer::Error(_)));
+        assert!(matches!(execute_line(&line), RedisReply::Error(_)));
     }
 
-    assert_eq!(execute_line("GET a"), RedisAnswer::Text(Bytes::from_static(b"v")));
-    assert_eq!(execute_line("LLEN l"), RedisAnswer::Int(1));
+    assert_eq!(execute_line("GET a"), RedisReply::Text(Bytes::from_static(b"v")));
+    assert_eq!(execute_line("LLEN l"), RedisReply::Int(1));
 }
 
 /// Generates steps, each with a command index, a delay in milliseconds and a random seed.
@@ -263,9 +263,9 @@ fn steps() -> impl Strategy<Value = Vec<(usize, u64, u64)>> {
     prop::collection::vec((0..LEVEL_10_COMMANDS.len(), delay, any::<u64>()), 1..80)
 }
 
-fn unwrap_replies(done: Result<Done, Refusal>) -> Vec<RedisAnswer> {
+fn unwrap_replies(done: Result<Success, Refusal>) -> Vec<RedisReply> {
     match done {
-        Ok(Done::KeysRan(ran)) => ran.answers.unwrap(),
+        Ok(Success::KeysRan(ran)) => ran.answers.unwrap(),
         other => panic!("{other:?}"),
     }
 }
@@ -363,8 +363,8 @@ fn erasing_a_subject_removes_its_redis_keys() {
         let tenant = acme();
         let step = EraseSubject { tenant, subject: subject.clone(), place: cursor, rows_max: 100 };
         match state.execute(Operation::EraseSubject(Box::new(step))).unwrap() {
-            Done::SubjectErased { next: Some(next), .. } => cursor = Some(next),
-            Done::SubjectErased { next: None, .. } => break,
+            Success::SubjectErased { next: Some(next), .. } => cursor = Some(next),
+            Success::SubjectErased { next: None, .. } => break,
             other => panic!("{other:?}"),
         }
     }

@@ -7,11 +7,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jeton_core::access::{AccessClaims, forming};
-use jeton_core::backup::{self, BackupSummary, CredentialKind, Header, Plan, RestoreError};
+use jeton_core::backup::{
+    self, BackupHeader, BackupSummary, CredentialKind, RestoreError, RestorePlan,
+};
 use jeton_core::command::{
     Acquire, Command, Consume, CreateFamily, CreateSession, CreateTenant, Entry, KeyMaterial,
-    Operation, Precondition, PutRecord, PutWhen, RecordRoots, RequestName, SeenOnce, SetIssuer,
-    TenantSettings, TouchSession, TrackAccessToken,
+    Operation, Precondition, PutCondition, PutRecord, RecordRoots, RequestName, SeenOnce,
+    SetIssuer, TenantSettings, TouchSession, TrackAccessToken,
 };
 use jeton_core::command::{DeleteTenant, RecordKindSettings, SetRecordKind};
 use jeton_core::identity::{self, Identity, SetIdentity};
@@ -20,11 +22,11 @@ use jeton_core::ids::{
     LockName, LogIndex, Position, RecordKind, RequestId, SecretDigest, SessionId, SubjectId,
     TenantId, UnixMs,
 };
-use jeton_core::issuer::{Hidden, Issuer, SigningKey};
+use jeton_core::issuer::{Issuer, SecretBytes, SigningKey};
 use jeton_core::level::{self, Level};
 use jeton_core::limits::STATUS_LIST_LEN;
 use jeton_core::machine::Machine;
-use jeton_core::reply::{Done, Event, Refusal, Replies, Reply};
+use jeton_core::reply::{ApplyObserver, Event, Refusal, Reply, Success};
 use jeton_core::status_list::StatusList;
 use jeton_core::tables::{MemTables, Tables};
 use jeton_core::tracked;
@@ -32,7 +34,7 @@ use jeton_core::tracked;
 #[derive(Default)]
 struct ReplyCollector(Vec<Reply>);
 
-impl Replies for ReplyCollector {
+impl ApplyObserver for ReplyCollector {
     fn wants_replies(&self) -> bool {
         true
     }
@@ -68,7 +70,7 @@ impl World {
         request_number: u8,
         age: u64,
         operation: Operation,
-    ) -> Result<Done, Refusal> {
+    ) -> Result<Success, Refusal> {
         self.index += 1;
         self.now = self.now.plus(DurationMs(1_000));
 
@@ -90,7 +92,7 @@ impl World {
         request_number: u8,
         age: u64,
         expiry: UnixMs,
-    ) -> Result<Done, Refusal> {
+    ) -> Result<Success, Refusal> {
         let kind = RecordKind::new("dpop").unwrap();
         let issuer = IssuerId::new("web").unwrap();
         let key = KeyDigest([request_number; 16]);
@@ -99,11 +101,11 @@ impl World {
     }
 
     /// Stores a permanent record of `kind` under a fixed key. `change` overrides these defaults.
-    fn put(&mut self, kind: &str, change: impl FnOnce(&mut PutRecord)) -> Result<Done, Refusal> {
+    fn put(&mut self, kind: &str, change: impl FnOnce(&mut PutRecord)) -> Result<Success, Refusal> {
         let mut put = PutRecord {
             kind: RecordKind::new(kind).unwrap(),
             key: KeyDigest([1; 16]),
-            when: PutWhen::Always,
+            when: PutCondition::Always,
             value: Bytes::new(),
             lifetime: None,
             index: Vec::new(),
@@ -135,12 +137,12 @@ impl World {
         let holder = HolderId::new("h").unwrap();
         let command = Acquire { lock, holder, ttl: DurationMs(60_000), wait: DurationMs(0) };
         match self.execute(request_number, 0, Operation::Acquire(command)) {
-            Ok(Done::Granted(granted)) => granted.fence.0,
+            Ok(Success::Granted(granted)) => granted.fence.0,
             other => panic!("{other:?}"),
         }
     }
 
-    fn back_up(&self) -> (Header, BackupSummary, MemTables) {
+    fn back_up(&self) -> (BackupHeader, BackupSummary, MemTables) {
         let mut backup_summary = BackupSummary::default();
         let mut tables = MemTables::new();
         for (key, value) in self.tables.rows() {
@@ -150,7 +152,7 @@ impl World {
             }
         }
 
-        let header = Header {
+        let header = BackupHeader {
             cluster: ClusterId([1; 16]),
             node: 1,
             meta: self.machine.meta().clone(),
@@ -158,7 +160,7 @@ impl World {
             rows: backup_summary.rows,
             release: "test".to_owned(),
         };
-        assert_eq!(Header::decode(&header.encode()).unwrap(), header);
+        assert_eq!(BackupHeader::decode(&header.encode()).unwrap(), header);
         (header, backup_summary, tables)
     }
 
@@ -179,8 +181,8 @@ impl World {
 
 /// Returns the plan for a restore at `now`. It assumes that a one-time proof is valid for at most
 /// ten minutes.
-fn plan(now: UnixMs, keep_logins: bool) -> Plan {
-    Plan {
+fn plan(now: UnixMs, keep_logins: bool) -> RestorePlan {
+    RestorePlan {
         base: now.0 * 1_000,
         index: LogIndex(2),
         now,
@@ -214,7 +216,7 @@ fn one_time_proof_that_may_predate_the_restore_is_refused_as_a_replay() {
     let mut world = World::new();
     let time_after = |world: &World, ms| world.now.plus(DurationMs(ms));
     let recorded_expiry = time_after(&world, 700_000);
-    assert_eq!(world.present_proof(2, 0, recorded_expiry), Ok(Done::Fresh));
+    assert_eq!(world.present_proof(2, 0, recorded_expiry), Ok(Success::Fresh));
 
     // This test's restore assumes that one-time proofs are valid for at most ten minutes. If a
     // proof expires within ten minutes of the restore, the old cluster may have accepted it after
@@ -223,12 +225,12 @@ fn one_time_proof_that_may_predate_the_restore_is_refused_as_a_replay() {
     let early_expiry = time_after(&restored_world, 600_000);
     let late_expiry = time_after(&restored_world, 600_001);
     assert_eq!(restored_world.present_proof(3, 0, early_expiry), Err(Refusal::Replay));
-    assert_eq!(restored_world.present_proof(4, 0, late_expiry), Ok(Done::Fresh));
+    assert_eq!(restored_world.present_proof(4, 0, late_expiry), Ok(Success::Fresh));
 
     // A restore with `keep_logins` refuses a one-time proof as a replay only if the backup shows
     // that the proof was used.
     let mut with_logins_kept = world.restore(true);
-    assert_eq!(with_logins_kept.present_proof(3, 0, early_expiry), Ok(Done::Fresh));
+    assert_eq!(with_logins_kept.present_proof(3, 0, early_expiry), Ok(Success::Fresh));
     assert_eq!(with_logins_kept.present_proof(2, 0, recorded_expiry), Err(Refusal::Replay));
 }
 
@@ -252,8 +254,8 @@ fn one_time_proof_issued_after_the_restore_is_accepted_once() {
     // refuses an issue time that is far in the future.
     assert_eq!(present_proof(2, 1, Some(60_000)), Err(Refusal::Replay), "within the clock skew");
     assert_eq!(present_proof(3, 2, Some(200_000)), Err(Refusal::Replay), "too far in the future");
-    assert_eq!(present_proof(4, 3, Some(60_001)), Ok(Done::Fresh));
-    assert_eq!(present_proof(4, 3, None), Ok(Done::Fresh), "a retry may omit the issue time");
+    assert_eq!(present_proof(4, 3, Some(60_001)), Ok(Success::Fresh));
+    assert_eq!(present_proof(4, 3, None), Ok(Success::Fresh), "a retry may omit the issue time");
     assert_eq!(present_proof(5, 3, Some(60_001)), Err(Refusal::Replay));
 }
 
@@ -519,7 +521,7 @@ fn restore_can_revoke_the_caller_certificates_listed_in_the_backup() {
         survey.credentials.iter().map(|credential| (&*credential.name, &credential.kind)).collect();
     assert_eq!(listed_credentials, [("web", &CredentialKind::Certificate("web.example".into()))]);
 
-    let plan = Plan { revokes_credentials: true, ..plan(world.now, false) };
+    let plan = RestorePlan { revokes_credentials: true, ..plan(world.now, false) };
     backup::restore(&mut tables, &header, &survey, &plan).unwrap();
     assert_eq!(identity::identities(&tables).unwrap()[0].1.identity, Identity::default());
 }
@@ -540,7 +542,7 @@ fn request_sent_before_a_restore_is_refused_as_stale() {
         );
         assert_eq!(
             restored_world.present_proof(3, 10, expiry),
-            Ok(Done::Fresh),
+            Ok(Success::Fresh),
             "keep: {keep_logins}"
         );
     }
@@ -554,7 +556,7 @@ fn restore_refuses_a_lagging_clock_a_low_start_position_and_an_unknown_tenant() 
     let restore_result = backup::restore(&mut tables, &header, &survey, &lagging_plan);
     assert!(matches!(restore_result, Err(RestoreError::ClockBehind { behind_ms: 60_000 })));
 
-    let low_base_plan = Plan { base: 0, ..plan(world.now, false) };
+    let low_base_plan = RestorePlan { base: 0, ..plan(world.now, false) };
     let restore_result = backup::restore(&mut tables, &header, &survey, &low_base_plan);
     assert!(matches!(restore_result, Err(RestoreError::PositionTooLow { .. })));
 
@@ -570,8 +572,12 @@ fn status_list_indices_are_not_reused_after_a_restore() {
     for keep_logins in [false, true] {
         let mut world = World::new();
         world.execute(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
-        let key =
-            SigningKey { id: "k".into(), private: Hidden(vec![1]), signs_from: NOW, ends_at: None };
+        let key = SigningKey {
+            id: "k".into(),
+            private: SecretBytes(vec![1]),
+            signs_from: NOW,
+            ends_at: None,
+        };
         let url = "https://i".into();
         let endpoints = "https://j".into();
         let issuer = Some(Issuer { url, endpoints, keys: vec![key] });
@@ -582,7 +588,7 @@ fn status_list_indices_are_not_reused_after_a_restore() {
         let track_access_token = |world: &mut World, request_number: u8| {
             let track = TrackAccessToken { claims: AccessClaims::default(), expires_at: None };
             match world.execute(request_number, 0, Operation::TrackAccessToken(Box::new(track))) {
-                Ok(Done::AccessTokenTracked(reference)) => {
+                Ok(Success::AccessTokenTracked(reference)) => {
                     let list =
                         reference.uri.strip_prefix("https://j/t/acme/status-lists/").unwrap();
                     (list.parse::<u64>().unwrap(), reference.index)

@@ -37,7 +37,7 @@ impl LoginFixture {
     }
 
     /// Tries to create a family with a cap of three families per subject.
-    fn create_capped(&mut self, policy: CapPolicy) -> Result<Done, Refusal> {
+    fn create_capped(&mut self, policy: CapPolicy) -> Result<Success, Refusal> {
         let cap = FamilyCap { max: 3, scope: CapScope::Subject, policy };
         let login = self.login(Some(cap));
         self.state.execute(login)
@@ -51,12 +51,12 @@ impl LoginFixture {
     }
 }
 
-fn evicted_count(outcome: Result<Done, Refusal>) -> usize {
-    let Ok(Done::FamilyCreated(created)) = outcome else { panic!("{outcome:?}") };
+fn evicted_count(outcome: Result<Success, Refusal>) -> usize {
+    let Ok(Success::FamilyCreated(created)) = outcome else { panic!("{outcome:?}") };
     created.evicted.len()
 }
 
-fn exceeded_limit(outcome: Result<Done, Refusal>) -> String {
+fn exceeded_limit(outcome: Result<Success, Refusal>) -> String {
     let Err(Refusal::LimitReached { limit, .. }) = outcome else { panic!("{outcome:?}") };
     limit.to_string()
 }

@@ -27,7 +27,7 @@ impl SessionFixture {
         fixture
     }
 
-    fn create_session(&mut self, name: &str) -> Result<Done, Refusal> {
+    fn create_session(&mut self, name: &str) -> Result<Success, Refusal> {
         self.0.execute(Operation::CreateSession(Box::new(CreateSession {
             session: sid(name),
             subject: alice(),
@@ -42,7 +42,7 @@ impl SessionFixture {
     }
 
     /// Creates a family for client number `client`, bound to the session `s`.
-    fn bind_family(&mut self, client: usize) -> Result<Done, Refusal> {
+    fn bind_family(&mut self, client: usize) -> Result<Success, Refusal> {
         let id = FamilyId(number(self.0.index));
         self.0.execute(family(|new| {
             new.family = id;
@@ -54,7 +54,7 @@ impl SessionFixture {
     fn end_session(&mut self) -> SessionEnded {
         match self.0.execute(Operation::EndSession(EndSession { session: sid("s"), reason: None }))
         {
-            Ok(Done::SessionEnded(ended)) => ended,
+            Ok(Success::SessionEnded(ended)) => ended,
             other => panic!("{other:?}"),
         }
     }

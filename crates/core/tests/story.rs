@@ -92,7 +92,7 @@ pub struct ReplyCollector {
     pub key_notices: Vec<KeyNotice>,
 }
 
-impl Replies for ReplyCollector {
+impl ApplyObserver for ReplyCollector {
     fn wants_replies(&self) -> bool {
         true
     }
@@ -114,7 +114,7 @@ impl Replies for ReplyCollector {
 /// The reply sink of a follower, which has no waiting callers.
 struct FollowerReplies;
 
-impl Replies for FollowerReplies {
+impl ApplyObserver for FollowerReplies {
     fn wants_replies(&self) -> bool {
         false
     }
@@ -355,7 +355,7 @@ impl<S: Store> Story<S> {
         match words.verb() {
             "tenant" => Operation::CreateTenant(CreateTenant {
                 reuse_name: words.get("reuse").is_some(),
-                settings: words.settings().over(&TenantSettings::default()),
+                settings: words.settings().applied_to(&TenantSettings::default()),
                 key: key(),
             }),
             "settings" => {
@@ -500,7 +500,7 @@ impl<S: Store> Story<S> {
     }
 
     /// Looks up the token named `family.generation`. `secret=` replaces its secret.
-    fn token(&self, words: &StoryCommand) -> Presented {
+    fn token(&self, words: &StoryCommand) -> PresentedRefreshToken {
         let (family, generation) = words.noun().split_once('.').expect("family.generation");
         let generation: u64 = generation.parse().unwrap();
         let known_digest = self.tokens.get(&(family.to_owned(), generation)).copied();
@@ -510,9 +510,9 @@ impl<S: Store> Story<S> {
         };
 
         if self.opaque_families.contains(family) && words.get("native").is_none() {
-            return Presented::Opaque(digest);
+            return PresentedRefreshToken::Opaque(digest);
         }
-        Presented::Native(PresentedToken {
+        PresentedRefreshToken::Native(PresentedNativeToken {
             kid: Kid(words.number("kid").unwrap_or(1) as u16),
             family: FamilyId(id_from_name(family)),
             generation: Generation(generation),
@@ -610,17 +610,17 @@ impl<S: Store> Story<S> {
     /// token.
     fn record_token(&mut self, reply: &Reply, words: &StoryCommand, command: &Command) {
         let (generation, successor) = match &reply.outcome {
-            Ok(Done::Rotated(rotated)) => {
+            Ok(Success::Rotated(rotated)) => {
                 let Operation::Rotate(operation) = &command.operation else {
                     panic!("got `Rotated` for a command that is not a rotation");
                 };
                 (rotated.generation, operation.successor)
             }
-            Ok(Done::Replayed(replayed)) => (replayed.rotated.generation, replayed.successor),
-            Ok(Done::Transacted(transacted)) => {
+            Ok(Success::Replayed(replayed)) => (replayed.rotated.generation, replayed.successor),
+            Ok(Success::Transacted(transacted)) => {
                 return self.record_transaction_tokens(transacted, words, command);
             }
-            Ok(Done::ClockSetBack(_)) => {
+            Ok(Success::ClockSetBack(_)) => {
                 self.now = reply.at;
                 return;
             }

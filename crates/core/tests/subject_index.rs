@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use jeton_core::access::AccessClaims;
-use jeton_core::backup::{self, BackupSummary, Header, Plan};
+use jeton_core::backup::{self, BackupHeader, BackupSummary, RestorePlan};
 use jeton_core::command::*;
 use jeton_core::ids::*;
-use jeton_core::issuer::{Hidden, Issuer, SigningKey};
+use jeton_core::issuer::{Issuer, SecretBytes, SigningKey};
 use jeton_core::level::Level;
 use jeton_core::machine::Machine;
 use jeton_core::personal_data::{SubjectCursor, SubjectRow, page};
@@ -37,7 +37,7 @@ fn state_at(level: Level) -> State {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(level)).unwrap();
 
-    let private = Hidden(vec![165; 3]);
+    let private = SecretBytes(vec![165; 3]);
     let signs_from = T0;
     let key = SigningKey { id: "k1".into(), private, signs_from, ends_at: None };
     let url = "https://id.example".into();
@@ -152,7 +152,7 @@ impl AccessCountingTables<'_> {
 }
 
 /// Applies an operation as one entry, and returns its result and its table accesses.
-fn apply_counted(state: &mut State, operation: Operation) -> (Done, TableAccessCounts) {
+fn apply_counted(state: &mut State, operation: Operation) -> (Success, TableAccessCounts) {
     let commands = vec![state.command("acme", operation, DurationMs(0))];
     let entry = Entry { stamp: state.now, lease_advance: DurationMs(0), commands };
     let mut tables = AccessCountingTables::new(&mut state.tables);
@@ -174,8 +174,8 @@ fn counted_erasure(state: &mut State) -> Vec<TableAccessCounts> {
         let (done, work) = apply_counted(state, Operation::EraseSubject(Box::new(step)));
         steps.push(work);
         match done {
-            Done::SubjectErased { next: None, .. } => return steps,
-            Done::SubjectErased { next, .. } => cursor = next,
+            Success::SubjectErased { next: None, .. } => return steps,
+            Success::SubjectErased { next, .. } => cursor = next,
             other => panic!("{other:?}"),
         }
     }
@@ -295,14 +295,18 @@ fn subject_index_adds_no_cost_to_frequent_writes() {
         let session = || redis_operation("SET s v EX 1000", "s", Some("alice"));
         state.execute(session()).unwrap();
 
-        let (Done::FamilyCreated(created), creation) = apply_counted(&mut state, family(|_| {}))
+        let (Success::FamilyCreated(created), creation) = apply_counted(&mut state, family(|_| {}))
         else {
             panic!("no family was created");
         };
 
         let Rotated { family, generation, kid, .. } = created.first;
-        let token =
-            PresentedToken { family, generation, kid: kid.unwrap(), digest: SecretDigest([0; 16]) };
+        let token = PresentedNativeToken {
+            family,
+            generation,
+            kid: kid.unwrap(),
+            digest: SecretDigest([0; 16]),
+        };
         let rotate = Rotate {
             token: token.into(),
             successor: SecretDigest([1; 16]),
@@ -465,11 +469,12 @@ fn restore(state: &mut State, keep: bool) {
     let cluster = ClusterId([1; 16]);
     let release = String::new();
     let header =
-        Header { cluster, node: 1, meta, made_at: now, rows: backup_summary.rows, release };
+        BackupHeader { cluster, node: 1, meta, made_at: now, rows: backup_summary.rows, release };
 
     let keep = keep.then(acme).into_iter().collect();
     let index = LogIndex(state.index);
-    let plan = Plan { base, index, now, proofs_until: now, keep, revokes_credentials: false };
+    let plan =
+        RestorePlan { base, index, now, proofs_until: now, keep, revokes_credentials: false };
     let meta = backup::restore(&mut tables, &header, &backup_summary, &plan).unwrap();
     (state.machine, state.tables) = (Machine::restore(&meta), tables);
 }

@@ -6,7 +6,7 @@ use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::inspect;
 use jeton_core::level::Level;
-use jeton_core::reply::Done;
+use jeton_core::reply::Success;
 use proptest::prelude::*;
 
 use crate::properties::{assert_restored_state_works, config};
@@ -26,7 +26,7 @@ fn apply(world: &mut World, delay: DurationMs, operation: Operation) -> bool {
     let mut collector = ReplyCollector::default();
     world.machine.apply(&mut world.tables, LogIndex(index), &entry, &mut collector).unwrap();
     assert_eq!(world.machine.meta().rows, world::digest(&world.tables));
-    matches!(collector.replies[0].outcome.as_ref().unwrap(), Done::Swept { more: true, .. })
+    matches!(collector.replies[0].outcome.as_ref().unwrap(), Success::Swept { more: true, .. })
 }
 
 fn deletion(rows_max: u32) -> Operation {

@@ -65,7 +65,7 @@ fn assert_atomic(history: &[Step], compared: &[Step], parts: &[Step], counts: &m
     let reply = &replies[0];
 
     match &reply.outcome {
-        Ok(Done::Transacted(done)) => {
+        Ok(Success::Transacted(done)) => {
             // Select the operations that the transaction ran. In this test, the `then` branch holds
             // all of `parts`, and the `otherwise` branch holds only the first operation.
             let branch = if done.unmet.is_none() { &parts[..] } else { &parts[..1] };
@@ -177,7 +177,7 @@ fn put(name: u8, value_len: usize) -> Part {
     Part::PutRecord(Box::new(PutRecord {
         kind: RecordKind::new("code").unwrap(),
         key: KeyDigest([name; 16]),
-        when: PutWhen::Always,
+        when: PutCondition::Always,
         value: Bytes::from(vec![name; value_len]),
         lifetime: Some(DurationMs::from_secs(600)),
         index: Vec::new(),
@@ -216,7 +216,7 @@ fn transaction_with_too_many_operations_in_a_branch_is_refused() {
     let max = limits::TRANSACTION_OPERATIONS_MAX;
     let build_puts = |count: usize| (0..count).map(|index| put(index as u8, 1)).collect::<Vec<_>>();
     let reply = transact(&mut world, Vec::new(), build_puts(max));
-    let Ok(Done::Transacted(done)) = reply.outcome else { panic!("{reply:?}") };
+    let Ok(Success::Transacted(done)) = reply.outcome else { panic!("{reply:?}") };
     assert!(
         matches!(done.ran, TransactionRun::Completed(part_replies) if part_replies.len() == max)
     );
@@ -237,7 +237,7 @@ fn comparisons_per_transaction_are_limited() {
     let build_comparisons = |count: usize| (0..count).map(absence_comparison).collect::<Vec<_>>();
 
     let reply = transact(&mut world, build_comparisons(max), vec![put(1, 1)]);
-    assert!(matches!(reply.outcome, Ok(Done::Transacted(done)) if done.unmet.is_none()));
+    assert!(matches!(reply.outcome, Ok(Success::Transacted(done)) if done.unmet.is_none()));
 
     let reply = transact(&mut world, build_comparisons(max + 1), vec![put(1, 1)]);
     assert!(matches!(reply.outcome, Err(Refusal::Invalid { field, .. }) if &*field == "compare"));
@@ -281,8 +281,8 @@ fn assert_reply_size_limit(max: usize, level: Option<Level>) {
         (consume_reply.outcome, second_consume_reply.outcome)
     };
 
-    let encoded_len = |outcome: &Result<Done, Refusal>| match outcome {
-        Ok(Done::Transacted(done)) => match &done.ran {
+    let encoded_len = |outcome: &Result<Success, Refusal>| match outcome {
+        Ok(Success::Transacted(done)) => match &done.ran {
             TransactionRun::Completed(part_replies) => codec::encode(part_replies).len(),
             TransactionRun::Stopped { .. } => panic!("the transaction was aborted"),
         },
@@ -295,7 +295,7 @@ fn assert_reply_size_limit(max: usize, level: Option<Level>) {
     let exact_len = trial_len + (max - encoded_len(&run(trial_len).0));
     let (consumed, repeated) = run(exact_len);
     assert_eq!(encoded_len(&consumed), max);
-    let Ok(Done::Transacted(done)) = repeated else { panic!("{repeated:?}") };
+    let Ok(Success::Transacted(done)) = repeated else { panic!("{repeated:?}") };
     assert!(matches!(done.ran, TransactionRun::Stopped { .. }));
 
     // With one more byte in its reply, the transaction is refused and consumes nothing. A second
@@ -303,7 +303,7 @@ fn assert_reply_size_limit(max: usize, level: Option<Level>) {
     let (refused, repeated) = run(exact_len + 1);
     let limit = "TRANSACTION_REPLY_BYTES_MAX";
     assert!(matches!(refused, Err(Refusal::LimitReached { limit: name, .. }) if &*name == limit));
-    let Ok(Done::Transacted(done)) = repeated else { panic!("{repeated:?}") };
+    let Ok(Success::Transacted(done)) = repeated else { panic!("{repeated:?}") };
     assert!(matches!(done.ran, TransactionRun::Completed(_)));
 }
 

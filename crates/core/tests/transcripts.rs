@@ -102,7 +102,7 @@ fn check_coverage(names: &[&str]) {
     let codes = variants(include_str!("../../types/src/reply/record.rs"), "CodeRefusal");
     let codes = codes.iter().map(|name| story::shown::api_code(&format!("Code{name}")));
     let expected_replies: BTreeSet<_> =
-        variants(source, "Done").into_iter().chain(refusals).chain(codes).collect();
+        variants(source, "Success").into_iter().chain(refusals).chain(codes).collect();
     let missing_replies: Vec<_> =
         expected_replies.difference(&replies).filter(is_api_call).collect();
     assert!(missing_replies.is_empty(), "no transcript shows {missing_replies:?}");

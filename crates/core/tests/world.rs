@@ -41,7 +41,7 @@ pub struct ReplyCollector {
     pub notices: Vec<LeaseNotice>,
 }
 
-impl Replies for ReplyCollector {
+impl ApplyObserver for ReplyCollector {
     fn wants_replies(&self) -> bool {
         true
     }
@@ -66,9 +66,9 @@ pub fn outcome_name(reply: &Reply) -> String {
 /// Removes the key id from a reply, because only native tokens have one.
 pub fn without_key_id(mut reply: Reply) -> Reply {
     match &mut reply.outcome {
-        Ok(Done::FamilyCreated(created)) => created.first.kid = None,
-        Ok(Done::Rotated(rotated)) => rotated.kid = None,
-        Ok(Done::Replayed(replayed)) => replayed.rotated.kid = None,
+        Ok(Success::FamilyCreated(created)) => created.first.kid = None,
+        Ok(Success::Rotated(rotated)) => rotated.kid = None,
+        Ok(Success::Replayed(replayed)) => replayed.rotated.kid = None,
         _ => {}
     }
     reply
@@ -173,8 +173,8 @@ fn name_from_bit(prefix: &str, bits: u8, shift: u32) -> String {
     format!("{prefix}{}", (bits >> shift) % 2)
 }
 
-fn set_generation(token: &mut Presented, generation: u64) {
-    let Presented::Native(token) = token else { return };
+fn set_generation(token: &mut PresentedRefreshToken, generation: u64) {
+    let PresentedRefreshToken::Native(token) = token else { return };
     token.generation = Generation(generation);
 }
 
@@ -243,7 +243,7 @@ impl World {
     /// Chooses the token that a random step presents. It may be the newest token, a spent token, an
     /// additional successor from a concurrent rotation, a token that was never issued, or a forged
     /// token.
-    fn token(&self, step: &Step) -> Presented {
+    fn token(&self, step: &Step) -> PresentedRefreshToken {
         let family = self.family_id(step);
         let model = self.families.get(&(step.tenant, family));
         let tokens = model.map_or(&[][..], |model| &model.tokens);
@@ -273,10 +273,15 @@ impl World {
         }
 
         if model.map_or(self.all_opaque == Some(true), |model| model.opaque) {
-            return Presented::Opaque(digest);
+            return PresentedRefreshToken::Opaque(digest);
         }
         let generation = Generation(generation);
-        Presented::Native(PresentedToken { kid: Kid(1), family, generation, digest })
+        PresentedRefreshToken::Native(PresentedNativeToken {
+            kid: Kid(1),
+            family,
+            generation,
+            digest,
+        })
     }
 
     /// Builds the step's operation. The bits of `name_bits` and `selector` choose its options.
@@ -310,7 +315,7 @@ impl World {
                     ..SettingsChange::default()
                 };
 
-                let settings = changes.over(&settings());
+                let settings = changes.applied_to(&settings());
                 let tenant_view =
                     read::tenant(&self.tables, &tenant_id(step.tenant)).unwrap().unwrap();
                 let version = (step.selector & 4 == 0).then_some(tenant_view.version);
@@ -352,7 +357,9 @@ impl World {
                 successor: digest,
                 seal: Bytes::from(digest_bytes.to_vec()),
                 losers: match self.token(step) {
-                    Presented::Opaque(_) if step.delay_ms % 2 == 1 && self.all_opaque.is_none() => {
+                    PresentedRefreshToken::Opaque(_)
+                        if step.delay_ms % 2 == 1 && self.all_opaque.is_none() =>
+                    {
                         Losers::Adopt
                     }
                     _ => Losers::Replay,
@@ -463,7 +470,7 @@ impl World {
     pub fn rotate_head(&mut self, family: u8) {
         let step = Step { action: Action::Rotate, family, delay_ms: 1, ..Step::baseline() };
         let reply = self.step(&step).remove(0);
-        assert!(matches!(reply.outcome, Ok(Done::Rotated(_))), "{reply:?}");
+        assert!(matches!(reply.outcome, Ok(Success::Rotated(_))), "{reply:?}");
     }
 
     fn apply_and_check(&mut self, step: &Step, command: &Arc<Command>) -> Reply {

@@ -46,7 +46,7 @@ use crate::distances::RoundTrips;
 use crate::plays::{OBJECT_KINDS, SESSION_KIND, Setup, exercise_object};
 use crate::recorder::Recorder;
 use crate::redis_apps;
-use crate::scratch::Scratch;
+use crate::scratch::ScratchDir;
 use crate::tick::Tick;
 use crate::web_apps::{USER_FIELD, WebApp};
 use crate::workload::{self, Drill, DrillProgress, TENANTS};
@@ -244,7 +244,7 @@ impl NodeResources {
 /// # Errors
 /// Fails if the run itself fails. Violations are returned in the report.
 pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
-    let scratch = Scratch::new()?;
+    let scratch = ScratchDir::new()?;
     let dir = scratch.path().to_owned();
 
     // `_scratch` removes the directory when it is dropped, unless the plan keeps the files.
@@ -350,7 +350,7 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
         let nodes: Vec<&str> = (0..cluster.len()).map(|node| cluster.name(node)).collect();
         // A failure to save the evidence must not hide the result.
         let save_result =
-            Scratch::new().and_then(|scratch| evidence.save_to(scratch, &dir, &nodes));
+            ScratchDir::new().and_then(|scratch| evidence.save_to(scratch, &dir, &nodes));
         report.evidence_dir = save_result
             .inspect_err(|error| log(&format!("can't save the evidence: {error:#}")))
             .ok();

@@ -29,7 +29,7 @@ use crate::footprint::{Memory, disk_bytes};
 use crate::pki::Pki;
 use crate::ports::free_address;
 use crate::process::{Process, ProcessSpec};
-use crate::scratch::Scratch;
+use crate::scratch::ScratchDir;
 
 /// Time between checks while waiting for a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -152,7 +152,7 @@ pub struct Cluster {
     spec: ClusterSpec,
     nodes: Vec<Node>,
     dir: PathBuf,
-    temporary_dir: Option<Scratch>,
+    temporary_dir: Option<ScratchDir>,
     pki: Option<Pki>,
     configure_client: Option<ClientConfigurator>,
     relays: Option<Relays>,
@@ -178,7 +178,7 @@ impl Cluster {
         let (dir, temporary_dir) = match &spec.dir {
             Some(dir) => (dir.clone(), None),
             None => {
-                let scratch = Scratch::new()?;
+                let scratch = ScratchDir::new()?;
                 (scratch.path().to_owned(), Some(scratch))
             }
         };
@@ -525,8 +525,17 @@ impl Cluster {
         self.restart(node)
     }
 
-    /// Adds a started node to the cluster, and waits until it serves. Returns its id.
-    pub async fn join(&mut self, node: usize, voter: bool) -> Result<u64> {
+    /// Adds a started node to the cluster as a voter, and waits until it serves. Returns its id.
+    pub async fn join_as_voter(&mut self, node: usize) -> Result<u64> {
+        self.join(node, true).await
+    }
+
+    /// Adds a started node to the cluster as a learner, and waits until it serves. Returns its id.
+    pub async fn join_as_learner(&mut self, node: usize) -> Result<u64> {
+        self.join(node, false).await
+    }
+
+    async fn join(&mut self, node: usize, voter: bool) -> Result<u64> {
         let deadline = Instant::now() + JOIN_TIMEOUT;
         let client = Client::connect(self.config(self.endpoints())).await?;
         let address = self.peer_address(node);

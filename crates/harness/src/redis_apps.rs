@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use tokio::time::sleep;
 
 use crate::redis_caller::{RedisCaller, RedisCommandLog};
@@ -160,7 +160,7 @@ impl<'s> App<'s> {
         let mut may_hold_lock = false;
         loop {
             match self.redis.send(&["SET", &lock_key, token, "NX", "PX", "60000"]).await? {
-                Some(RedisAnswer::Ok) => break,
+                Some(RedisReply::Ok) => break,
                 Some(_) => sleep(Duration::from_millis(5)).await,
                 None => may_hold_lock = true,
             }
@@ -193,7 +193,7 @@ impl<'s> App<'s> {
             // This unique string serves as the session's key, its value, and the lock's token.
             let session = format!("session:{}:{}:{round}", shared.run_id, self.app_index);
             if self.redis.send(&["SET", &session, &session, "EX", "600"]).await?
-                == Some(RedisAnswer::Ok)
+                == Some(RedisReply::Ok)
             {
                 result.sessions.push(session.clone());
             }
@@ -206,7 +206,7 @@ impl<'s> App<'s> {
             // Try to consume this round's code. A text reply means that this app got the code, any
             // other reply that the code was gone, and `None` that the outcome is unknown.
             match self.redis.send(&["GETDEL", &shared.code_key(round)]).await? {
-                Some(RedisAnswer::Text(_)) => {
+                Some(RedisReply::Text(_)) => {
                     result.consumed_codes.insert(round);
                 }
                 Some(_) => {}

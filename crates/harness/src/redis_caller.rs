@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use jeton_client::RedisConnection;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
@@ -21,9 +21,9 @@ const PRINTED_COMMANDS_MAX: usize = 40;
 pub(crate) struct RedisCommandLog(Mutex<Vec<String>>);
 
 impl RedisCommandLog {
-    fn add(&self, call: Call, args: &[&str], reply: Option<&RedisAnswer>) {
+    fn add(&self, call: Call, args: &[&str], reply: Option<&RedisReply>) {
         let reply = match reply {
-            Some(RedisAnswer::Text(text)) => String::from_utf8_lossy(text).into_owned(),
+            Some(RedisReply::Text(text)) => String::from_utf8_lossy(text).into_owned(),
             Some(other) => format!("{other:?}"),
             None => "no answer".to_owned(),
         };
@@ -71,7 +71,7 @@ impl<'c> RedisCaller<'c> {
 
     /// Sends a command, and retries at the next node after errors that guarantee it had no effect.
     /// Returns the reply, or `None` if the outcome is unknown. Fails on any other error reply.
-    pub async fn send(&mut self, args: &[&str]) -> Result<Option<RedisAnswer>> {
+    pub async fn send(&mut self, args: &[&str]) -> Result<Option<RedisReply>> {
         loop {
             let Some(connection) = &mut self.connection else {
                 self.connection = self.connect().await;
@@ -84,7 +84,7 @@ impl<'c> RedisCaller<'c> {
             self.command_log.add(Call::since(invoked), args, reply.as_ref());
 
             match reply {
-                Some(RedisAnswer::Error(error)) => {
+                Some(RedisReply::Error(error)) => {
                     let error = error.to_string();
                     if error.starts_with("ERR outcome unknown") {
                         return Ok(None);
@@ -109,7 +109,7 @@ impl<'c> RedisCaller<'c> {
         if let Ok(mut connection) = RedisConnection::connect(node, None).await {
             // The user name selects the tenant. The password is a placeholder.
             let auth_result = connection.ask(&[vec!["AUTH", self.tenant, "any"]]).await;
-            if auth_result.is_ok_and(|replies| replies == [RedisAnswer::Ok]) {
+            if auth_result.is_ok_and(|replies| replies == [RedisReply::Ok]) {
                 return Some(connection);
             }
         }
@@ -123,7 +123,7 @@ impl<'c> RedisCaller<'c> {
     pub async fn read(&mut self, key: &str) -> Result<Option<String>> {
         loop {
             match self.send(&["GET", key]).await? {
-                Some(RedisAnswer::Text(text)) => {
+                Some(RedisReply::Text(text)) => {
                     return Ok(Some(String::from_utf8_lossy(&text).into_owned()));
                 }
                 Some(_) => return Ok(None),

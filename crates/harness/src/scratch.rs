@@ -33,14 +33,14 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A temporary directory that is removed on drop. If the process is killed instead, the next
-/// [`Scratch::new`] removes the directory.
+/// [`ScratchDir::new`] removes the directory.
 #[derive(Debug)]
-pub struct Scratch {
+pub struct ScratchDir {
     dir: TempDir,
     owner_lock_file: File,
 }
 
-impl Scratch {
+impl ScratchDir {
     /// Creates a directory, and removes those left by killed processes.
     pub fn new() -> Result<Self> {
         Self::new_in(&std::env::temp_dir())
@@ -160,15 +160,15 @@ mod tests {
     }
 
     /// Simulates a killed owner: releases the directory's lock without removing its files.
-    fn abandon(scratch: Scratch) -> PathBuf {
+    fn abandon(scratch: ScratchDir) -> PathBuf {
         scratch.dir.keep()
     }
 
     #[test]
     fn creating_a_scratch_directory_removes_those_left_by_killed_processes() {
         let parent = tempfile::tempdir().unwrap();
-        let in_use = Scratch::new_in(parent.path()).unwrap();
-        let killed_process_dir = Scratch::new_in(parent.path()).unwrap();
+        let in_use = ScratchDir::new_in(parent.path()).unwrap();
+        let killed_process_dir = ScratchDir::new_in(parent.path()).unwrap();
         std::fs::create_dir(killed_process_dir.path().join("node-1")).unwrap();
         let abandoned_path = abandon(killed_process_dir);
         assert!(abandoned_path.join(OWNER_FILE).exists());
@@ -179,7 +179,7 @@ mod tests {
         }
         std::os::unix::fs::symlink(parent.path(), parent.path().join("jeton-link")).unwrap();
 
-        let new_scratch_dir = Scratch::new_in(parent.path()).unwrap();
+        let new_scratch_dir = ScratchDir::new_in(parent.path()).unwrap();
         assert!(!abandoned_path.exists());
         assert!(in_use.path().exists() && new_scratch_dir.path().exists());
 
@@ -192,15 +192,15 @@ mod tests {
     #[test]
     fn scratch_directory_marked_to_be_kept_survives_cleanup() {
         let parent = tempfile::tempdir().unwrap();
-        let kept_path = Scratch::new_in(parent.path()).unwrap().keep().unwrap();
-        drop(Scratch::new_in(parent.path()).unwrap());
+        let kept_path = ScratchDir::new_in(parent.path()).unwrap().keep().unwrap();
+        drop(ScratchDir::new_in(parent.path()).unwrap());
         assert_eq!(list_entry_names(&kept_path), [OWNER_FILE]);
     }
 
     #[tokio::test]
     async fn node_running_in_an_abandoned_directory_is_killed() {
         let parent = tempfile::tempdir().unwrap();
-        let killed_process_dir = Scratch::new_in(parent.path()).unwrap();
+        let killed_process_dir = ScratchDir::new_in(parent.path()).unwrap();
         let data = killed_process_dir.path().join("node-1/data");
         let mut node = tokio::process::Command::new("sh")
             .args(["-c", "echo; while :; do sleep 1; done", "node", "--data-dir"])
@@ -215,7 +215,7 @@ mod tests {
         node.stdout.take().unwrap().read_exact(&mut [0]).await.unwrap();
 
         let abandoned_path = abandon(killed_process_dir);
-        drop(Scratch::new_in(parent.path()).unwrap());
+        drop(ScratchDir::new_in(parent.path()).unwrap());
         assert!(!abandoned_path.exists());
         assert!(!node.wait().await.unwrap().success());
     }

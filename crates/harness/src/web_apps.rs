@@ -15,7 +15,7 @@ use jeton_client::{
     Client, Consistency, Cut, Error, NewFamily, NewRecord, RecordUpdate, Refusal, Tenant, digest,
 };
 use jeton_core::ids::FamilyId;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
@@ -301,7 +301,7 @@ impl<'a> Login<'a> {
         let value = format!(r#"{{"{USER_FIELD}":"{}"}}"#, self.user);
         let lifetime = SESSION_LIFETIME.as_secs().to_string();
         match self.redis.send(&["SET", &self.history.name, &value, "EX", &lifetime]).await? {
-            Some(RedisAnswer::Ok) => Ok(ObservedLogin::Accepted),
+            Some(RedisReply::Ok) => Ok(ObservedLogin::Accepted),
             Some(other) => bail!("SET {} got the reply {other:?}", self.history.name),
             None => Ok(ObservedLogin::Unknown),
         }

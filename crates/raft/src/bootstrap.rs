@@ -108,7 +108,7 @@ use jeton_storage::init_plan::InitPlan;
 use tokio::time::{sleep, timeout};
 
 use crate::host::random::random;
-use crate::peer::handler::Identity;
+use crate::peer::handler::NodeIdentity;
 use crate::peer::join_handler::{JoinHandler, Offer, OfferPurpose, OfferResponse, ProbeResponse};
 use crate::peer::resolver::{self, Resolver};
 use crate::peer::{Connector, JoinClient};
@@ -158,7 +158,7 @@ impl BootstrapFlags {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BootstrapOutcome {
     /// The node's id and its cluster.
-    pub identity: Identity,
+    pub identity: NodeIdentity,
     /// The members with which this node must initialise Raft, including itself. Only the node that
     /// forms the cluster gets `Some`. Every other node starts Raft and waits to be contacted.
     pub first_members: Option<BTreeMap<NodeId, Member>>,
@@ -321,7 +321,7 @@ impl Bootstrap {
 
         // Step 2: create the cluster id, and store this node's identity.
         let cluster = self.new_cluster_id(&self.first_members)?;
-        let identity = self.store_own_identity(Identity { cluster, node: 1 }).await?;
+        let identity = self.store_own_identity(NodeIdentity { cluster, node: 1 }).await?;
         // An existing cluster may have added this node in the meantime. The node then keeps that
         // identity, and doesn't form a new cluster.
         if identity.cluster != cluster {
@@ -364,7 +364,7 @@ impl Bootstrap {
         let plan = InitPlan { cluster, members: members.to_vec() };
         Arc::clone(&self.join_handler).save_plan(plan).await.map_err(BootstrapError::Plan)?;
         let node = node_id_in_list(members, &self.join_handler.member().peer_addr);
-        let identity = self.store_own_identity(Identity { cluster, node }).await?;
+        let identity = self.store_own_identity(NodeIdentity { cluster, node }).await?;
         self.progress.update(|state| state.identity = Some(identity));
 
         // Another node's offer of membership arrived before this node could store its own cluster
@@ -409,7 +409,7 @@ impl Bootstrap {
     /// Waits until all other initial members respond and none of them belongs to a cluster, and
     /// then returns `None`. This is step 1 in the module's documentation. If an existing cluster
     /// adds this node meanwhile, returns the assigned cluster id and node id instead.
-    async fn wait_for_first_members(&self) -> Result<Option<Identity>, BootstrapError> {
+    async fn wait_for_first_members(&self) -> Result<Option<NodeIdentity>, BootstrapError> {
         loop {
             let response_count = self.probe_others(&self.first_members).await?;
             if response_count == self.other_addresses(&self.first_members).count()
@@ -461,7 +461,10 @@ impl Bootstrap {
 
     /// Stores `identity` in the data directory, unless it already has one. Returns the stored
     /// identity.
-    async fn store_own_identity(&self, identity: Identity) -> Result<Identity, BootstrapError> {
+    async fn store_own_identity(
+        &self,
+        identity: NodeIdentity,
+    ) -> Result<NodeIdentity, BootstrapError> {
         let result = Arc::clone(&self.join_handler).stamp_initiator(identity).await;
         result.map_err(BootstrapError::Worker)?.map_err(BootstrapError::Stamp)
     }
@@ -517,7 +520,7 @@ impl Bootstrap {
 
     /// Waits up to [`PROBE_INTERVAL`] for this node to accept an offer, and returns its new
     /// identity.
-    async fn poll_for_identity(&self) -> Option<Identity> {
+    async fn poll_for_identity(&self) -> Option<NodeIdentity> {
         timeout(PROBE_INTERVAL, self.join_handler.wait_for_identity()).await.ok()
     }
 
@@ -569,7 +572,7 @@ impl Bootstrap {
         if !response.formed || self.join_handler.identity().is_some() {
             return Ok(None);
         }
-        let Some(Identity { cluster, .. }) = response.identity else { return Ok(None) };
+        let Some(NodeIdentity { cluster, .. }) = response.identity else { return Ok(None) };
 
         let own_address = &self.join_handler.member().peer_addr;
         // Trust the member list only if the probed node knows a leader. Otherwise that node may
@@ -610,13 +613,13 @@ impl Bootstrap {
     /// 4 initialises Raft.
     async fn offer_to_all(
         &self,
-        identity: Identity,
+        identity: NodeIdentity,
         member_addresses: &[String],
     ) -> Result<BootstrapOutcome, BootstrapError> {
         let mut members = BTreeMap::from([(identity.node, self.join_handler.member().clone())]);
         for address in self.other_addresses(member_addresses) {
             let node = node_id_in_list(member_addresses, address);
-            let offered_identity = Identity { cluster: identity.cluster, node };
+            let offered_identity = NodeIdentity { cluster: identity.cluster, node };
             let member = loop {
                 match self.send_offer(offered_identity, address, member_addresses).await {
                     Ok(Some(member)) => break member,
@@ -648,7 +651,7 @@ impl Bootstrap {
     /// node's addresses if it accepts, or `None` if it is unreachable or asks for a retry.
     async fn send_offer(
         &self,
-        offered: Identity,
+        offered: NodeIdentity,
         address: &str,
         member_addresses: &[String],
     ) -> Result<Option<Member>, BootstrapError> {
@@ -758,7 +761,7 @@ fn ineligibility_reason(address: &str, response: &ProbeResponse) -> Option<Strin
             "the node at {address} advertises {advertised_address}: use that address"
         ));
     }
-    let Identity { cluster, node } = response.identity?;
+    let NodeIdentity { cluster, node } = response.identity?;
     Some(format!(
         "{address} is node {node} of cluster {cluster}: if that cluster was never formed, empty \
          that node's data directory and start it again"

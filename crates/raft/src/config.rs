@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use jeton_core::ids::{ClusterId, millis};
-use jeton_core::planted::Fault;
+use jeton_core::planted::PlantedFault;
 use jeton_storage::encryption::OperatorKeys;
 use jeton_storage::state::StateEngine;
 
@@ -203,7 +203,7 @@ impl NodeConfig {
     ///   candidate.
     pub(crate) fn to_openraft_config(&self, cluster: String) -> openraft::Config {
         // Fault injection for tests. In normal operation, `slowdown` is 1.
-        let slowdown = if Fault::LateElection.is_planted() { 20 } else { 1 };
+        let slowdown = if PlantedFault::LateElection.is_planted() { 20 } else { 1 };
         openraft::Config {
             cluster_name: cluster,
             heartbeat_interval: millis(self.timers.heartbeat),

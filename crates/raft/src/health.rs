@@ -1,7 +1,8 @@
 //! Health monitoring of this node and its cluster: member reports, problems and status.
 //!
-//! A `Trouble` is a problem that a node detects in itself and reports to the other members. The
-//! status lists each one as a `Problem`, next to the problems that are derived from other data.
+//! An `Alarm` is a problem that a node detects in itself and reports to the other members. The
+//! status lists each one as a `HealthProblem`, next to the problems that are derived from other
+//! data.
 
 pub(crate) mod backlog;
 mod handshakes;
@@ -25,23 +26,23 @@ use crate::maintenance::file_checks::FileChecks;
 use crate::membership::Membership;
 use crate::membership::introductions::Introductions;
 use crate::peer::member_names::MemberNames;
-use crate::read::Reads;
+use crate::read::ReadCoordinator;
 use crate::replica::Replica;
-use crate::types::trouble::{Trouble, TroubleKind};
-use crate::write::Writes;
+use crate::types::alarm::{Alarm, AlarmKind};
+use crate::write::WriteCoordinator;
 use crate::write::disk_space::DiskSpace;
 use backlog::BacklogMonitor;
 use other_clusters::sightings::Sightings;
 use stalls::StallPercentage;
-use status::Status;
+use status::NodeStatus;
 use symptoms::SymptomTracker;
 
 /// Collects the health of this node's components, and exchanges health reports with the other
 /// members.
 pub(crate) struct HealthMonitor {
     replica: Arc<Replica>,
-    reads: Arc<Reads>,
-    writes: Arc<Writes>,
+    reads: Arc<ReadCoordinator>,
+    writes: Arc<WriteCoordinator>,
     disk_space: Arc<DiskSpace>,
     compaction: Arc<Compaction>,
     membership: Arc<Membership>,
@@ -53,25 +54,25 @@ pub(crate) struct HealthMonitor {
     /// How long each member has been lagging, unready or unable to reach other voters.
     symptoms: Mutex<SymptomTracker>,
     /// The problems to report because other clusters were detected at the addresses in `--join`.
-    other_clusters: Mutex<Vec<Trouble>>,
+    other_clusters: Mutex<Vec<Alarm>>,
     /// Which clusters this node has found at which addresses.
     sightings: Mutex<Sightings>,
-    refused_handshakes: Mutex<Vec<Trouble>>,
+    refused_handshakes: Mutex<Vec<Alarm>>,
     pub(crate) file_checks: FileChecks,
     /// Problems that the server layer has reported.
-    server_troubles: Mutex<Vec<Trouble>>,
+    server_alarms: Mutex<Vec<Alarm>>,
     describe_node: OnceLock<DescribeNode>,
 }
 
 /// A callback with which the server layer encodes its own details about this node, for inclusion in
 /// the cluster status.
-type DescribeNode = Box<dyn Fn(&Status) -> Bytes + Send + Sync>;
+type DescribeNode = Box<dyn Fn(&NodeStatus) -> Bytes + Send + Sync>;
 
 impl HealthMonitor {
     pub(crate) fn new(
         replica: &Arc<Replica>,
-        reads: &Arc<Reads>,
-        writes: &Arc<Writes>,
+        reads: &Arc<ReadCoordinator>,
+        writes: &Arc<WriteCoordinator>,
         compaction: &Arc<Compaction>,
         membership: &Arc<Membership>,
         introductions: &Arc<Introductions>,
@@ -93,7 +94,7 @@ impl HealthMonitor {
             sightings: Mutex::default(),
             refused_handshakes: Mutex::default(),
             file_checks: FileChecks::default(),
-            server_troubles: Mutex::default(),
+            server_alarms: Mutex::default(),
             describe_node: OnceLock::new(),
         }
     }
@@ -105,29 +106,29 @@ impl HealthMonitor {
     }
 
     /// Replaces the problems that the server layer has reported.
-    pub(crate) fn set_server_troubles(&self, troubles: Vec<Trouble>) {
-        *self.server_troubles.lock() = troubles;
+    pub(crate) fn set_server_alarms(&self, alarms: Vec<Alarm>) {
+        *self.server_alarms.lock() = alarms;
     }
 
     /// Returns this node's problems, including those of the server layer.
-    fn own_troubles(&self) -> Vec<Trouble> {
-        let mut troubles = self.server_troubles.lock().clone();
-        troubles.extend(self.replica.yield_state().trouble());
-        troubles.extend(self.other_clusters.lock().clone());
-        troubles.extend(self.refused_handshakes.lock().clone());
-        troubles.extend(self.file_checks.troubles());
-        troubles.extend(self.disk_space.low_space_problem());
-        troubles.extend(self.stall_percentage.trouble());
-        troubles.extend(self.backlog.trouble());
-        troubles.extend(self.sled_trouble());
-        troubles
+    fn own_alarms(&self) -> Vec<Alarm> {
+        let mut alarms = self.server_alarms.lock().clone();
+        alarms.extend(self.replica.yield_state().alarm());
+        alarms.extend(self.other_clusters.lock().clone());
+        alarms.extend(self.refused_handshakes.lock().clone());
+        alarms.extend(self.file_checks.alarms());
+        alarms.extend(self.disk_space.low_space_problem());
+        alarms.extend(self.stall_percentage.alarm());
+        alarms.extend(self.backlog.alarm());
+        alarms.extend(self.sled_alarm());
+        alarms
     }
 
     /// Returns a problem if this node should read its rows from sled, but can't.
-    fn sled_trouble(&self) -> Option<Trouble> {
+    fn sled_alarm(&self) -> Option<Alarm> {
         let error = self.replica.state().sled_error()?;
         let description = format!("it can't use sled, so the native engine serves reads ({error})");
         let advice = "check its disk and its free space; the node rebuilds the database by itself";
-        Some(Trouble::new(TroubleKind::SledUnusable, description, advice))
+        Some(Alarm::new(AlarmKind::SledUnusable, description, advice))
     }
 }

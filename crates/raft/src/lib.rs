@@ -69,8 +69,8 @@ mod node;
 
 pub use config::{NodeConfig, Timers};
 pub use health::backlog::Backlog;
-pub use health::problem::Problem;
-pub use health::status::{MemberStatus, Status};
+pub use health::problem::HealthProblem;
+pub use health::status::{MemberStatus, NodeStatus};
 pub use maintenance::backup::{Backup, stream_file};
 pub use node::peer_handler::RelayHandler;
 pub use node::start::is_member_dir;
@@ -79,17 +79,19 @@ pub use node::{Node, StartingNode};
 pub use peer::fuzzing;
 pub use read::local_checks::{LocalCheckStatus, LocalChecks, MemberWaits};
 pub use read::{Consistency, ReadPoint};
-pub use replica::seams::{Incoming, Seams};
+pub use replica::dependencies::{IncomingPeerConnections, NodeDependencies};
 pub use store::state_machine::EventSink;
 pub use store::timeline::EntryTimes;
 pub use time::clock::{Clock, SystemClock};
 pub use time::work::timed_work;
+pub use types::alarm::{Alarm, AlarmKind};
 pub use types::command_id::{CommandId, CommandSummary, CommandToSkip, ParseCommandIdError};
 pub use types::durations::{DurationHistogram, StageLatencies};
-pub use types::errors::{DISK_FULL_RETRY_DELAY, MembersError, ProposeError, ReadError, StartError};
-pub use types::node_health::Health;
+pub use types::errors::{
+    DISK_FULL_RETRY_DELAY, MembershipError, ProposeError, ReadError, StartError,
+};
+pub use types::node_health::NodeHealth;
 pub use types::reply_sink::{CommandLocation, ReplySink, ReplyWaiter};
 pub use types::severity::Severity;
-pub use types::trouble::{Trouble, TroubleKind};
 pub use types::{Member, NodeId};
 pub use write::pacing::{RecentTenants, WorkDebt};

@@ -14,14 +14,14 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use crate::peer::Connector;
 use crate::peer::join_handler::JoinHandler;
-use crate::read::Reads;
+use crate::read::ReadCoordinator;
 use crate::replica::Replica;
 use crate::types::NodeId;
 
 /// Changes the members of the cluster, one change at a time.
 pub(crate) struct Membership {
     replica: Arc<Replica>,
-    reads: Arc<Reads>,
+    reads: Arc<ReadCoordinator>,
     connector: Arc<dyn Connector>,
     /// Serialises membership changes and feature level upgrades.
     change_lock: Mutex<()>,
@@ -36,7 +36,7 @@ pub(crate) struct Membership {
 impl Membership {
     pub(crate) fn new(
         replica: &Arc<Replica>,
-        reads: &Arc<Reads>,
+        reads: &Arc<ReadCoordinator>,
         connector: &Arc<dyn Connector>,
         join_handler: &JoinHandler,
     ) -> Arc<Self> {

@@ -31,11 +31,11 @@ use jeton_core::access::forming;
 use jeton_core::command::Command;
 use jeton_core::error::Error;
 use jeton_core::ids::{ClusterId, DurationMs, Position, TenantId, UnixMs};
-use jeton_core::machine::Meta;
+use jeton_core::machine::StateMeta;
 use jeton_core::reply::{Refusal, Reply};
 use jeton_core::tables::{ReadTables, TablesError};
 use jeton_storage::disk::Disk;
-use jeton_storage::state::View;
+use jeton_storage::state::StateView;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -44,7 +44,7 @@ use tokio::time::Instant;
 use crate::bootstrap::StartProgress;
 use crate::config::NodeConfig;
 use crate::health::HealthMonitor;
-use crate::health::status::Status;
+use crate::health::status::NodeStatus;
 use crate::host::worker;
 use crate::leader::transfer::LeaderTransfer;
 use crate::maintenance::backup::{self, Backup};
@@ -54,17 +54,19 @@ use crate::membership::Membership;
 use crate::membership::introductions::Introductions;
 use crate::peer::member_names::MemberNames;
 use crate::read::local_checks::LocalChecks;
-use crate::read::{Consistency, ReadPoint, Reads, relay};
+use crate::read::{Consistency, ReadCoordinator, ReadPoint, relay};
 use crate::replica::Replica;
+use crate::replica::dependencies::NodeDependencies;
 use crate::replica::distances::REMOTE_ROUND_TRIP_MIN;
-use crate::replica::seams::Seams;
 use crate::store::timeline::EntryTimes;
-use crate::types::errors::{MembersError, MembersResult, ProposeError, ReadError, StartError};
-use crate::types::node_health::Health;
+use crate::types::alarm::Alarm;
+use crate::types::errors::{
+    MembershipError, MembershipResult, ProposeError, ReadError, StartError,
+};
+use crate::types::node_health::NodeHealth;
 use crate::types::reply_sink::ReplySink;
-use crate::types::trouble::Trouble;
 use crate::types::{Member, NodeId, cluster_age};
-use crate::write::Writes;
+use crate::write::WriteCoordinator;
 use peer_handler::RelayHandler;
 
 /// A running node. Clones refer to the same node. It runs until [`Node::shutdown`], or until the
@@ -85,8 +87,8 @@ struct Inner {
 /// of them; each component and task is given just the components that it calls.
 struct NodeComponents {
     replica: Arc<Replica>,
-    reads: Arc<Reads>,
-    writes: Arc<Writes>,
+    reads: Arc<ReadCoordinator>,
+    writes: Arc<WriteCoordinator>,
     membership: Arc<Membership>,
     introductions: Arc<Introductions>,
     member_names: Arc<MemberNames>,
@@ -198,8 +200,11 @@ impl Node {
     ///
     /// # Errors
     /// [`StartError`] contains the reason and, where possible, the remedy.
-    pub fn start(config: NodeConfig, seams: Seams) -> BoxFuture<'static, Result<Self, StartError>> {
-        Box::pin(async move { Self::begin(config, seams).await?.started().await })
+    pub fn start(
+        config: NodeConfig,
+        dependencies: NodeDependencies,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(async move { Self::begin(config, dependencies).await?.started().await })
     }
 
     /// Starts a node in the background. Returns as soon as it has opened its data directory and its
@@ -209,16 +214,16 @@ impl Node {
     /// [`StartError`] if the directory is in use or contains other data.
     pub fn begin(
         config: NodeConfig,
-        seams: Seams,
+        dependencies: NodeDependencies,
     ) -> BoxFuture<'static, Result<StartingNode, StartError>> {
         Box::pin(async move {
             let runtime = Runtime::new(config.runtime_threads).map_err(StartError::Thread)?;
-            let open_result = runtime.handle.spawn(start::open_node(config, seams)).await;
+            let open_result = runtime.handle.spawn(start::open_node(config, dependencies)).await;
             let opened_node =
                 open_result.map_err(|error| StartError::Consensus(error.to_string()))??;
 
             let progress = Arc::clone(&opened_node.progress);
-            let disk = Arc::clone(&opened_node.seams.disk);
+            let disk = Arc::clone(&opened_node.dependencies.disk);
             let task = runtime.handle.spawn(opened_node.finish());
             Ok(StartingNode { progress, disk, task: AbortOnDrop(task), runtime })
         })
@@ -244,7 +249,7 @@ impl Node {
     pub fn token_horizon(
         &self,
         rows: &dyn ReadTables,
-        meta: &Meta,
+        meta: &StateMeta,
         tenant: &TenantId,
     ) -> Result<UnixMs, TablesError> {
         let host_now = self.inner.components.replica.wall_clock();
@@ -346,7 +351,7 @@ impl Node {
     /// [`TablesError`] if the state can't be read.
     pub fn view<R>(
         &self,
-        read: impl FnOnce(&View<'_>, &Meta) -> Result<R, TablesError>,
+        read: impl FnOnce(&StateView<'_>, &StateMeta) -> Result<R, TablesError>,
     ) -> Result<R, TablesError> {
         self.inner.components.replica.with_view(read)?
     }
@@ -357,7 +362,7 @@ impl Node {
     /// [`TablesError`] if the state can't be read.
     pub fn query<R>(
         &self,
-        query: impl FnOnce(&View<'_>, &Meta) -> Result<R, Error>,
+        query: impl FnOnce(&StateView<'_>, &StateMeta) -> Result<R, Error>,
     ) -> Result<Result<R, Refusal>, TablesError> {
         self.view(|rows, meta| match query(rows, meta) {
             Ok(result) => Ok(Ok(result)),
@@ -367,7 +372,7 @@ impl Node {
 
     /// The status of this node, and of its cluster as this node sees it.
     #[must_use]
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> NodeStatus {
         self.inner.components.monitor.status()
     }
 
@@ -408,7 +413,7 @@ impl Node {
     /// and the older cluster has none. In those cases the older cluster may be the unwanted one.
     #[must_use]
     pub fn duplicate_cluster_reason(&self) -> Option<String> {
-        self.inner.components.replica.yield_state().trouble().map(|trouble| trouble.description)
+        self.inner.components.replica.yield_state().alarm().map(|alarm| alarm.description)
     }
 
     /// Returns a callback that yields an error while this node must not grant locks, because an
@@ -439,21 +444,21 @@ impl Node {
     }
 
     /// Replaces the list of problems that the server layer has detected. They appear in
-    /// [`Status::problems`] on all nodes.
-    pub fn set_troubles(&self, troubles: Vec<Trouble>) {
-        self.inner.components.monitor.set_server_troubles(troubles);
+    /// [`NodeStatus::problems`] on all nodes.
+    pub fn set_alarms(&self, alarms: Vec<Alarm>) {
+        self.inner.components.monitor.set_server_alarms(alarms);
     }
 
-    /// Returns a receiver that is notified of each change of [`Status::health`].
+    /// Returns a receiver that is notified of each change of [`NodeStatus::health`].
     #[must_use]
-    pub fn health(&self) -> watch::Receiver<Health> {
+    pub fn health(&self) -> watch::Receiver<NodeHealth> {
         self.inner.components.replica.watch_health()
     }
 
     /// Returns whether this node has contact with a leader but lags behind it. If so, forward reads
     /// with [`Node::query_leader`].
     #[must_use]
-    pub fn lags(&self) -> bool {
+    pub fn is_lagging(&self) -> bool {
         self.inner.components.reads.is_lagging()
     }
 
@@ -546,7 +551,7 @@ impl Node {
         &self,
         member: Member,
         deadline: Instant,
-    ) -> BoxFuture<'_, MembersResult<NodeId>> {
+    ) -> BoxFuture<'_, MembershipResult<NodeId>> {
         self.on_runtime(timeout_error, async move |parts| {
             let becomes_voter = false;
             parts.membership.invite(member, becomes_voter, deadline).await
@@ -562,7 +567,7 @@ impl Node {
         &self,
         member: Member,
         deadline: Instant,
-    ) -> BoxFuture<'_, MembersResult<NodeId>> {
+    ) -> BoxFuture<'_, MembershipResult<NodeId>> {
         self.on_runtime(timeout_error, async move |parts| {
             let becomes_voter = true;
             parts.membership.invite(member, becomes_voter, deadline).await
@@ -572,8 +577,8 @@ impl Node {
     /// Promotes a learner that has caught up to a voter. Must be called on the leader.
     ///
     /// # Errors
-    /// Returns a [`MembersError`], for example if the learner is unknown or lags too far.
-    pub fn promote(&self, node: NodeId, deadline: Instant) -> BoxFuture<'_, MembersResult<()>> {
+    /// Returns a [`MembershipError`], for example if the learner is unknown or lags too far.
+    pub fn promote(&self, node: NodeId, deadline: Instant) -> BoxFuture<'_, MembershipResult<()>> {
         self.on_runtime(timeout_error, async move |parts| {
             parts.membership.promote(node, deadline).await
         })
@@ -582,8 +587,8 @@ impl Node {
     /// Removes a member permanently. Must be called on the leader.
     ///
     /// # Errors
-    /// Returns a [`MembersError`], for example if the remaining voters would have no quorum.
-    pub fn remove(&self, node: NodeId, deadline: Instant) -> BoxFuture<'_, MembersResult<()>> {
+    /// Returns a [`MembershipError`], for example if the remaining voters would have no quorum.
+    pub fn remove(&self, node: NodeId, deadline: Instant) -> BoxFuture<'_, MembershipResult<()>> {
         self.on_runtime(timeout_error, async move |parts| {
             parts.membership.remove(node, deadline).await
         })
@@ -593,7 +598,7 @@ impl Node {
     ///
     /// # Errors
     /// Fails if this node is not the leader, or no voter is eligible.
-    pub fn transfer_target(&self) -> BoxFuture<'_, MembersResult<NodeId>> {
+    pub fn transfer_target(&self) -> BoxFuture<'_, MembershipResult<NodeId>> {
         self.on_runtime(timeout_error, async move |parts| parts.transfer.transfer_target().await)
     }
 
@@ -601,12 +606,12 @@ impl Node {
     /// a better voter are then suspended for an hour. Must be called on the leader.
     ///
     /// # Errors
-    /// Returns a [`MembersError`], for example if the voter is unreachable or its disk is full.
+    /// Returns a [`MembershipError`], for example if the voter is unreachable or its disk is full.
     pub fn transfer_leader(
         &self,
         to: NodeId,
         deadline: Instant,
-    ) -> BoxFuture<'_, MembersResult<()>> {
+    ) -> BoxFuture<'_, MembershipResult<()>> {
         self.on_runtime(timeout_error, async move |parts| {
             parts.transfer.choose_leader(to, deadline).await
         })
@@ -616,8 +621,8 @@ impl Node {
     /// Returns how far the clock went back. Must be called on the leader.
     ///
     /// # Errors
-    /// Returns a [`MembersError`], for example if there is no jump to revert.
-    pub fn set_clock_back(&self, deadline: Instant) -> BoxFuture<'_, MembersResult<DurationMs>> {
+    /// Returns a [`MembershipError`], for example if there is no jump to revert.
+    pub fn set_clock_back(&self, deadline: Instant) -> BoxFuture<'_, MembershipResult<DurationMs>> {
         let work = self.on_runtime(timeout_error, async |parts| {
             clock_jumps::set_clock_back(&parts.replica, &parts.writes).await
         });
@@ -638,13 +643,13 @@ impl Node {
     ///
     /// # Errors
     /// Fails on a disk error, or if the node is stopping.
-    pub fn rebase(&self) -> BoxFuture<'_, std::io::Result<()>> {
+    pub fn compact_log(&self) -> BoxFuture<'_, std::io::Result<()>> {
         self.on_runtime(stopping_error, async |parts| {
             parts.compaction.build_base_and_purge_log().await
         })
     }
 
-    /// Compacts like [`Node::rebase`], and also deletes the files with older rows and entries.
+    /// Compacts like [`Node::compact_log`], and also deletes the files with older rows and entries.
     ///
     /// # Errors
     /// Fails on a disk error, or if the node is stopping.
@@ -689,8 +694,8 @@ impl Node {
     }
 }
 
-fn timeout_error<T>(_: &NodeComponents) -> MembersResult<T> {
-    Err(MembersError::DeadlineExceeded)
+fn timeout_error<T>(_: &NodeComponents) -> MembershipResult<T> {
+    Err(MembershipError::DeadlineExceeded)
 }
 
 fn stopping_error<T>(_: &NodeComponents) -> std::io::Result<T> {
@@ -703,7 +708,7 @@ async fn stop(parts: &NodeComponents, resources: NodeResources) {
     // Finish the pending writes and transfer leadership while Raft is still running.
     replica.begin_shutdown();
     writes.drain().await;
-    if replica.leads() {
+    if replica.is_leader() {
         transfer.hand_over().await;
     }
 

@@ -31,7 +31,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
-use jeton_core::backup::{self, BackupSummary, Header, Plan, RestorableRecord, RestoreError};
+use jeton_core::backup::{
+    self, BackupHeader, BackupSummary, RestorableRecord, RestoreError, RestorePlan,
+};
 use jeton_core::codec::DecodeError;
 use jeton_core::ids::{ClusterId, DurationMs, LogIndex, Position, TenantId, UnixMs};
 use jeton_core::level;
@@ -42,12 +44,12 @@ use jeton_storage::encryption::{self, EncryptionError};
 use jeton_storage::log::{LogError, LogOptions, RaftLog};
 use jeton_storage::ownership::{NodeDirs, OwnershipError};
 use jeton_storage::state::{
-    BackupReader, Marker, State, StateError, StateOptions, convert_backup_to_base,
+    BackupReader, State, StateError, StateMarker, StateOptions, convert_backup_to_base,
 };
 
 use crate::host::random;
 use crate::offline::inspect::InspectError;
-use crate::store::state_machine::MarkerForm;
+use crate::store::state_machine::MarkerMetadata;
 use crate::time::clock::{Clock, SystemClock};
 use crate::types::encoding::{encode_log_id, encode_vote};
 use crate::types::{Member, NodeId, RaftMembership, Vote, log_id};
@@ -200,7 +202,7 @@ impl OfflineError {
 #[derive(Debug)]
 pub struct VerifiedBackup {
     /// The backup's header.
-    pub header: Header,
+    pub header: BackupHeader,
     /// The row counts and the digest of the rows.
     pub survey: BackupSummary,
     /// Length of the file.
@@ -268,7 +270,7 @@ pub fn verify(
 /// Reads all rows of a backup, and checks their number and their digest.
 fn read_and_verify(source: &BackupInput) -> Result<VerifiedBackup, OfflineError> {
     let mut reader = source.open_reader()?;
-    let header = Header::decode(&reader.marker().opaque).map_err(OfflineError::Header)?;
+    let header = BackupHeader::decode(&reader.marker().opaque).map_err(OfflineError::Header)?;
 
     let mut summary = BackupSummary::default();
     while let Some(page) = reader.next_rows().map_err(OfflineError::File)? {
@@ -410,7 +412,7 @@ fn restore_to_target(
 ) -> Result<RestoreReport, OfflineError> {
     let verified_backup = read_and_verify(source)?;
     let now = clock.wall();
-    let plan = Plan {
+    let plan = RestorePlan {
         // `base` is added to each log index to compute positions. Deriving it from the current time
         // makes the restored cluster's positions higher than all that the old cluster issued.
         base: now.0.saturating_mul(1_000),
@@ -456,7 +458,7 @@ fn write_state(
     dir: &Path,
     restore: &RestoreOptions,
     verified: &VerifiedBackup,
-    plan: &Plan,
+    plan: &RestorePlan,
 ) -> Result<Position, OfflineError> {
     let member =
         Member { peer_addr: restore.peer_addr.clone(), client_addr: restore.client_addr.clone() };
@@ -472,13 +474,13 @@ fn write_state(
     meta.rows = verified.survey.digest;
 
     let build_marker = |meta, level, index| {
-        let (rows, form) = MarkerForm::for_restored_state(
+        let (rows, form) = MarkerMetadata::for_restored_state(
             meta,
             level,
             log_id(RESTORE_TERM, FIRST_NODE_ID, index),
             &membership,
         );
-        Marker { index, rows, opaque: form.encode() }
+        StateMarker { index, rows, opaque: form.encode() }
     };
 
     // Convert the backup's rows into a base file, and install that file in the same way as a

@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use jeton_core::ids::{DurationMs, Position, UnixMs, millis};
-use jeton_core::planted::Fault;
+use jeton_core::planted::PlantedFault;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
@@ -84,7 +84,7 @@ pub(crate) struct ConfirmedRound {
 
 /// Makes reads wait until this node's state is fresh enough for them. Tracks the reads that wait
 /// for a read index, and the latest confirmed read indexes.
-pub(crate) struct Reads {
+pub(crate) struct ReadCoordinator {
     replica: Arc<Replica>,
     /// The reads that wait for the next read-index round, with one queue for each [`VoteCounter`].
     waiting_reads: Mutex<[Vec<oneshot::Sender<ConfirmedRound>>; 2]>,
@@ -118,7 +118,7 @@ impl ConfirmedRound {
     }
 }
 
-impl Reads {
+impl ReadCoordinator {
     pub(crate) fn new(replica: &Arc<Replica>) -> Arc<Self> {
         Arc::new(Self {
             replica: Arc::clone(replica),
@@ -175,7 +175,7 @@ impl Reads {
         deadline: Instant,
     ) -> Result<ConfirmedRound, ReadError> {
         // A deliberate bug that tests can enable: serve the read without confirming the leader.
-        if Fault::UnconfirmedRead.is_planted() {
+        if PlantedFault::UnconfirmedRead.is_planted() {
             let index = self.replica.applied_index();
             let machine_time = self.replica.machine_clock();
             let index = ConfirmedIndex { index, term: 0, stamp: machine_time };

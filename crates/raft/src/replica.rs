@@ -2,6 +2,7 @@
 
 pub(crate) mod candidates;
 mod chosen_leader;
+pub(crate) mod dependencies;
 pub(crate) mod digests;
 pub(crate) mod distances;
 mod fitness;
@@ -11,7 +12,6 @@ mod promises;
 pub(crate) mod quorum;
 mod response_times;
 mod role;
-pub(crate) mod seams;
 mod serving;
 
 use std::sync::Arc;
@@ -20,20 +20,20 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jeton_core::clock::{self, Jump};
+use jeton_core::clock::{self, ClockJump};
 use jeton_core::ids::{ClusterId, UnixMs};
-use jeton_core::machine::Meta;
+use jeton_core::machine::StateMeta;
 use jeton_core::tables::TablesError;
 use jeton_storage::disk::Disk;
 use jeton_storage::log::RaftLog;
-use jeton_storage::state::{Checkpointer, State, View};
+use jeton_storage::state::{Checkpointer, State, StateView};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::config::NodeConfig;
 use crate::peer::Peers;
-use crate::peer::handler::Identity;
+use crate::peer::handler::NodeIdentity;
 use crate::peer::member_names::MemberNames;
 use crate::store::Raft;
 use crate::store::applier::Applier;
@@ -41,25 +41,25 @@ use crate::store::levels::Levels;
 use crate::store::log_store::{AppendCounts, LogStore};
 use crate::store::older_cluster::OlderClusterState;
 use crate::store::progress::ApplyProgress;
-use crate::store::state_machine::{MarkerForm, StateMachine};
+use crate::store::state_machine::{MarkerMetadata, StateMachine};
 use crate::store::stores::{ClaimedStores, Stores};
 use crate::time::clock::{Clock, TimestampSource};
 use crate::time::stalls::StallDetector;
 use crate::types::durations::StageLatencies;
 use crate::types::errors::{BoxError, StartError, boxed};
 use crate::types::leadership::Leadership;
-use crate::types::node_health::Health;
+use crate::types::node_health::NodeHealth;
 use crate::types::{NodeId, Vote};
 use chosen_leader::ChosenLeader;
+use dependencies::NodeDependencies;
 use digests::ReportedDigests;
 use distances::RoundTripTimes;
 use fitness::LeaderFitness;
-use liveness::Liveness;
+use liveness::MemberLiveness;
 use packet_tests::PacketTestFailures;
 use promises::CommitPromises;
 use quorum::QueryLimiter;
 use response_times::ResponseTimes;
-use seams::Seams;
 
 /// A node's running Raft instance, on which all other components build.
 ///
@@ -67,7 +67,7 @@ use seams::Seams;
 /// health only in [`serving`].
 pub(crate) struct Replica {
     config: NodeConfig,
-    identity: Identity,
+    identity: NodeIdentity,
     raft: Raft,
     disk: Arc<dyn Disk>,
     log: RaftLog,
@@ -82,10 +82,10 @@ pub(crate) struct Replica {
     leader_queries: QueryLimiter,
     digests: Mutex<ReportedDigests>,
     leadership: watch::Sender<Leadership>,
-    health: watch::Sender<Health>,
+    health: watch::Sender<NodeHealth>,
     /// Whether a leader has found that this node has lost acknowledged entries.
     is_outdated: AtomicBool,
-    liveness: Liveness,
+    liveness: MemberLiveness,
     round_trip_times: RoundTripTimes,
     response_times: ResponseTimes,
     commit_promises: CommitPromises,
@@ -100,17 +100,17 @@ pub(crate) struct Replica {
     stage_latencies: StageLatencies,
     /// Caches the state machine's counters, so that reads need not decode them again. Holds the
     /// state's encoded metadata, and the counters decoded from those bytes.
-    meta_cache: Mutex<(Bytes, Arc<Meta>)>,
+    meta_cache: Mutex<(Bytes, Arc<StateMeta>)>,
 }
 
 impl Replica {
     /// Starts the state machine and openraft on the opened log and state. Returns once all
-    /// committed entries are applied. `seams` holds what a simulation replaces, such as the clock,
-    /// disk and network.
+    /// committed entries are applied. `dependencies` holds what a simulation replaces, such as the
+    /// clock, disk and network.
     pub(crate) async fn start(
         config: NodeConfig,
-        seams: &Seams,
-        identity: Identity,
+        dependencies: &NodeDependencies,
+        identity: NodeIdentity,
         stores: ClaimedStores,
         names: &MemberNames,
     ) -> Result<(Arc<Self>, Checkpointer), StartError> {
@@ -130,7 +130,7 @@ impl Replica {
         let checkpointer =
             Checkpointer::start(&state, sync_log.clone()).map_err(StartError::Thread)?;
 
-        let levels = Levels::new(seams.level);
+        let levels = Levels::new(dependencies.level);
         let timeline = config.records_entry_times.then(Arc::default);
         let mut log_store = LogStore::new(log.clone()).map_err(boxed(StartError::Log))?;
         log_store.timeline.clone_from(&timeline);
@@ -147,7 +147,7 @@ impl Replica {
         let machine = Applier::new(
             state.clone(),
             Arc::clone(&progress),
-            seams.events.clone(),
+            dependencies.events.clone(),
             events_reported_up_to,
         )
         .and_then(|applier| {
@@ -156,8 +156,9 @@ impl Replica {
         })
         .map_err(boxed(StartError::State))?;
 
-        let peers = Peers::new(seams.connector.clone(), identity, Arc::clone(&seams.disk))
-            .for_replication(config.timers, Arc::clone(&progress.follower_waiters));
+        let peers =
+            Peers::new(dependencies.connector.clone(), identity, Arc::clone(&dependencies.disk))
+                .for_replication(config.timers, Arc::clone(&progress.follower_waiters));
         names.set_addresses(Arc::clone(peers.addresses()));
 
         let raft_config = config.to_openraft_config(identity.cluster.to_string());
@@ -178,21 +179,21 @@ impl Replica {
             config,
             identity,
             raft,
-            disk: Arc::clone(&seams.disk),
+            disk: Arc::clone(&dependencies.disk),
             log,
             log_store,
             state,
             machine,
             progress,
             peers: Arc::new(peers),
-            clock: Arc::clone(&seams.clock),
-            timestamp_source: TimestampSource::new(Arc::clone(&seams.clock)),
-            stall_detector: StallDetector::new(Arc::clone(&seams.clock)),
+            clock: Arc::clone(&dependencies.clock),
+            timestamp_source: TimestampSource::new(Arc::clone(&dependencies.clock)),
+            stall_detector: StallDetector::new(Arc::clone(&dependencies.clock)),
             leader_queries: QueryLimiter::default(),
             digests: Mutex::default(),
             leadership: watch::Sender::default(),
-            health: watch::Sender::new(Health::Serving),
-            liveness: Liveness::default(),
+            health: watch::Sender::new(NodeHealth::Serving),
+            liveness: MemberLiveness::default(),
             round_trip_times: RoundTripTimes::default(),
             response_times: ResponseTimes::default(),
             commit_promises: CommitPromises::default(),
@@ -208,7 +209,7 @@ impl Replica {
         Ok((Arc::new(replica), checkpointer))
     }
 
-    pub(crate) fn identity(&self) -> Identity {
+    pub(crate) fn identity(&self) -> NodeIdentity {
         self.identity
     }
 
@@ -274,7 +275,7 @@ impl Replica {
         &self.stall_detector
     }
 
-    pub(crate) fn liveness(&self) -> &Liveness {
+    pub(crate) fn liveness(&self) -> &MemberLiveness {
         &self.liveness
     }
 
@@ -339,7 +340,9 @@ impl Replica {
         // the jump. So until the leader has applied an entry of its own term, it disregards any
         // jump that may still be reverted.
         let trusted_time = if self.progress.term.load(Ordering::Acquire) < term {
-            self.with_view(|view, meta| clock::certain_time(view, meta.clock)).flatten().ok()
+            self.with_view(|view, meta| clock::real_time_lower_bound(view, meta.clock))
+                .flatten()
+                .ok()
         } else {
             None
         };
@@ -353,8 +356,10 @@ impl Replica {
 
     /// Returns the latest forward jump of the cluster's clock, if the jump is recent enough to be
     /// reverted automatically.
-    pub(crate) fn clock_jump(&self) -> Option<Jump> {
-        let Ok(Ok(Some(jump))) = self.with_view(|view, _| Jump::last(view)) else { return None };
+    pub(crate) fn clock_jump(&self) -> Option<ClockJump> {
+        let Ok(Ok(Some(jump))) = self.with_view(|view, _| ClockJump::last(view)) else {
+            return None;
+        };
         let now = self.machine_clock();
         (now < jump.doubted_until).then_some(jump)
     }
@@ -367,7 +372,7 @@ impl Replica {
     /// Calls `read` with a consistent snapshot of the rows and counters.
     pub(crate) fn with_view<R>(
         &self,
-        read: impl FnOnce(&View<'_>, &Meta) -> R,
+        read: impl FnOnce(&StateView<'_>, &StateMeta) -> R,
     ) -> Result<R, TablesError> {
         let view = self.state.view();
         let meta = self.cached_meta(&view)?;
@@ -376,7 +381,7 @@ impl Replica {
 
     /// Returns the state machine's counters, such as its clock and position, as stored in `view`.
     /// The counters are decoded once, and cached until the next entry is applied.
-    fn cached_meta(&self, view: &View<'_>) -> Result<Arc<Meta>, TablesError> {
+    fn cached_meta(&self, view: &StateView<'_>) -> Result<Arc<StateMeta>, TablesError> {
         // The marker records the last applied entry. Its `opaque` bytes include the counters.
         let Some(marker) = view.marker() else { return Ok(Arc::default()) };
         let mut cache = self.meta_cache.lock();
@@ -388,7 +393,7 @@ impl Replica {
         }
 
         let decoded_marker =
-            MarkerForm::decode(&marker.opaque).map_err(|e| TablesError(Box::new(e)))?;
+            MarkerMetadata::decode(&marker.opaque).map_err(|e| TablesError(Box::new(e)))?;
         let meta = Arc::new(decoded_marker.meta().clone());
         *cache = (marker.opaque.clone(), Arc::clone(&meta));
         Ok(meta)

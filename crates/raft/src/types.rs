@@ -1,6 +1,7 @@
 //! openraft's generic types with our parameters. The modules below contain the other plain data
 //! that all layers share.
 
+pub(crate) mod alarm;
 pub(crate) mod cluster_age;
 pub(crate) mod command_id;
 pub(crate) mod durations;
@@ -10,7 +11,6 @@ pub(crate) mod leadership;
 pub(crate) mod node_health;
 pub(crate) mod reply_sink;
 pub(crate) mod severity;
-pub(crate) mod trouble;
 
 use std::fmt;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub struct TypeConfig;
 
 impl openraft::RaftTypeConfig for TypeConfig {
     type D = Proposal;
-    type R = Applied;
+    type R = AppliedReplies;
     type NodeId = NodeId;
     type Node = Member;
     type Term = u64;
@@ -149,7 +149,7 @@ impl fmt::Display for Proposal {
 
 /// The result of an applied entry: one reply for each applied command, if a caller waits for them.
 #[derive(Debug, Default)]
-pub struct Applied {
+pub struct AppliedReplies {
     /// Replies in the order of the commands.
     pub replies: Vec<Reply>,
     /// For each command that was costly to apply, its offset in the entry and the work that it

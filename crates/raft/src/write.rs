@@ -28,11 +28,11 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use crate::read::Reads;
+use crate::read::ReadCoordinator;
 use crate::read::local_checks::LocalChecks;
 use crate::replica::Replica;
 use crate::types::errors::ProposeError;
-use crate::types::node_health::Health;
+use crate::types::node_health::NodeHealth;
 use crate::types::reply_sink::{ReplySink, ReplyWaiter};
 use batcher::OpenBatches;
 use command_queue::{CommandQueue, PendingCommand};
@@ -45,9 +45,9 @@ const INTERNAL_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The entry point of the write path. Accepts commands, and replies to each exactly once.
-pub(crate) struct Writes {
+pub(crate) struct WriteCoordinator {
     replica: Arc<Replica>,
-    reads: Arc<Reads>,
+    reads: Arc<ReadCoordinator>,
     local_checks: Arc<LocalChecks>,
     /// Used to spawn tasks while replying, because replies may arrive on a thread without a
     /// runtime.
@@ -75,10 +75,10 @@ pub(crate) struct Writes {
     collapsed_rotations: AtomicU64,
 }
 
-impl Writes {
+impl WriteCoordinator {
     pub(crate) fn new(
         replica: &Arc<Replica>,
-        reads: &Arc<Reads>,
+        reads: &Arc<ReadCoordinator>,
         space: &Arc<DiskSpace>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -280,7 +280,7 @@ impl Writes {
     /// safe with a request id, which makes the command take effect only once. Commands that have no
     /// request id, or that another node has forwarded, fail with [`ProposeError::Unknown`].
     fn retry_in_doubt(&self, lost: Vec<PendingCommand>, reason: &'static str) {
-        let is_stopping = self.replica.health() == Health::Stopping
+        let is_stopping = self.replica.health() == NodeHealth::Stopping
             || self.replica.not_serving_reason().is_some();
         let can_retry = |pending: &PendingCommand| {
             !is_stopping && pending.forwarded_by.is_none() && pending.command.request.is_some()
@@ -344,8 +344,7 @@ impl Writes {
 
     /// Number of commands in the queue.
     pub(crate) fn queued_count(&self) -> usize {
-        let (queued, _) = self.queue.backlog();
-        queued
+        self.queue.backlog().queued
     }
 
     /// Returns three counts since startup: proposed batches, proposed commands, and rotations that

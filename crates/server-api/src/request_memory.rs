@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_server_base::calls::failures::unexecuted;
+use jeton_server_base::calls::failures::not_executed_failure;
 use jeton_server_base::resources::shares::PerOwnerSemaphores;
 use jeton_wire::Failure;
 use jeton_wire::failure::reason;
@@ -84,7 +84,7 @@ fn overloaded_failure() -> Failure {
          send fewer of them at once",
         SMALL_REQUEST_BYTES / 1024
     );
-    unexecuted(Code::ResourceExhausted, reason::OVERLOADED, message)
+    not_executed_failure(Code::ResourceExhausted, reason::OVERLOADED, message)
         .retry_after(RESERVATION_TIMEOUT)
 }
 

@@ -33,7 +33,7 @@ use std::time::Duration;
 use jeton_core::identity::KeyHash;
 use jeton_core::ids::{TenantId, UnixMs};
 use jeton_raft::{Clock, Node};
-use jeton_tls::Names;
+use jeton_tls::SubjectAltNames;
 use jeton_wire::Failure;
 use jeton_wire::failure::reason;
 use parking_lot::Mutex;
@@ -50,9 +50,9 @@ use permissions::Permission;
 pub use permissions::REVOKE_WITHOUT_SUBJECT;
 
 use crate::access::login_throttle::LoginThrottle;
-use crate::audit::{self, Actor, Audit, AuditEvent};
+use crate::audit::{self, Actor, AuditEvent, AuditLog};
 use crate::calls::ResponseFuture;
-use crate::calls::failures::unexecuted;
+use crate::calls::failures::not_executed_failure;
 use crate::calls::local_state::catch_up;
 use crate::connections::limit::RemoteEndpoint;
 use crate::traces::context::Trace;
@@ -201,22 +201,22 @@ fn parse_key(text: &[u8]) -> Option<&[u8]> {
 }
 
 /// Identifies callers, and checks their permissions.
-pub struct Access {
+pub struct AccessControl {
     directory: IdentityDirectory,
     is_enabled: bool,
     /// The audit log, which records calls and refusals.
-    pub audit: Arc<Audit>,
+    pub audit: Arc<AuditLog>,
     throttle: LoginThrottle,
 }
 
-impl Access {
+impl AccessControl {
     /// Creates the node's access control. A caller whose certificate has one of the names in
     /// `operators` is an operator, even before the cluster's state contains any identity. If
     /// `operators` is `None`, access control is off and every caller may do everything.
     pub fn new(
         operators: Option<Vec<String>>,
         clock: Arc<dyn Clock>,
-        audit: Arc<Audit>,
+        audit: Arc<AuditLog>,
     ) -> Arc<Self> {
         let is_enabled = operators.is_some();
         let directory = IdentityDirectory::new(operators.unwrap_or_default(), clock);
@@ -368,8 +368,8 @@ impl Access {
     }
 
     /// Decides whether a caller may call a method. If not, writes the refusal to the audit log.
-    /// Unlike [`Access::check`], it waits for this node to catch up before it refuses credentials,
-    /// because the caller's identity may just have been created.
+    /// Unlike [`AccessControl::check`], it waits for this node to catch up before it refuses
+    /// credentials, because the caller's identity may just have been created.
     pub async fn authorize(
         &self,
         path: &str,
@@ -423,7 +423,9 @@ impl Access {
 
     /// Whether this node can identify a caller without the leader.
     pub fn can_identify_locally(&self, caller: &Caller) -> bool {
-        !self.node().is_some_and(Node::lags) || caller.is_preauthorized() || caller.is_anonymous()
+        !self.node().is_some_and(Node::is_lagging)
+            || caller.is_preauthorized()
+            || caller.is_anonymous()
     }
 
     /// Brings the caller's identity up to date with all acknowledged writes. It waits for a read
@@ -440,7 +442,7 @@ impl Access {
         let Some(node) = directory.node() else { return Ok(()) };
 
         let mut from_leader = None;
-        if node.lags() {
+        if node.is_lagging() {
             let credentials = caller.credentials();
             let credentials = Credentials {
                 certificate: directory.valid_certificate(&credentials),
@@ -456,7 +458,7 @@ impl Access {
             }
             // The leader gave no usable response, and this node won't catch up soon. An expired
             // deadline keeps the read barrier from waiting.
-            None if node.lags() => catch_up(node, Instant::now()).await.map(drop),
+            None if node.is_lagging() => catch_up(node, Instant::now()).await.map(drop),
             None => catch_up(node, deadline).await.map(drop),
         };
 
@@ -494,7 +496,7 @@ impl Access {
 
         // The leader's response counts only as long as this node lags.
         let leader_response = match &from_leader {
-            Some(response) if directory.node().is_some_and(Node::lags) => Some(response),
+            Some(response) if directory.node().is_some_and(Node::is_lagging) => Some(response),
             _ => None,
         };
         let lookup_result = directory.find_identity(&caller.credentials(), leader_response);
@@ -547,7 +549,7 @@ impl Caller {
     }
 
     /// Returns the names in the caller's certificate, unless the certificate has expired.
-    pub fn names(&self, now: UnixMs) -> Option<&Names> {
+    pub fn names(&self, now: UnixMs) -> Option<&SubjectAltNames> {
         let certificate = self.remote.handshake.certificate();
         certificate
             .filter(|certificate| certificate.not_after > now.0 / 1_000)
@@ -587,7 +589,7 @@ fn check_grants(
 }
 
 fn permission_denied(message: &str) -> Failure {
-    unexecuted(Code::PermissionDenied, reason::PERMISSION_DENIED, message.to_owned())
+    not_executed_failure(Code::PermissionDenied, reason::PERMISSION_DENIED, message.to_owned())
 }
 
 #[cfg(test)]

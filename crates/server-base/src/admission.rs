@@ -29,9 +29,9 @@ use tonic::Code;
 pub use self::action::{Action, LimitPolicy};
 use self::permit::AuditEntry;
 pub use self::permit::{Permit, Submission};
-use crate::access::{Access, Caller};
+use crate::access::{AccessControl, Caller};
 use crate::calls::failures;
-use crate::limits::{CallerShare, InFlightGuard, Limits};
+use crate::limits::{CallerShare, InFlightGuard, Limiter};
 
 /// A caller together with the state of its rate limits, which is looked up once per call or stream.
 #[derive(Default)]
@@ -48,7 +48,7 @@ impl Requester {
 }
 
 /// Why an action was not admitted.
-pub enum Denial {
+pub enum AdmissionDenial {
     /// According to this node's state, the caller is unknown or lacks a permission. That state may
     /// be stale, so the refusal is not final and has not been logged. Use
     /// [`Admission::admit_after_catch_up`] for a final decision.
@@ -59,12 +59,12 @@ pub enum Denial {
     Unavailable(Failure),
 }
 
-impl From<Box<Denial>> for Failure {
-    fn from(denial: Box<Denial>) -> Self {
+impl From<Box<AdmissionDenial>> for Failure {
+    fn from(denial: Box<AdmissionDenial>) -> Self {
         match *denial {
-            Denial::Forbidden(failure)
-            | Denial::Limited(failure, _)
-            | Denial::Unavailable(failure) => failure,
+            AdmissionDenial::Forbidden(failure)
+            | AdmissionDenial::Limited(failure, _)
+            | AdmissionDenial::Unavailable(failure) => failure,
         }
     }
 }
@@ -72,13 +72,13 @@ impl From<Box<Denial>> for Failure {
 /// Checks permissions, limits and the node's state before an action runs.
 pub struct Admission {
     node: Node,
-    access: Arc<Access>,
-    limits: Arc<Limits>,
+    access: Arc<AccessControl>,
+    limits: Arc<Limiter>,
     draining: AtomicBool,
 }
 
 impl Admission {
-    pub fn new(node: Node, access: Arc<Access>, limits: Arc<Limits>) -> Self {
+    pub fn new(node: Node, access: Arc<AccessControl>, limits: Arc<Limiter>) -> Self {
         Self { node, access, limits, draining: AtomicBool::new(false) }
     }
 
@@ -95,23 +95,23 @@ impl Admission {
         requester: &Requester,
         tenant: Option<&str>,
         action: Action,
-    ) -> Result<Permit, Box<Denial>> {
+    ) -> Result<Permit, Box<AdmissionDenial>> {
         let caller = &*requester.caller;
-        self.check_permission(caller, tenant, action).map_err(Denial::Forbidden)?;
+        self.check_permission(caller, tenant, action).map_err(AdmissionDenial::Forbidden)?;
 
         let limit_guard = self.count_against_limits(requester, tenant, action)?;
 
         if !action.is_served_while_draining {
-            self.check_not_draining().map_err(Denial::Unavailable)?;
+            self.check_not_draining().map_err(AdmissionDenial::Unavailable)?;
         }
         if !action.is_about_nodes() {
-            self.check_cluster().map_err(Denial::Unavailable)?;
+            self.check_cluster().map_err(AdmissionDenial::Unavailable)?;
         }
 
         let audit = &self.access.audit;
         let audit_entry = match action.audited_as {
             Some(name) if audit.is_enabled() => {
-                audit.check_writable().map_err(Denial::Unavailable)?;
+                audit.check_writable().map_err(AdmissionDenial::Unavailable)?;
                 let actor = self.access.actor(caller);
                 Some(AuditEntry::new(Arc::clone(audit), actor, name, tenant))
             }
@@ -147,7 +147,7 @@ impl Admission {
         requester: &Requester,
         tenant: Option<&str>,
         action: Action,
-    ) -> Result<Option<Arc<InFlightGuard>>, Box<Denial>> {
+    ) -> Result<Option<Arc<InFlightGuard>>, Box<AdmissionDenial>> {
         if action.limit_policy == LimitPolicy::Never {
             return Ok(None);
         }
@@ -158,7 +158,9 @@ impl Admission {
             caller.is_revocation || action.limit_policy == LimitPolicy::AsRevocation;
         self.limits
             .try_acquire(&requester.share, &caller.remote.identity_guards, tenant, is_revocation)
-            .map_err(|refusal| Box::new(Denial::Limited(refusal.failure, refusal.respond_at)))
+            .map_err(|refusal| {
+                Box::new(AdmissionDenial::Limited(refusal.failure, refusal.respond_at))
+            })
     }
 
     fn check_permission(
@@ -187,7 +189,11 @@ impl Admission {
     /// this node would have no effect.
     pub fn check_cluster(&self) -> Result<(), Failure> {
         if let Some(message) = self.node.duplicate_cluster_reason() {
-            return Err(failures::unexecuted(Code::Unavailable, reason::OTHER_CLUSTER, message));
+            return Err(failures::not_executed_failure(
+                Code::Unavailable,
+                reason::OTHER_CLUSTER,
+                message,
+            ));
         }
         Ok(())
     }

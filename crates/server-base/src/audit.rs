@@ -40,7 +40,7 @@ use tracing::{debug, error};
 
 use self::files::AuditFiles;
 pub use self::files::{AuditFileSettings, files};
-pub use self::line::{AuditEvent, Outcome};
+pub use self::line::{AuditEvent, AuditOutcome};
 pub(crate) use self::operator_calls::{failure_outcome, is_audited, is_refusal};
 use self::quota::LineQuota;
 pub use self::request_json::{message_to_json, operation_to_json};
@@ -53,7 +53,7 @@ use crate::traces::context::Trace;
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The audit log of this node, which may be off.
-pub struct Audit {
+pub struct AuditLog {
     writer: Option<AuditWriter>,
     clock: Arc<dyn Clock>,
     /// Whether audited calls are refused while the log can't be written.
@@ -76,12 +76,15 @@ fn format_writer_event(writer_event: WriterEvent, clock: &dyn Clock) -> String {
     let event = match writer_event {
         WriterEvent::Gap(count) => {
             let message = "this many lines before this one could not be written";
-            let outcome = Outcome::Failure { reason: "LINES_LOST", message };
+            let outcome = AuditOutcome::Failure { reason: "LINES_LOST", message };
             AuditEvent { count, ..AuditEvent::new(&no_actor, "AuditLogResumed", outcome) }
         }
         WriterEvent::Removed(count) => {
             // Lines are numbered from 1, so the last removed sequence number is also a count.
-            AuditEvent { count, ..AuditEvent::new(&no_actor, "RemoveAuditLines", Outcome::Success) }
+            AuditEvent {
+                count,
+                ..AuditEvent::new(&no_actor, "RemoveAuditLines", AuditOutcome::Success)
+            }
         }
     };
     line::format_line(&event, clock.wall(), None)
@@ -98,7 +101,7 @@ pub struct Actor {
     pub trace: Option<Trace>,
 }
 
-impl Audit {
+impl AuditLog {
     /// Creates a disabled audit log.
     pub fn disabled(clock: Arc<dyn Clock>) -> Arc<Self> {
         let is_required = false;
@@ -126,7 +129,7 @@ impl Audit {
             Self::new(Some(AuditWriter::start(log, counters, format_event)?), clock, is_required);
 
         // Log the node's start. This first write also reveals at once if the log is not writable.
-        audit.record(&AuditEvent::new(&Actor::default(), "StartNode", Outcome::Success));
+        audit.record(&AuditEvent::new(&Actor::default(), "StartNode", AuditOutcome::Success));
         Ok(audit)
     }
 

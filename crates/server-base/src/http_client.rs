@@ -18,7 +18,7 @@ use axum::body::Body;
 use axum::http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, DATE, HeaderValue, RETRY_AFTER};
 use axum::http::{HeaderMap, Request, StatusCode, Uri};
 use chrono::DateTime;
-use jeton_core::issuer::Hidden;
+use jeton_core::issuer::SecretBytes;
 use jeton_raft::{Clock as _, SystemClock};
 use tokio::time::timeout;
 
@@ -169,7 +169,7 @@ fn retry_after(headers: &HeaderMap) -> Option<Duration> {
 pub struct Message {
     pub content_type: &'static str,
     pub body: String,
-    pub authorization: Option<Hidden>,
+    pub authorization: Option<SecretBytes>,
 }
 
 impl HttpClient {

@@ -27,7 +27,7 @@ use jeton_wire::Failure;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::metrics::Tally;
+use crate::metrics::NamedCounters;
 use crate::resources::accounts::{Resource, UsageGuard, evict_if_full};
 pub use share::{Limit, LimitTarget};
 use share::{LimitKind, LimitWarning, Share};
@@ -78,13 +78,13 @@ struct ActiveLimits {
 }
 
 /// Enforces the limits of identities and tenants on this node.
-pub struct Limits {
+pub struct Limiter {
     active_limits: ArcSwap<ActiveLimits>,
     id_hasher: RandomState,
     /// Counts the refused operations for each limit.
-    refusal_counts: Arc<Tally>,
+    refusal_counts: Arc<NamedCounters>,
     /// Counts the operations that were accepted above 80 % of a limit.
-    near_limit: Arc<Tally>,
+    near_limit: Arc<NamedCounters>,
 }
 
 impl ShareTable {
@@ -131,10 +131,14 @@ impl ActiveLimits {
     }
 }
 
-impl Limits {
+impl Limiter {
     /// Creates the limits from their settings. Refused operations are counted in `refusal_counts`,
     /// and operations that are accepted above 80 % of a limit in `near_limit`.
-    pub fn new(entries: &[Limit], refusal_counts: Arc<Tally>, near_limit: Arc<Tally>) -> Self {
+    pub fn new(
+        entries: &[Limit],
+        refusal_counts: Arc<NamedCounters>,
+        near_limit: Arc<NamedCounters>,
+    ) -> Self {
         let active_limits = ArcSwap::from_pointee(ActiveLimits::new(entries));
         Self { active_limits, id_hasher: RandomState::new(), refusal_counts, near_limit }
     }
@@ -275,8 +279,8 @@ mod tests {
         Limit { target, per_second, in_flight, connections: nonzero(connections) }
     }
 
-    fn limits(entries: &[Limit]) -> Limits {
-        Limits::new(entries, Arc::default(), Arc::default())
+    fn limits(entries: &[Limit]) -> Limiter {
+        Limiter::new(entries, Arc::default(), Arc::default())
     }
 
     fn refusal_message(result: Result<Option<Arc<InFlightGuard>>, Box<LimitRefusal>>) -> String {

@@ -24,7 +24,7 @@ use std::sync::{Arc, OnceLock};
 
 use jeton_core::ids::UnixMs;
 use jeton_core::release;
-use jeton_raft::{Status as NodeStatus, Trouble};
+use jeton_raft::{Alarm, NodeStatus};
 use jeton_tls::Certificate;
 use jeton_wire::pb::admin_v1::MemberSecurity;
 use parking_lot::Mutex;
@@ -38,10 +38,10 @@ pub(crate) use latencies::Latencies;
 pub(crate) use operations::OperationCounters;
 pub use over_limit::{OverLimitCounters, REQUEST_SIZE};
 pub use page::CONTENT_TYPE;
-use page::Page;
+use page::MetricsPage;
 pub(crate) use redis::RedisCommands;
 use shared_settings::SharedSettings;
-pub(crate) use tally::Tally;
+pub(crate) use tally::NamedCounters;
 pub(crate) use watching::WatchMetrics;
 
 /// The metric label and description of a missing protection that is only detected at run time.
@@ -71,7 +71,7 @@ impl HttpResponses {
         self.0[class].fetch_add(1, Ordering::Relaxed);
     }
 
-    fn render(&self, page: &mut Page) {
+    fn render(&self, page: &mut MetricsPage) {
         let counts = self.0.iter().map(|count| count.load(Ordering::Relaxed));
         page.write_labeled(&list::HTTP_RESPONSES, Self::CLASSES.into_iter().zip(counts));
     }
@@ -85,9 +85,14 @@ pub struct AuditCounters {
     pub(crate) lines_lost: AtomicU64,
 }
 
-/// A port's name, the certificate that it serves, and whether that certificate is stale because the
-/// newer one in its files can't be used.
-pub type ServedCertificate = (&'static str, Certificate, bool);
+/// The certificate that a port serves.
+pub struct ServedCertificate {
+    /// The port's name.
+    pub port: &'static str,
+    pub certificate: Certificate,
+    /// Whether the port's files contain a newer certificate that can't be used.
+    pub is_stale: bool,
+}
 
 /// The node's security status: which protections, such as TLS, are off, and which certificates it
 /// serves.
@@ -114,7 +119,7 @@ pub struct Metrics {
     /// The Unix time in milliseconds of this node's last trial restore of a backup, or 0 if none.
     pub backup_trial_ms: AtomicU64,
     /// Current problems with this node's scheduled backups.
-    pub backup_troubles: Mutex<Vec<Trouble>>,
+    pub backup_alarms: Mutex<Vec<Alarm>>,
     /// The client port's connection limit, which also tracks resource usage. Set when the port
     /// opens.
     pub limit: OnceLock<Arc<ConnectionLimit>>,
@@ -123,17 +128,17 @@ pub struct Metrics {
     pub protection: OnceLock<SecurityStatus>,
     pub http: HttpResponses,
     pub audit: Arc<AuditCounters>,
-    pub events: Arc<Tally>,
+    pub events: Arc<NamedCounters>,
     /// Counts the operations that were refused because of an identity's or tenant's limits.
-    pub limited: Arc<Tally>,
+    pub limited: Arc<NamedCounters>,
     /// Counts the operations that were accepted above 80 % of a limit.
-    pub near_limit: Arc<Tally>,
+    pub near_limit: Arc<NamedCounters>,
     pub over_limit: Arc<OverLimitCounters>,
     pub watching: Arc<WatchMetrics>,
     /// Counts the pushes of events to Shared Signals receivers, by result.
-    pub signals: Tally,
+    pub signals: NamedCounters,
     /// Events that receivers refused, by reason.
-    pub signals_refused: Tally,
+    pub signals_refused: NamedCounters,
     pub redis: RedisCommands,
     pub traffic: traffic::TrafficHistory,
     pub logins: Arc<LoginCounts>,
@@ -189,7 +194,7 @@ impl Metrics {
         }
     }
 
-    fn render_protection(&self, page: &mut Page) {
+    fn render_protection(&self, page: &mut MetricsPage) {
         let Some(protection) = self.protection.get() else { return };
         page.write_labeled(
             &list::UNPROTECTED,
@@ -198,14 +203,14 @@ impl Metrics {
 
         let served_certificates = (protection.served_certificates)();
         let expiries =
-            served_certificates.iter().map(|(port, certificate, _)| (port, certificate.not_after));
+            served_certificates.iter().map(|served| (&served.port, served.certificate.not_after));
         page.write_labeled(&list::CERTIFICATE_END, expiries);
         let staleness_by_port =
-            served_certificates.iter().map(|(port, _, is_stale)| (port, u8::from(*is_stale)));
+            served_certificates.iter().map(|served| (&served.port, u8::from(served.is_stale)));
         page.write_labeled(&list::CERTIFICATE_STALE, staleness_by_port);
 
         page.write_header(&list::CERTIFICATE);
-        for (port, certificate, _) in &served_certificates {
+        for ServedCertificate { port, certificate, .. } in &served_certificates {
             page.write_sample(&list::CERTIFICATE, &[port, &certificate.fingerprint], 1);
         }
     }
@@ -215,8 +220,8 @@ impl Metrics {
         let Some(protection) = self.protection.get() else { return Vec::new() };
         let certificates = (protection.served_certificates)();
         let certificate_end_ms = |name: &str| {
-            let (_, certificate, _) = certificates.iter().find(|(port, ..)| *port == name)?;
-            Some(certificate.not_after.saturating_mul(1_000))
+            let served = certificates.iter().find(|served| served.port == name)?;
+            Some(served.certificate.not_after.saturating_mul(1_000))
         };
 
         let security = MemberSecurity {
@@ -232,7 +237,7 @@ impl Metrics {
 
     /// Renders the metrics page. Tenant and client names appear only with `include_names`.
     pub fn page(&self, status: &NodeStatus, include_names: bool) -> String {
-        let mut page = Page::default();
+        let mut page = MetricsPage::default();
         page.write_labeled(&list::BUILD_INFO, [(release::name(), 1)]);
         page.scalar(&list::START_TIME, self.started.0 as f64 / 1_000.0);
         page.scalar(&list::READY, u8::from(status.ready()));

@@ -6,13 +6,13 @@ pub mod feed;
 use std::sync::Arc;
 
 use jeton_core::ids::TenantId;
-use jeton_raft::{Node, Problem, Status};
+use jeton_raft::{HealthProblem, Node, NodeStatus};
 use jeton_wire::Failure;
 use tokio::sync::watch;
 
-use crate::access::Access;
+use crate::access::AccessControl;
 use crate::admission::Admission;
-use crate::calls::failures::state_unreadable;
+use crate::calls::failures::storage_failure;
 use crate::logins::history::History;
 use crate::metrics::{Metrics, shared_settings};
 use crate::resources::accounts::{Account, Resource, UsageGuard};
@@ -26,7 +26,7 @@ pub struct Services {
     /// The Raft node, for reads only. To propose a command, get a permit from `admission`.
     pub node: Node,
     pub admission: Admission,
-    pub access: Arc<Access>,
+    pub access: Arc<AccessControl>,
     pub metrics: Arc<Metrics>,
     /// The total resource usage of all callers.
     pub account: Arc<Account>,
@@ -64,20 +64,20 @@ impl Services {
     /// Returns the tenant's revocation feed.
     pub fn feed(&self, tenant: &TenantId) -> Result<Arc<Feed>, Failure> {
         let feed = self.feeds.get_or_create(&self.node, tenant, &self.metrics.watching);
-        feed.map_err(|error| state_unreadable(&error))
+        feed.map_err(|error| storage_failure(&error))
     }
 
     /// Returns the Raft node's status, with added problems if the server is draining or is over its
     /// connection limit, or if the members' settings differ.
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> NodeStatus {
         let mut status = self.node.status();
-        if self.admission.is_draining() && !status.problems.contains(&Problem::Stopping) {
-            status.problems.insert(0, Problem::Stopping);
+        if self.admission.is_draining() && !status.problems.contains(&HealthProblem::Stopping) {
+            status.problems.insert(0, HealthProblem::Stopping);
         }
 
         let exceeded_limit = self.metrics.limit.get().and_then(|limit| limit.exceeded_limit());
         if let Some(connections_max) = exceeded_limit {
-            status.problems.push(Problem::ConnectionsExhausted { connections_max });
+            status.problems.push(HealthProblem::ConnectionsExhausted { connections_max });
         }
         status.problems.extend(shared_settings::find_problems(&status));
         status

@@ -37,14 +37,14 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use jeton_core::command::Presented;
+use jeton_core::command::PresentedRefreshToken;
 use jeton_core::ids::{ClientId, TenantId};
 use jeton_core::oauth_client::{self, Reach};
 use jeton_core::token::{NativeToken, PREFIX, opaque_digest, tenant_tag};
 use jeton_server_api::http::body::{self, BodyError};
 use jeton_server_api::http::form::Form;
 use jeton_server_api::http::json;
-use jeton_server_api::http::problem::Problem;
+use jeton_server_api::http::problem::ProblemDetails;
 use jeton_server_base::access::{self, AuthenticatedClient, CATCH_UP_TIMEOUT, Caller, ClientRight};
 use jeton_server_base::admission::Action;
 use jeton_server_base::calls::deadline::for_write;
@@ -59,7 +59,7 @@ use tokio::time::Instant;
 use tonic::Code;
 use tonic::codegen::http::request::Parts;
 
-pub use self::clients::Clients;
+pub use self::clients::ClientAuthenticator;
 use self::error::OAuthError;
 use self::settings::{GatewayClient, SubjectIssuer};
 use crate::jwt::verify::TokenVerifier;
@@ -83,7 +83,7 @@ const PREFLIGHT_RESPONSE: (StatusCode, [(&str, &str); 4]) = (
 /// The state that the handlers of a node's OAuth endpoints share.
 pub struct Endpoints {
     pub dispatcher: Arc<Dispatcher>,
-    pub clients: Clients,
+    pub clients: ClientAuthenticator,
     /// Keys that verify signed access tokens.
     pub token_keys: TokenVerifier,
     /// The identity providers whose user ids serve as each tenant's subjects.
@@ -154,7 +154,7 @@ async fn handle_request(
         Ok(Path(tenant)) => Some(tenant),
         // The routes without `/t/{tenant}` have no path parameter to extract.
         Err(_) if !request.uri().path().starts_with("/t/") => None,
-        Err(_) => return Problem::unknown_path(request.uri().path()).into_response(),
+        Err(_) => return ProblemDetails::unknown_path(request.uri().path()).into_response(),
     };
 
     let response_future = async {
@@ -358,7 +358,7 @@ impl ClientRequest {
     fn token(&self) -> Result<Option<v1::PresentedToken>, OAuthError> {
         let text = self.form.get("token").ok_or_else(|| OAuthError::missing_parameter("token"))?;
         if !text.starts_with(PREFIX) {
-            let opaque = opaque_digest(text).map(Presented::Opaque);
+            let opaque = opaque_digest(text).map(PresentedRefreshToken::Opaque);
             return Ok(opaque.map(|opaque| encode::presented(&opaque, None)));
         }
 

@@ -24,7 +24,7 @@ pub(crate) mod status_list;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_raft::Trouble;
+use jeton_raft::Alarm;
 use jeton_server_base::http_client::HttpClient;
 use jeton_server_base::operations::dispatcher::Dispatcher;
 use jeton_server_base::services::Services;
@@ -71,8 +71,8 @@ impl Transmitter {
     }
 
     /// Returns a health problem if receivers have not accepted this node's events for a while.
-    pub fn trouble(&self) -> Option<Trouble> {
-        self.retry_schedules.trouble()
+    pub fn alarm(&self) -> Option<Alarm> {
+        self.retry_schedules.alarm()
     }
 
     /// Encodes the receivers' delivery problems as protobuf, for the other members.

@@ -26,14 +26,14 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use jeton_core::command::{RedisCommandSpec, RedisError};
 use jeton_core::identity::{Grant, Role};
 use jeton_core::ids::TenantId;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use jeton_raft::Node;
 use jeton_server_base::access::Caller;
 use jeton_server_base::admission::{Action, Permit};
 use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_server_base::connections::accept::Connection;
 use jeton_server_base::connections::limit::ConnectionSlot;
-use jeton_wire::resp::{REQUEST_BYTES_MAX, REQUEST_WORDS_MAX, Request, RequestParser, Version};
+use jeton_wire::resp::{REQUEST_BYTES_MAX, REQUEST_WORDS_MAX, Request, RequestParser, RespVersion};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -44,7 +44,7 @@ use crate::command_table::{self, to_lowercase};
 use crate::connection::eval::{EVAL_COMMANDS, is_script};
 use crate::connection::key_commands::CommandGroup;
 use crate::connection::many_keys::may_need_parts;
-use crate::connection::output::Output;
+use crate::connection::output::ReplyBuffer;
 use crate::connection::subscribe::subscription_command;
 use crate::connection::transaction::{Transaction, WatchedKeys};
 use crate::errors::failure_to_error;
@@ -69,7 +69,7 @@ const READ_BYTES: usize = 16 * 1024;
 const READ_AHEAD_BYTES: usize = 2 * READ_BYTES;
 
 /// The reply to a command, or its error.
-type CommandResult = Result<RedisAnswer, RedisError>;
+type CommandResult = Result<RedisReply, RedisError>;
 
 /// The state of one client connection.
 pub(super) struct RedisConnectionState {
@@ -81,7 +81,7 @@ pub(super) struct RedisConnectionState {
     tenant: Option<TenantId>,
     pub(super) db: u8,
     /// The RESP protocol version, as selected by `HELLO`.
-    pub(super) version: Version,
+    pub(super) version: RespVersion,
     pub(super) connection_id: u64,
     /// The name from `CLIENT SETNAME`.
     pub(super) name: Bytes,
@@ -112,7 +112,7 @@ impl RedisConnectionState {
             slot,
             tenant: None,
             db: 0,
-            version: Version::Two,
+            version: RespVersion::Resp2,
             connection_id,
             name: Bytes::new(),
             library: String::new(),
@@ -132,7 +132,7 @@ impl RedisConnectionState {
         self.tenant = None;
         self.subscriber = None;
         self.db = 0;
-        self.version = Version::Two;
+        self.version = RespVersion::Resp2;
         self.name = Bytes::new();
         self.transaction = None;
         self.watched_keys = WatchedKeys::default();
@@ -141,7 +141,7 @@ impl RedisConnectionState {
     /// Serves the connection until it ends.
     pub(super) async fn run(mut self, connection: Connection, mut closing: watch::Receiver<bool>) {
         let slot = Arc::clone(&self.slot);
-        let mut out = Output { connection, slot, bytes: Vec::new() };
+        let mut out = ReplyBuffer { connection, slot, bytes: Vec::new() };
         if !self.slot.is_within_limit()
             && !self.slot.wait_for_permit(Instant::now() + CONNECTION_SLOT_TIMEOUT).await
         {
@@ -210,7 +210,7 @@ impl RedisConnectionState {
         batch: Vec<Request>,
         fatal_error: Option<RedisError>,
         buffer: &mut BytesMut,
-        out: &mut Output,
+        out: &mut ReplyBuffer,
     ) -> bool {
         // Count the requests as in flight, so that a shutdown waits for their replies.
         let _in_flight =
@@ -245,7 +245,7 @@ impl RedisConnectionState {
         &mut self,
         requests: Vec<Request>,
         buffer: &mut BytesMut,
-        out: &mut Output,
+        out: &mut ReplyBuffer,
     ) -> io::Result<()> {
         let mut group = CommandGroup::default();
         let mut requests = requests.into_iter().peekable();
@@ -318,7 +318,7 @@ impl RedisConnectionState {
         self.run_group(&mut group, out).await
     }
 
-    fn refuse_too_large(&mut self, words: usize, bytes: usize) -> RedisAnswer {
+    fn refuse_too_large(&mut self, words: usize, bytes: usize) -> RedisReply {
         match &mut self.transaction {
             Some(transaction) => transaction.refuse(too_large(words, bytes)),
             None => too_large(words, bytes).into(),
@@ -332,7 +332,7 @@ impl RedisConnectionState {
         &mut self,
         commands: &[Vec<Bytes>],
         buffer: &mut BytesMut,
-        out: &mut Output,
+        out: &mut ReplyBuffer,
     ) -> io::Result<usize> {
         let disconnect = self.disconnect.clone();
         let read_ahead = async {
@@ -356,7 +356,7 @@ impl RedisConnectionState {
             vec![self.dispatch_command(&command_name, args).await]
         };
 
-        let replies: Vec<RedisAnswer> = tokio::select! {
+        let replies: Vec<RedisReply> = tokio::select! {
             biased;
             replies = run => replies,
             never = read_ahead => never,
@@ -378,7 +378,7 @@ impl RedisConnectionState {
     }
 
     /// Dispatches a non-key command.
-    async fn dispatch_command(&mut self, name: &str, args: &[Bytes]) -> RedisAnswer {
+    async fn dispatch_command(&mut self, name: &str, args: &[Bytes]) -> RedisReply {
         let started = Instant::now();
         let result = match self.connection_command(name, args).await {
             Some(result) => result,

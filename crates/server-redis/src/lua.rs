@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jeton_core::command::RedisError;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use jeton_core::text::hex;
 use mlua::chunk::ChunkMode;
 use mlua::{
@@ -47,7 +47,7 @@ const GC_THRESHOLD_BYTES: usize = SCRIPT_MEMORY_BYTES_MAX / 4;
 const CHUNK_NAME: &str = "@user_script";
 
 /// The callback that runs a script's command. The argument list is never empty.
-pub(crate) type CommandCallback = Rc<dyn Fn(&[Bytes]) -> mlua::Result<RedisAnswer>>;
+pub(crate) type CommandCallback = Rc<dyn Fn(&[Bytes]) -> mlua::Result<RedisReply>>;
 
 /// One script with its arguments.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -110,7 +110,7 @@ impl Interpreter {
     /// Runs a script, and returns its reply. If the script exceeded a resource limit,
     /// [`ScriptBudget::refusal`] afterwards returns the error, which the caller must use instead of
     /// the reply.
-    pub(crate) fn run(&self, script: &Script) -> RedisAnswer {
+    pub(crate) fn run(&self, script: &Script) -> RedisReply {
         self.interpret(script).unwrap_or_else(|error| {
             if errors::is_out_of_memory(&error) {
                 self.budget.exceed_memory();
@@ -123,7 +123,7 @@ impl Interpreter {
         })
     }
 
-    fn interpret(&self, script: &Script) -> mlua::Result<RedisAnswer> {
+    fn interpret(&self, script: &Script) -> mlua::Result<RedisReply> {
         let lua = &self.lua;
         let budget = &*self.budget;
         if lua.used_memory() > GC_THRESHOLD_BYTES {
@@ -177,7 +177,7 @@ fn steps_to_compile(text: &[u8]) -> usize {
     text.len().saturating_add(jump_count.saturating_mul(jump_count) / 8)
 }
 
-fn error_reply(text: &str) -> RedisAnswer {
+fn error_reply(text: &str) -> RedisReply {
     let line = text.trim_start_matches("ERR ").lines().next().unwrap_or_default();
     RedisError::new(&format!("ERR {line}")).into()
 }
@@ -187,7 +187,7 @@ fn run_command(
     budget: &ScriptBudget,
     execute_command: &CommandCallback,
     parts: MultiValue,
-) -> mlua::Result<RedisAnswer> {
+) -> mlua::Result<RedisReply> {
     budget.spend(COMMAND_STEPS)?;
     let words = values::to_arguments(budget, &parts)?;
     drop(parts);
@@ -227,7 +227,7 @@ fn create_redis_library(
             &execute_command,
             parts,
         )? {
-            RedisAnswer::Error(error) if raises => Err(mlua::Error::external(error)),
+            RedisReply::Error(error) if raises => Err(mlua::Error::external(error)),
             reply => values::to_lua(lua, &budget, &reply),
         };
         redis.set(name, lua.create_function(call)?)?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use jeton_core::command::{Command, Operation, RedisCommand, RedisError, RequestName, RunKeys};
 use jeton_core::ids::{DurationMs, RequestId, TenantId};
 use jeton_core::level::{self, Level};
-use jeton_core::reply::{Done, RedisAnswer, Reply};
+use jeton_core::reply::{RedisReply, Reply, Success};
 use jeton_raft::{Node, ProposeError};
 use jeton_server_base::admission::Permit;
 use jeton_server_base::calls::{deadline, failures};
@@ -30,7 +30,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The replies of Redis commands that ran together. `Ok(None)` means that no command ran, because a
 /// key that had to stay unchanged, such as a watched key, had changed.
-pub(crate) type GuardedResult = Result<Option<Vec<RedisAnswer>>, RedisError>;
+pub(crate) type GuardedResult = Result<Option<Vec<RedisReply>>, RedisError>;
 
 /// Proposes `run` as a log entry, and returns its replies. Retries while a new cluster has not yet
 /// agreed on its level. All attempts use the same request id, so `run` takes effect at most once.
@@ -85,7 +85,7 @@ pub(crate) fn check_not_stalled(node: &Node, received: Instant) -> Result<(), Re
 
 fn into_replies(services: &Services, tenant: &TenantId, reply: Reply) -> GuardedResult {
     match reply.outcome {
-        Ok(Done::KeysRan(result)) => {
+        Ok(Success::KeysRan(result)) => {
             services.metrics.redis.count_sessions(tenant, &result);
             match result.refused {
                 Some(error) => Err(error),

@@ -33,7 +33,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jeton_core::command::{RedisCommand, RedisError, RedisKeyGuard};
 use jeton_core::ids::TenantId;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use jeton_raft::Node;
 use jeton_server_base::admission::Permit;
 use jeton_server_base::services::Services;
@@ -66,7 +66,7 @@ pub(crate) enum Item {
     },
     Script(Script),
     /// A command whose reply was known when it was queued.
-    KnownReply(RedisAnswer),
+    KnownReply(RedisReply),
 }
 
 impl Item {

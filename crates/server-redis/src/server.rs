@@ -10,7 +10,7 @@ use jeton_core::command::RedisError;
 use jeton_core::ids::TenantId;
 use jeton_raft::EventSink;
 use jeton_raft::bootstrap::StartProgress;
-use jeton_server_base::access::Access;
+use jeton_server_base::access::AccessControl;
 use jeton_server_base::resources::memory;
 use jeton_server_base::resources::shares::PerOwnerSemaphores;
 use jeton_server_base::services::Services;
@@ -31,7 +31,7 @@ pub(crate) const FULL_SCANS_MAX: u32 = 2;
 /// The Redis server of one node.
 pub struct RedisServer {
     progress: Arc<StartProgress>,
-    pub(crate) access: Arc<Access>,
+    pub(crate) access: Arc<AccessControl>,
     /// The node's services. Unset until the node has started.
     pub(crate) services: OnceLock<Arc<Services>>,
     /// Becomes `true` when the server shuts down and all connections must close.
@@ -51,7 +51,7 @@ impl RedisServer {
     /// Creates the server. `subjects` holds the entries of the setting `redis_subjects`.
     pub fn new(
         progress: Arc<StartProgress>,
-        access: Arc<Access>,
+        access: Arc<AccessControl>,
         closing: watch::Receiver<bool>,
         subjects: &[String],
     ) -> Arc<Self> {

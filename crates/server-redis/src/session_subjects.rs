@@ -3,12 +3,12 @@
 
 use bytes::Bytes;
 use jeton_core::budget::{Budget, Work};
-use jeton_core::command::{HashCommand, OwnerRule, RedisCommand, RunKeys, TextCommand};
+use jeton_core::command::{HashCommand, OwnerRule, RedisCommand, RunKeys, StringCommand};
 use jeton_core::ids::TenantId;
 use jeton_core::level::{self, Level};
 use jeton_core::redis::KeyValue;
 use jeton_core::redis::owner::{KeyRules, OwnerFinding, PathContent};
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use jeton_raft::Node;
 
 /// The configured owner rules. A rule without a tenant applies to all tenants.
@@ -26,9 +26,9 @@ impl SessionSubjects {
     }
 
     /// Returns the reply to `JETON.SUBJECTS`: the tenant's rules in the syntax of the setting.
-    pub(crate) fn subjects_reply(&self, tenant: &TenantId) -> RedisAnswer {
-        let entry = |rule: &OwnerRule| RedisAnswer::Text(rule.to_string().into());
-        RedisAnswer::List(self.rules_for(tenant).iter().map(entry).collect())
+    pub(crate) fn subjects_reply(&self, tenant: &TenantId) -> RedisReply {
+        let entry = |rule: &OwnerRule| RedisReply::Text(rule.to_string().into());
+        RedisReply::List(self.rules_for(tenant).iter().map(entry).collect())
     }
 
     /// Returns whether a rule with `names=unique` matches this key name in any tenant.
@@ -78,7 +78,7 @@ fn resolve_owners(run: &mut RunKeys, rules: &[OwnerRule]) {
 /// Returns the key name and the value that a command sets, if it sets a string or hash fields.
 fn written_values(step: &RedisCommand) -> Vec<(&Bytes, KeyValue)> {
     match step {
-        RedisCommand::Text(TextCommand::Set(set)) => vec![(&set.name, set.value.clone().into())],
+        RedisCommand::Text(StringCommand::Set(set)) => vec![(&set.name, set.value.clone().into())],
         RedisCommand::Hash(HashCommand::Set { name, pairs, .. }) => {
             vec![(name, KeyValue::Hash(pairs.iter().cloned().collect()))]
         }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use jeton_core::ids::UnixMs;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 
 /// The latest time that this process has returned, in microseconds.
 static LATEST_MICROS: AtomicU64 = AtomicU64::new(0);
@@ -32,9 +32,9 @@ pub(crate) fn unique_micros(now: UnixMs) -> u64 {
 }
 
 /// Builds the reply to `TIME`.
-pub(crate) fn time_reply(micros: u64) -> RedisAnswer {
+pub(crate) fn time_reply(micros: u64) -> RedisReply {
     let seconds_and_micros = [micros / 1_000_000, micros % 1_000_000];
-    RedisAnswer::List(
-        seconds_and_micros.map(|part| RedisAnswer::Text(part.to_string().into())).to_vec(),
+    RedisReply::List(
+        seconds_and_micros.map(|part| RedisReply::Text(part.to_string().into())).to_vec(),
     )
 }

@@ -21,10 +21,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use jeton_raft::{Clock, Incoming, Seams, StartingNode};
-use jeton_server_base::access::Access;
+use jeton_raft::{Clock, IncomingPeerConnections, NodeDependencies, StartingNode};
+use jeton_server_base::access::AccessControl;
 use jeton_server_base::connections::accept;
-use jeton_server_base::limits::Limits;
+use jeton_server_base::limits::Limiter;
 use jeton_server_base::metrics::Metrics;
 use jeton_server_base::operations::event_fanout::EventFanout;
 use jeton_server_base::traces::otlp::SpanExporter;
@@ -47,7 +47,7 @@ pub const RELOADABLE_SETTINGS: [&str; 2] = ["limits", "access_operators"];
 pub struct App {
     components: Components,
     starting_node: StartingNode,
-    incoming: accept::Incoming,
+    incoming: accept::ConnectionSource,
     client_addr: SocketAddr,
     /// The reason why the node is not ready, or `None` while it serves.
     not_ready_reason: watch::Sender<Option<String>>,
@@ -58,7 +58,7 @@ struct Components {
     config: Config,
     clock: Arc<dyn Clock>,
     backups: Option<Backups>,
-    limits: Arc<Limits>,
+    limits: Arc<Limiter>,
     certificates: Certificates,
     restart_check: Arc<RestartCheck>,
     config_loader: Option<ConfigLoader>,
@@ -66,7 +66,7 @@ struct Components {
     token_keys: TokenVerifier,
     /// The public keys that verify the assertions with which OAuth clients authenticate.
     client_keys: TokenVerifier,
-    access: Arc<Access>,
+    access: Arc<AccessControl>,
     metrics: Arc<Metrics>,
     events: Arc<EventFanout>,
     span_exporter: Option<Arc<SpanExporter>>,
@@ -111,36 +111,37 @@ impl App {
         disk: Arc<dyn Disk>,
         config: Config,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        let seams = Seams {
+        let dependencies = NodeDependencies {
             clock: clock::from_offset_file(&config.chaos_clock_offset_file),
             disk,
-            ..Seams::default()
+            ..NodeDependencies::default()
         };
-        Self::build_with(seams, config)
+        Self::build_with(dependencies, config)
     }
 
-    /// Builds a server like [`App::build`], but with the clock and disk in `seams`. Used by tests.
+    /// Builds a server like [`App::build`], but with the clock and disk in `dependencies`. Used by
+    /// tests.
     ///
     /// # Errors
     /// See [`App::build`].
     pub fn build_with(
-        seams: Seams,
+        dependencies: NodeDependencies,
         config: Config,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        Box::pin(Self::open(seams, None, config))
+        Box::pin(Self::open(dependencies, None, config))
     }
 
     /// Builds a server for a simulation. Client connections arrive through `clients`, and peer
-    /// connections through `seams`.
+    /// connections through `dependencies`.
     ///
     /// # Errors
     /// See [`App::build`].
     pub fn build_simulated(
-        seams: Seams,
-        clients: Incoming,
+        dependencies: NodeDependencies,
+        clients: IncomingPeerConnections,
         config: Config,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        Box::pin(Self::open(seams, Some(clients), config))
+        Box::pin(Self::open(dependencies, Some(clients), config))
     }
 
     /// Returns a function that reloads certificates and keys. Given a configuration, it also

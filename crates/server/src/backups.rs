@@ -29,7 +29,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use jeton_core::ids::DurationMs;
 use jeton_core::text::error_chain;
-use jeton_raft::{Clock as _, Node, SystemClock, TroubleKind};
+use jeton_raft::{AlarmKind, Clock as _, Node, SystemClock};
 use jeton_server_base::files::text;
 use jeton_server_base::metrics::Metrics;
 use jeton_server_base::services::Services;
@@ -128,7 +128,7 @@ impl Backups {
             let status = services.node.status();
             if status.leader != Some(status.node) {
                 // Only the leader reports backup problems. A new leader runs a round at once.
-                self.metrics.backup_troubles.lock().clear();
+                self.metrics.backup_alarms.lock().clear();
                 next_round_at = Instant::now();
             } else if Instant::now() >= next_round_at {
                 // `object_store` panics on some malformed addresses and credentials.
@@ -304,7 +304,7 @@ impl Backups {
         let advice = "let the node delete there, or set backup_keep = 0 and let the storage's own \
                       rules delete: old backups contain the data of erased users";
         let problem = failures.first().map(|reason| format!("old backups pile up: {reason}"));
-        self.step_runner.report(TroubleKind::BackupNotDeleted, problem, advice);
+        self.step_runner.report(AlarmKind::BackupNotDeleted, problem, advice);
     }
 
     /// Restores the backup `name` into a scratch directory, if a trial restore is due.
@@ -366,14 +366,10 @@ impl Backups {
         let problem =
             newest_verified.is_none().then(|| "it knows of no backup that opens".to_owned());
         let advice = "make one by hand (jeton backup create), and fix the automatic ones";
-        self.step_runner.report(TroubleKind::BackupMissing, problem, advice);
+        self.step_runner.report(AlarmKind::BackupMissing, problem, advice);
 
         let advice = "add their keys to the end of encryption_keys on all nodes, or move these \
                       backups elsewhere together with their keys";
-        self.step_runner.report(
-            TroubleKind::BackupKeyMissing,
-            self.inventory.missing_keys(),
-            advice,
-        );
+        self.step_runner.report(AlarmKind::BackupKeyMissing, self.inventory.missing_keys(), advice);
     }
 }

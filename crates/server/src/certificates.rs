@@ -7,17 +7,18 @@ use std::sync::Arc;
 
 use jeton_core::text::error_chain;
 use jeton_server_base::files::reread;
-use jeton_tls::{Callers, Certificate, Files, Mode, Oldest, Port, TlsError};
+use jeton_server_base::metrics::ServedCertificate;
+use jeton_tls::{CallerKind, MinTlsVersion, PemFiles, TlsError, TlsMode, TlsPort};
 use parking_lot::Mutex;
 use tracing::{error, info};
 
 /// The settings of TLS for both ports.
 pub(crate) struct TlsSettings {
-    pub(crate) min_version: Oldest,
-    pub(crate) client_mode: Mode,
-    pub(crate) client_files: Files,
-    pub(crate) peer_mode: Mode,
-    pub(crate) peer_files: Files,
+    pub(crate) min_version: MinTlsVersion,
+    pub(crate) client_mode: TlsMode,
+    pub(crate) client_files: PemFiles,
+    pub(crate) peer_mode: TlsMode,
+    pub(crate) peer_files: PemFiles,
 }
 
 /// The TLS state of the client port and the peer port, in that order. Clones share it.
@@ -30,7 +31,7 @@ struct PortTls {
     /// The setting: `client_tls` or `peer_tls`.
     setting_name: &'static str,
     /// The port's loaded certificate and CAs, or `None` if TLS is off.
-    port: Option<Arc<Port>>,
+    port: Option<Arc<TlsPort>>,
     /// The error of the last reload, if it failed and left the old certificate in use.
     reload_error: Mutex<Option<String>>,
 }
@@ -39,28 +40,33 @@ impl Certificates {
     /// Loads the certificates of both ports. An error includes the name of the affected port's TLS
     /// setting.
     pub(crate) fn open(settings: TlsSettings) -> Result<Self, (&'static str, TlsError)> {
-        let open_port = |setting_name, callers, mode: Mode, files| {
-            let port = if mode == Mode::Off {
+        let open_port = |setting_name, callers, mode: TlsMode, files| {
+            let port = if mode == TlsMode::Off {
                 None
             } else {
-                let opened = Port::open(mode, settings.min_version, callers, files);
+                let opened = TlsPort::open(mode, settings.min_version, callers, files);
                 Some(opened.map_err(|error| (setting_name, error))?)
             };
             Ok(PortTls { setting_name, port, reload_error: Mutex::default() })
         };
 
         Ok(Self(Arc::new([
-            open_port("client_tls", Callers::Clients, settings.client_mode, settings.client_files)?,
-            open_port("peer_tls", Callers::Members, settings.peer_mode, settings.peer_files)?,
+            open_port(
+                "client_tls",
+                CallerKind::Clients,
+                settings.client_mode,
+                settings.client_files,
+            )?,
+            open_port("peer_tls", CallerKind::Members, settings.peer_mode, settings.peer_files)?,
         ])))
     }
 
-    pub(crate) fn client(&self) -> Option<Arc<Port>> {
+    pub(crate) fn client(&self) -> Option<Arc<TlsPort>> {
         let [client, _peer] = &*self.0;
         client.port.clone()
     }
 
-    pub(crate) fn peer_port(&self) -> Option<Arc<Port>> {
+    pub(crate) fn peer_port(&self) -> Option<Arc<TlsPort>> {
         let [_client, peer] = &*self.0;
         peer.port.clone()
     }
@@ -115,14 +121,15 @@ impl Certificates {
 
     /// Returns each TLS port's setting name, its certificate, and whether its last reload failed.
     /// The certificate's `not_after` is the earliest expiry in its chain.
-    pub(crate) fn in_use(&self) -> impl Iterator<Item = (&'static str, Certificate, bool)> {
+    pub(crate) fn in_use(&self) -> impl Iterator<Item = ServedCertificate> {
         self.0.iter().filter_map(|tls| {
             let port = tls.port.as_ref()?;
             let mut certificate = port.certificate();
             for issuer in port.issuers() {
                 certificate.not_after = certificate.not_after.min(issuer.not_after);
             }
-            Some((tls.setting_name, certificate, tls.reload_error.lock().is_some()))
+            let is_stale = tls.reload_error.lock().is_some();
+            Some(ServedCertificate { port: tls.setting_name, certificate, is_stale })
         })
     }
 }

@@ -37,8 +37,8 @@ pub use jeton_server_api::grpc::admin::address::address_problem;
 pub use jeton_server_oauth::endpoints::settings::{GatewayClient, SecretHash, SubjectIssuer};
 pub use jeton_server_oauth::jwt::verify::TokenKeys;
 use jeton_storage::state::StateEngine;
-use jeton_tls::{Mode, Oldest};
-pub use layers::{ConfigError, Layers};
+use jeton_tls::{MinTlsVersion, TlsMode};
+pub use layers::{ConfigError, ConfigLayers};
 pub use setting::{Setting, SettingError};
 pub use timing::Timing;
 
@@ -152,7 +152,7 @@ settings! {
     /// Whether clients use TLS. Default "off". "prefer": connections with and without TLS are
     /// accepted; "require": only those with TLS. To enable it in a running cluster, do two rolling
     /// restarts, the first one with "prefer".
-    client_tls: Mode = Mode::Off;
+    client_tls: TlsMode = TlsMode::Off;
 
     /// Certificate that this node presents to clients, followed by the intermediate certificates,
     /// in PEM. Default "". This file and the files below are reread every 30 s, and at SIGHUP.
@@ -169,7 +169,7 @@ settings! {
     /// Whether nodes use TLS between each other. Default "off"; "prefer" and "require" as for
     /// client_tls. A node starts with "require" only once all members have presented their
     /// certificates.
-    peer_tls: Mode = Mode::Off;
+    peer_tls: TlsMode = TlsMode::Off;
 
     /// Certificate that this node presents to the other nodes, as client and as server, in PEM. It
     /// needs a DNS name or a URI that no other member has. Default "".
@@ -184,7 +184,7 @@ settings! {
     peer_tls_authorities: PathBuf = PathBuf::new();
 
     /// The oldest version of TLS that both ports accept: "1.2" or "1.3". Default "1.3".
-    tls_oldest: Oldest = Oldest::V1_3;
+    tls_oldest: MinTlsVersion = MinTlsVersion::V1_3;
 
     /// Whether callers must have an identity, and may do only what `jeton access` has granted it.
     /// Set the same on all nodes. Default false: anyone who reaches the client port may do

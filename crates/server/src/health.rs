@@ -1,7 +1,7 @@
 //! Monitors the node's health, and publishes it through `grpc.health.v1`.
 //!
-//! The status has two kinds of findings. A [`Problem`] comes from the Raft node and can make it not
-//! ready. A [`Trouble`] is a message with advice that a node reports about itself, such as an
+//! The status has two kinds of findings. A [`HealthProblem`] comes from the Raft node and can make
+//! it not ready. An [`Alarm`] is a message with advice that a node reports about itself, such as an
 //! expiring certificate.
 
 pub(crate) mod restart_check;
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
-use jeton_raft::{Clock as _, Problem, Status, SystemClock, Trouble};
+use jeton_raft::{Alarm, Clock as _, HealthProblem, NodeStatus, SystemClock};
 use jeton_server_base::calls::descriptors::API;
 use jeton_server_base::services::Services;
 use jeton_server_oauth::signals::Transmitter;
@@ -81,21 +81,20 @@ pub(crate) async fn set_serving_status(reporter: &HealthReporter, serving: bool)
     }
 }
 
-/// Logs each of this node's own troubles once when it begins, and once when it ends.
-fn log_trouble_changes(status: &Status, logged_troubles: &mut BTreeSet<&'static str>) {
-    let local_troubles = status.troubles.iter().filter(|(node, _)| *node == status.node);
-    let local_troubles: Vec<&Trouble> = local_troubles.map(|(_, trouble)| trouble).collect();
-    for trouble in &local_troubles {
-        if logged_troubles.insert(trouble.kind.name()) {
-            let problem = trouble.kind.name();
-            let todo = trouble.advice.as_str();
-            warn!(problem, todo, "{trouble}");
+/// Logs each of this node's own alarms once when it begins, and once when it ends.
+fn log_alarm_changes(status: &NodeStatus, logged_alarms: &mut BTreeSet<&'static str>) {
+    let local_alarms = status.alarms.iter().filter(|(node, _)| *node == status.node);
+    let local_alarms: Vec<&Alarm> = local_alarms.map(|(_, alarm)| alarm).collect();
+    for alarm in &local_alarms {
+        if logged_alarms.insert(alarm.kind.name()) {
+            let problem = alarm.kind.name();
+            let todo = alarm.advice.as_str();
+            warn!(problem, todo, "{alarm}");
         }
     }
 
-    logged_troubles.retain(|problem| {
-        let is_still_reported =
-            local_troubles.iter().any(|trouble| trouble.kind.name() == *problem);
+    logged_alarms.retain(|problem| {
+        let is_still_reported = local_alarms.iter().any(|alarm| alarm.kind.name() == *problem);
         if !is_still_reported {
             info!(problem, "the problem is resolved");
         }
@@ -114,7 +113,7 @@ struct Outage {
 impl Outage {
     /// Returns whether to log a warning now. `blocker` is the reason why the node doesn't serve, if
     /// any. A lasting outage is logged once, and again whenever the kind of problem changes.
-    fn should_warn(&mut self, blocker: Option<&Problem>) -> bool {
+    fn should_warn(&mut self, blocker: Option<&HealthProblem>) -> bool {
         let Some(problem) = blocker else {
             *self = Self::default();
             return false;
@@ -143,7 +142,7 @@ pub(crate) async fn monitor(
     // The kind of problem that was last published, or `None` while the node serves.
     let mut last_kind = None;
     let mut outage = Outage::default();
-    let mut logged_troubles: BTreeSet<&str> = BTreeSet::new();
+    let mut logged_alarms: BTreeSet<&str> = BTreeSet::new();
     let mut ticks = tokio::time::interval(HEALTH_POLL_INTERVAL);
 
     loop {
@@ -152,15 +151,15 @@ pub(crate) async fn monitor(
 
         // Collect the problems outside of Raft, such as those of certificates, backups and event
         // delivery. Pass them to the Raft node, which includes them in its status.
-        let mut troubles = checks::find_problems(&certificates, &status, SystemClock.wall());
+        let mut alarms = checks::find_problems(&certificates, &status, SystemClock.wall());
         let restart_findings = restart_check.findings();
-        troubles.extend(restart_findings.troubles);
-        troubles.extend(services.metrics.backup_troubles.lock().clone());
-        troubles.extend(event_transmitter.trouble());
-        services.node.set_troubles(troubles);
+        alarms.extend(restart_findings.alarms);
+        alarms.extend(services.metrics.backup_alarms.lock().clone());
+        alarms.extend(event_transmitter.alarm());
+        services.node.set_alarms(alarms);
         restart_check.requests().mark_published(restart_findings.request);
         services.metrics.log_lines_lost.store(logging::lost_lines(), Ordering::Relaxed);
-        log_trouble_changes(&status, &mut logged_troubles);
+        log_alarm_changes(&status, &mut logged_alarms);
 
         let blocker = status.why_not_ready();
         if outage.should_warn(blocker)
@@ -171,7 +170,7 @@ pub(crate) async fn monitor(
 
         // Update the health service only when the kind of problem changes. Don't compare the
         // problem's text, which may differ on every poll.
-        let kind = blocker.map(Problem::kind);
+        let kind = blocker.map(HealthProblem::kind);
         if has_published && last_kind == kind {
             continue;
         }
@@ -181,7 +180,7 @@ pub(crate) async fn monitor(
             Some(problem) => info!(why = %problem, "this node does not serve"),
         }
         set_serving_status(&reporter, blocker.is_none()).await;
-        not_ready_reason.send_replace(blocker.map(Problem::to_string));
+        not_ready_reason.send_replace(blocker.map(HealthProblem::to_string));
         has_published = true;
         last_kind = kind;
     }
@@ -194,18 +193,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_lasting_outage_logs_a_warning() {
         let mut outage = Outage::default();
-        assert!(!outage.should_warn(Some(&Problem::NoLeader)));
+        assert!(!outage.should_warn(Some(&HealthProblem::NoLeader)));
 
         tokio::time::advance(OUTAGE_WARNING_DELAY / 2).await;
         assert!(!outage.should_warn(None));
-        assert!(!outage.should_warn(Some(&Problem::CatchingUp)), "a new outage began");
+        assert!(!outage.should_warn(Some(&HealthProblem::CatchingUp)), "a new outage began");
 
         tokio::time::advance(OUTAGE_WARNING_DELAY).await;
         assert!(
-            outage.should_warn(Some(&Problem::NoLeader)),
+            outage.should_warn(Some(&HealthProblem::NoLeader)),
             "another reason, but the same outage"
         );
-        assert!(!outage.should_warn(Some(&Problem::NoLeader)), "it was already logged");
-        assert!(outage.should_warn(Some(&Problem::NoMajority)));
+        assert!(!outage.should_warn(Some(&HealthProblem::NoLeader)), "it was already logged");
+        assert!(outage.should_warn(Some(&HealthProblem::NoMajority)));
     }
 }

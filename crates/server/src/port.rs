@@ -2,8 +2,9 @@
 //!
 //! A connection's first bytes show whether it uses the Redis protocol, whose requests usually begin
 //! with `*`. All other connections go to `http_server`. Each of their requests passes the checks in
-//! `gate`, and then reaches `Port`. `Port` routes the content type `application/grpc…` to gRPC, and
-//! everything else to the HTTP handlers, such as the JSON API and the OAuth endpoints.
+//! `gate`, and then reaches `ClientPortRouter`. `ClientPortRouter` routes the content type
+//! `application/grpc…` to gRPC, and everything else to the HTTP handlers, such as the JSON API and
+//! the OAuth endpoints.
 
 pub(crate) mod gate;
 pub(crate) mod http_server;
@@ -35,14 +36,14 @@ const GRPC_CONTENT_TYPE: &[u8] = b"application/grpc";
 
 /// Routes each request on the client port to a gRPC or HTTP handler.
 #[derive(Clone)]
-pub(crate) struct Port {
+pub(crate) struct ClientPortRouter {
     /// This cluster's id, as it appears in the `Jeton-Cluster` header.
     pub(crate) cluster: Arc<str>,
     pub(crate) grpc: GrpcRoutes,
     pub(crate) web: HttpRouter,
 }
 
-impl Port {
+impl ClientPortRouter {
     /// Fails if the request's `Jeton-Cluster` header names another cluster. This happens when this
     /// node has taken over an address from a member of that cluster.
     pub(crate) fn check_cluster(&self, request: &Request<Body>) -> Result<(), Failure> {
@@ -54,7 +55,7 @@ impl Port {
 
         let message = "this node belongs to another cluster than the header Jeton-Cluster names: \
                      use another node";
-        Err(failures::unexecuted(Code::Unavailable, reason::OTHER_CLUSTER, message))
+        Err(failures::not_executed_failure(Code::Unavailable, reason::OTHER_CLUSTER, message))
     }
 
     /// Builds a failure response. Unless the request is a gRPC call, also counts the failure in the

@@ -20,7 +20,7 @@ use jeton_storage::data_dir::{DataDir, DataDirError};
 use jeton_storage::disk::RealDisk;
 use jeton_storage::encryption::{self, OperatorKeys};
 use jeton_storage::ownership::NodeDirs;
-use jeton_tls::Mode;
+use jeton_tls::TlsMode;
 use jeton_tls::waiting::run_detached;
 use rustix::fs::{Access, access};
 
@@ -110,13 +110,13 @@ fn check_certificates(config: &Config) -> Result<(), StartError> {
     let Ok(dir) = DataDir::open_to_read(Arc::new(RealDisk), &config.data_dir) else {
         return Ok(());
     };
-    if config.peer_tls == Mode::Off && dir.requires_tls().unwrap_or(false) {
+    if config.peer_tls == TlsMode::Off && dir.requires_tls().unwrap_or(false) {
         let message = "peer_tls is \"off\", but this node last ran with \"require\", so members \
                        that require TLS would refuse it. To turn TLS off, first restart all \
                        nodes with \"prefer\"";
         return Err(NodeError::Config(message.to_owned()).into());
     }
-    if config.peer_tls == Mode::Require
+    if config.peer_tls == TlsMode::Require
         && let Some(port) = certificates.peer_port()
     {
         port.set_required_name(dir.certificate_name().as_deref());

@@ -63,7 +63,7 @@ use error::io_error;
 pub use files::find_plaintext_file;
 pub(crate) use files::outdated_files;
 pub use keyring::Keyring;
-use keyring::{DataKey, Random};
+use keyring::{DataKey, KeyRng};
 pub(crate) use keyring::{
     FILE_HEADER_BYTES, FileCipher, FileId, SEAL_BYTES, finish_header, parse_file_id,
 };
@@ -251,6 +251,6 @@ pub fn open_copies(
     Ok(Arc::new(EncryptedDisk::new(inner, Arc::new(keyring))))
 }
 
-fn seeded_random(seed: SeedSource<'_>) -> Result<Random, EncryptionError> {
-    seed().map(Random::new).map_err(io_error("draw", Path::new("a random number")))
+fn seeded_random(seed: SeedSource<'_>) -> Result<KeyRng, EncryptionError> {
+    seed().map(KeyRng::new).map_err(io_error("draw", Path::new("a random number")))
 }

@@ -7,7 +7,7 @@
 //! A database that is corrupt or times out is removed, and recreated a minute later under a new
 //! name. After a transient error, such as a full disk or too many open files, the database is kept
 //! and tried again. Nothing but the history depends on these files. Overwritten values stay on disk
-//! until [`History::compact`] copies the database.
+//! until [`HistoryStore::compact`] copies the database.
 //!
 //! A crash loses at most the last half second. A crash during a rollover may leave a new empty
 //! database, or the oldest database with some of its files missing. The next rollover or start
@@ -32,8 +32,8 @@ use database::Database;
 const DAY: DurationMs = DurationMs::from_secs(24 * 3600);
 /// Interval between removals of expired days, and the backoff for writes after a failure.
 const MAINTENANCE_INTERVAL: DurationMs = DurationMs::from_secs(60);
-/// The number of key prefixes that [`History::rewrite`] reads per batch. All entries with those
-/// prefixes must fit in memory.
+/// The number of key prefixes that [`HistoryStore::rewrite`] reads per batch. All entries with
+/// those prefixes must fit in memory.
 const REWRITE_BATCH_PREFIXES: usize = 64;
 /// A database counts as failed if a call takes longer than this.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -51,7 +51,7 @@ type DayId = (u64, u32);
 pub type Entry = (Vec<u8>, Vec<u8>);
 
 /// A key-value store for the recent history of logins, with one sled database for each day.
-pub struct History {
+pub struct HistoryStore {
     dir: PathBuf,
     retention_days: u64,
     /// Returns how many more bytes of free disk space the node needs, or 0 if it has enough.
@@ -75,7 +75,7 @@ pub struct History {
     timeout: Duration,
 }
 
-impl History {
+impl HistoryStore {
     /// Creates a history in `dir` that retains up to `retention_days` days, without opening any
     /// files. Old days are removed early when `bytes_to_free` reports a shortage of disk space.
     #[must_use]
@@ -466,7 +466,7 @@ impl History {
     }
 }
 
-impl Drop for History {
+impl Drop for HistoryStore {
     fn drop(&mut self) {
         self.today = None;
         self.abandon_compaction();

@@ -421,7 +421,7 @@ fn read_run(dir: &Path, run: &EntryRun) -> Result<Vec<Bytes>, LogError> {
 fn decode_entry(file: &SegmentFile, bytes: &Bytes, offset: usize, index: u64) -> Option<Bytes> {
     let record_bytes = &bytes[offset..];
     let header = record::decode_header(record_bytes)?;
-    if header.kind != record::Kind::Entry || header.index != index {
+    if header.kind != record::LogRecordKind::Entry || header.index != index {
         return None;
     }
     let payload = header.payload(record_bytes)?;

@@ -4,9 +4,9 @@
 //!
 //! The *writer* is the thread that applies a log entry; there is only one at a time. It collects
 //! the entry's writes in a transaction, [`Changes`]. Committing the transaction updates both the
-//! overlay and an in-memory table of rows. Readers use that table through a [`View`], which holds a
-//! read lock. The table loads missing frames from the base file on demand. The base file is also
-//! the source of backups, and of the snapshots that followers receive.
+//! overlay and an in-memory table of rows. Readers use that table through a [`StateView`], which
+//! holds a read lock. The table loads missing frames from the base file on demand. The base file is
+//! also the source of backups, and of the snapshots that followers receive.
 //!
 //! The files contain the state at some index *i*: a base, and the redo files that continue it.
 //! Everything after *i* is only in the Raft log, which is replayed at start. So writes never wait
@@ -19,7 +19,8 @@
 //!   checkpoint does this first, so that the writer can continue while the file is written.
 //! * The *changed rows* are all rows written or removed since the base file. `changes_bytes` and
 //!   `ChangeSize` measure these rows, and have nothing to do with [`Changes`].
-//! * A [`Marker`] identifies a state by its log index and its *digest*, a checksum of all rows.
+//! * A [`StateMarker`] identifies a state by its log index and its *digest*, a checksum of all
+//!   rows.
 //! * *Pinned* rows, such as tenants, always stay in memory.
 //! * The store *stops* after a fatal error: it accepts no more writes until it is opened again.
 //!
@@ -112,15 +113,15 @@ pub use checkpointer::{Checkpointer, SyncLog};
 pub use error::{RowsError, StateError};
 pub use install::ReceivedBase;
 pub use lost_state::LostState;
-pub use marker::{Marker, MarkerError};
-pub use recovery::{Finding, OpenReport};
+pub use marker::{MarkerError, StateMarker};
+pub use recovery::{OpenReport, RecoveryAnomaly};
 pub use repair::UnrepairedDamage;
-pub use view::View;
+pub use view::StateView;
 pub use written_keys::{TouchedKeys, WriteFilter};
 
 use crate::disk::Disk;
-use backpressure::Gate;
-use layers::{Layers, Writes};
+use backpressure::Backpressure;
+use layers::{MemoryLayers, WriteSet};
 use sled_engine::SledEngine;
 use sled_rows::SledRows;
 
@@ -227,9 +228,9 @@ struct Inner {
     /// checkpoint. The value is copied from `layers`, so that it can be read without that lock.
     changes_bytes: AtomicUsize,
     /// The table of rows, the overlays and the marker. A commit updates them under this one lock.
-    layers: RwLock<Layers>,
+    layers: RwLock<MemoryLayers>,
     /// Blocks the writer while the overlays are full, and wakes the checkpointer.
-    backpressure_gate: Gate,
+    backpressure_gate: Backpressure,
     sled: Mutex<SledEngine>,
     /// See [`State::sled_error`]. It has its own lock, because `sled` is held during disk I/O.
     sled_error: Mutex<Option<String>>,
@@ -249,7 +250,7 @@ struct Inner {
     has_outdated_encryption: AtomicBool,
     /// The log index and digest of the state on disk. A checkpoint or an install holds this lock
     /// for its whole duration.
-    durable_marker: Mutex<Option<Marker>>,
+    durable_marker: Mutex<Option<StateMarker>>,
     /// A copy of the log index in `durable_marker`, which can be read without waiting for a
     /// checkpoint.
     checkpointed_index: AtomicU64,
@@ -301,7 +302,7 @@ impl State {
             recovered_state;
 
         let marker = loaded_base.marker.clone();
-        let layers = Layers::new(loaded_base, changes, options.memory_bytes);
+        let layers = MemoryLayers::new(loaded_base, changes, options.memory_bytes);
         let checkpointed_index = AtomicU64::new(marker.as_ref().map_or(0, |marker| marker.index));
         let has_outdated_encryption = files::has_outdated_encryption(location.disk.as_ref(), dir)?;
         let inner = Inner {
@@ -309,7 +310,7 @@ impl State {
             options,
             changes_bytes: AtomicUsize::new(0),
             layers: RwLock::new(layers),
-            backpressure_gate: Gate::default(),
+            backpressure_gate: Backpressure::default(),
             sled: Mutex::default(),
             sled_error: Mutex::default(),
             base_build_lock: Mutex::new(()),
@@ -380,13 +381,13 @@ impl State {
     /// while the view exists, so drop it soon. Taking a second view on the same thread can
     /// deadlock.
     #[must_use]
-    pub fn view(&self) -> View<'_> {
-        View { layers: self.layers() }
+    pub fn view(&self) -> StateView<'_> {
+        StateView { layers: self.layers() }
     }
 
     /// Returns the log index and digest of the in-memory state, or `None` before the first entry.
     #[must_use]
-    pub fn marker(&self) -> Option<Marker> {
+    pub fn marker(&self) -> Option<StateMarker> {
         self.layers().marker().cloned()
     }
 
@@ -431,7 +432,7 @@ impl State {
         self.inner.backpressure_gate.check()
     }
 
-    fn layers(&self) -> RwLockReadGuard<'_, Layers> {
+    fn layers(&self) -> RwLockReadGuard<'_, MemoryLayers> {
         self.inner.layers.read()
     }
 
@@ -442,7 +443,12 @@ impl State {
 
     /// Makes the writes of one log entry visible to readers. `marker` identifies the resulting
     /// state.
-    fn merge(&self, mut layers: RwLockWriteGuard<'_, Layers>, writes: Writes, marker: Marker) {
+    fn merge(
+        &self,
+        mut layers: RwLockWriteGuard<'_, MemoryLayers>,
+        writes: WriteSet,
+        marker: StateMarker,
+    ) {
         if let Some(previous) = layers.marker() {
             assert!(previous.index < marker.index, "entry {} is applied twice", marker.index);
         }
@@ -456,7 +462,7 @@ impl State {
 
     /// Publishes the size of the buffered writes and whether a checkpoint is due. The writer and
     /// the checkpointer wait on these values.
-    fn update_backpressure(&self, layers: &Layers) {
+    fn update_backpressure(&self, layers: &MemoryLayers) {
         let bytes = layers.bytes();
         let options = &self.inner.options;
         let staggered_limit =
@@ -502,7 +508,7 @@ impl State {
 }
 
 /// Approximate size of the next base, in bytes.
-fn next_base_bytes(layers: &Layers) -> u64 {
+fn next_base_bytes(layers: &MemoryLayers) -> u64 {
     layers.base().info().map_or(0, |info| info.bytes)
         + layers.checkpointed_change_size().bytes as u64
 }

@@ -229,7 +229,7 @@ fn crash_while_writing_the_stamp_file_leaves_it_either_complete_or_absent() {
                 disk.crash(CrashLoss::Nothing);
                 must_have_stamp |= open(&disk, EXPECT_ANY).unwrap().current_stamp().is_some();
             }
-            disk.crash(CrashLoss::Some(seed));
+            disk.crash(CrashLoss::RandomSubset(seed));
 
             let data_dir = open(&disk, EXPECT_ANY).unwrap();
             assert!(

@@ -58,7 +58,7 @@ fn power_cut_persists_a_random_subset_of_unsynced_sectors() {
 
         // With 512-byte sectors, this write covers half a sector, two sectors, and half a sector.
         file.write_at(&[1; 1536], 256).unwrap();
-        disk.crash(CrashLoss::Some(seed));
+        disk.crash(CrashLoss::RandomSubset(seed));
 
         let content = disk.content(&path("a")).unwrap();
         let halves: Vec<_> = content[256..1792].chunks(256).map(|half| half[0]).collect();

@@ -15,7 +15,7 @@ use jeton_storage::disk::{CrashLoss, Disk, MemDisk};
 use jeton_storage::encrypted_backup::{Passphrase, ScryptCost};
 use jeton_storage::encryption::{self, EncryptedDisk, EncryptionError, Keyring, OperatorKeys};
 use jeton_storage::log::{LogOptions, RaftLog};
-use jeton_storage::state::{Marker, State, StateOptions};
+use jeton_storage::state::{State, StateMarker, StateOptions};
 
 const DIR: &str = "/data";
 /// Plaintext that must not appear in any file.
@@ -118,9 +118,13 @@ fn entry(index: u64) -> Bytes {
     Bytes::from([SECRET, &index.to_be_bytes()[..]].concat())
 }
 
-fn marker(index: u64) -> Marker {
+fn marker(index: u64) -> StateMarker {
     let rows = (1..=index).map(|index| row_digest(&key(index), &entry(index)));
-    Marker { index, rows: rows.fold(0, u128::wrapping_add), opaque: Bytes::from_static(SECRET) }
+    StateMarker {
+        index,
+        rows: rows.fold(0, u128::wrapping_add),
+        opaque: Bytes::from_static(SECRET),
+    }
 }
 
 /// Returns the files that contain [`SECRET`] in plaintext.
@@ -258,9 +262,12 @@ fn change_with_power_cuts(
     ends_encrypted: bool,
 ) {
     let original_disk = populated_disk(old_keys);
-    for loss in
-        [CrashLoss::Unsynced, CrashLoss::Nothing, CrashLoss::Some(7), CrashLoss::Some(0xbeef)]
-    {
+    for loss in [
+        CrashLoss::Unsynced,
+        CrashLoss::Nothing,
+        CrashLoss::RandomSubset(7),
+        CrashLoss::RandomSubset(0xbeef),
+    ] {
         let mut encryption_states = BTreeSet::new();
         for calls in 0.. {
             let disk = original_disk.fork();

@@ -217,7 +217,7 @@ fn every_log_segment_records_which_node_owns_the_log() {
 #[test]
 fn node_restarts_and_keeps_its_vote_after_any_power_cut() {
     let losses = [CrashLoss::Nothing, CrashLoss::Unsynced];
-    for loss in losses.into_iter().chain((0..6).map(CrashLoss::Some)) {
+    for loss in losses.into_iter().chain((0..6).map(CrashLoss::RandomSubset)) {
         let mut calls = 0;
         loop {
             let disk = MemDisk::new();

@@ -24,7 +24,7 @@ fn directory_of_an_interrupted_restore_is_refused() {
             dir.stamp(ClusterId([1; 16]), 1).unwrap();
         }
         drop(dir);
-        disk.crash(CrashLoss::Some(7));
+        disk.crash(CrashLoss::RandomSubset(7));
 
         let error = open(&disk).unwrap_err();
         assert!(matches!(error, DataDirError::HalfRestored { .. }), "{error}");
@@ -44,7 +44,7 @@ fn restored_directory_can_be_opened_but_not_restored_into_again() {
     dir.stamp(ClusterId([1; 16]), 1).unwrap();
     dir.end_restore().unwrap();
     drop(dir);
-    disk.crash(CrashLoss::Some(7));
+    disk.crash(CrashLoss::RandomSubset(7));
 
     let dir = open(&disk).unwrap();
     assert_eq!(dir.current_stamp().unwrap().node, 1);

@@ -20,11 +20,11 @@ use bytes::Bytes;
 use jeton_core::codec;
 use jeton_core::command::Entry;
 use jeton_core::ids::LogIndex;
-use jeton_core::machine::{Machine, Meta};
-use jeton_core::reply::Replies;
+use jeton_core::machine::{Machine, StateMeta};
+use jeton_core::reply::ApplyObserver;
 use jeton_core::tables::{ReadTables, TablesError};
 use jeton_storage::disk::{Disk as _, RealDisk};
-use jeton_storage::state::{Marker, State, StateEngine, StateOptions};
+use jeton_storage::state::{State, StateEngine, StateMarker, StateOptions};
 use story::store::Store;
 use story::{Story, run};
 
@@ -80,7 +80,7 @@ impl DiskStore {
         assert_eq!(report.findings, []);
 
         self.machine = report.applied.map_or_else(Machine::new, |marker| {
-            let meta = codec::decode::<Meta>(&marker.opaque, META_BYTES_MAX).unwrap();
+            let meta = codec::decode::<StateMeta>(&marker.opaque, META_BYTES_MAX).unwrap();
             assert_eq!(
                 marker.rows, meta.rows,
                 "the marker and the machine must have the same digest"
@@ -108,16 +108,16 @@ impl ReadTables for DiskStore {
 }
 
 impl Store for DiskStore {
-    fn meta(&self) -> &Meta {
+    fn meta(&self) -> &StateMeta {
         self.machine.meta()
     }
 
-    fn apply<R: Replies>(&mut self, index: LogIndex, entry: &Entry, replies: &mut R) {
+    fn apply<R: ApplyObserver>(&mut self, index: LogIndex, entry: &Entry, replies: &mut R) {
         let mut changes = self.state().begin().unwrap();
         self.machine.apply(&mut changes, index, entry, replies).unwrap();
         let meta = self.machine.meta();
         let opaque = Bytes::from(codec::encode(meta));
-        changes.commit(Marker { index: index.0, rows: meta.rows, opaque });
+        changes.commit(StateMarker { index: index.0, rows: meta.rows, opaque });
     }
 
     fn after_command(&mut self) {

@@ -26,7 +26,7 @@ use crate::caller_certificates::CallerCertificates;
 use crate::material::revoked::RevokedCertificates;
 use crate::material::validity::Validity;
 use crate::material::{Certificate, parse_peer_chain};
-use crate::mode::Callers;
+use crate::mode::CallerKind;
 use crate::network;
 use crate::probation::Probation;
 
@@ -72,7 +72,7 @@ pub struct IncomingConnection {
     probation_outcome: Option<Pin<Box<dyn Future<Output = bool> + Send>>>,
     handshake: Arc<Handshake>,
     /// Whether this connection's port serves clients or other members of the cluster.
-    callers: Callers,
+    callers: CallerKind,
     /// The port's current list of revoked certificates, which a reload replaces.
     revoked_certificates: Arc<ArcSwap<RevokedCertificates>>,
     caller_certificates: Arc<CallerCertificates>,
@@ -106,7 +106,7 @@ impl IncomingConnection {
             probation: None,
             probation_outcome: None,
             handshake: Arc::default(),
-            callers: Callers::Clients,
+            callers: CallerKind::Clients,
             revoked_certificates: Arc::default(),
             caller_certificates: Arc::default(),
             caller_validity: None,
@@ -118,7 +118,7 @@ impl IncomingConnection {
         stream: TcpStream,
         server: Arc<ServerConfig>,
         is_tls_required: bool,
-        callers: Callers,
+        callers: CallerKind,
         revoked_certificates: Arc<ArcSwap<RevokedCertificates>>,
         caller_certificates: Arc<CallerCertificates>,
     ) -> Self {
@@ -230,13 +230,13 @@ impl IncomingConnection {
         // The same CA may issue the certificates of clients and nodes. Only a node's certificate
         // allows server authentication.
         let is_node = certificate.as_ref().is_some_and(|peer| peer.allows_server_auth);
-        if self.callers == Callers::Members && !is_node {
+        if self.callers == CallerKind::Members && !is_node {
             self.state = ConnectionState::Closed;
             let message = "a client's certificate, but only nodes may connect";
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
         }
 
-        if self.callers == Callers::Clients
+        if self.callers == CallerKind::Clients
             && let Some(certificate) = &certificate
         {
             let now_s = UnixTime::now().as_secs();
@@ -245,7 +245,7 @@ impl IncomingConnection {
 
         // This can't fail: the cell is set only here.
         let _ = self.handshake.0.set(certificate);
-        if self.callers == Callers::Members
+        if self.callers == CallerKind::Members
             && let Some(probation) = &self.probation
         {
             // The certificate has identified the caller as a node, and connections of nodes don't

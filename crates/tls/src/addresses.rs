@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::waiting::{Wait, run_detached};
+use crate::waiting::{SlowCallGuard, run_detached};
 
 /// Delay before the next address is tried, while earlier attempts continue (Happy Eyeballs).
 const CONNECT_ATTEMPT_DELAY: Duration = Duration::from_millis(200);
@@ -39,7 +39,8 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let lookup = run_detached(&description, {
         let description = description.clone();
         move || {
-            let _wait = Wait::begin(description, "check the name servers in /etc/resolv.conf");
+            let _wait =
+                SlowCallGuard::begin(description, "check the name servers in /etc/resolv.conf");
             Ok((host, port).to_socket_addrs()?.collect())
         }
     });

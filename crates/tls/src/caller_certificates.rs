@@ -68,12 +68,15 @@ impl CallerCertificates {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::names::Names;
+    use crate::names::SubjectAltNames;
 
     #[test]
     fn caller_is_remembered_until_it_renews_or_leaves() {
         let certificate = |not_after| Certificate {
-            names: Names { dns: vec!["web.example".to_owned()], ..Names::default() },
+            names: SubjectAltNames {
+                dns: vec!["web.example".to_owned()],
+                ..SubjectAltNames::default()
+            },
             not_before: 0,
             not_after,
             allows_server_auth: false,

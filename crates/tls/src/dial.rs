@@ -19,11 +19,11 @@ use tonic::codegen::{BoxFuture, Service};
 
 use crate::addresses;
 use crate::material::revoked::RevokedCertificates;
-use crate::material::{self, Certificate, Files, TlsError, TlsMaterial, provider, system_roots};
-use crate::mode::{Mode, Oldest};
-use crate::names::Names;
+use crate::material::{self, Certificate, PemFiles, TlsError, TlsMaterial, provider, system_roots};
+use crate::mode::{MinTlsVersion, TlsMode};
+use crate::names::SubjectAltNames;
 use crate::network::{Network, Stream};
-use crate::port::Port;
+use crate::port::TlsPort;
 use crate::waiting::run_detached;
 
 /// Verifies the peer's certificate on an outgoing connection to a member.
@@ -34,16 +34,16 @@ pub trait PeerVerifier: Send + Sync + 'static {
     ///
     /// # Errors
     /// If the names don't match, returns a message that names the expected member.
-    fn admit(&self, member: Option<u64>, names: &Names) -> Result<(), String>;
+    fn admit(&self, member: Option<u64>, names: &SubjectAltNames) -> Result<(), String>;
 }
 
 /// TLS settings for outgoing connections of a client.
 #[derive(Debug, Default)]
 pub struct ClientTls {
-    files: Files,
+    files: PemFiles,
     /// The name that the server's certificate must have, instead of the host name.
     server_name: Option<String>,
-    min_tls_version: Oldest,
+    min_tls_version: MinTlsVersion,
     /// Whether to offer HTTP/1.1 instead of HTTP/2 in the handshake (ALPN).
     http1: bool,
     cached_config: ArcSwapOption<CachedConfig>,
@@ -61,13 +61,13 @@ impl ClientTls {
     /// Creates the settings. A client certificate is optional. If `files` names no CAs, the
     /// system's trust store is used.
     #[must_use]
-    pub fn new(files: Files, server_name: Option<String>) -> Self {
+    pub fn new(files: PemFiles, server_name: Option<String>) -> Self {
         Self { files, server_name, ..Self::default() }
     }
 
     /// Sets the oldest accepted TLS version.
     #[must_use]
-    pub fn oldest(self, min_tls_version: Oldest) -> Self {
+    pub fn oldest(self, min_tls_version: MinTlsVersion) -> Self {
         Self { min_tls_version, ..self }
     }
 
@@ -160,7 +160,7 @@ pub struct Dialer(DialMode);
 enum DialMode {
     Plain,
     Server(Arc<ClientTls>),
-    Member(Arc<Port>, Arc<dyn PeerVerifier>),
+    Member(Arc<TlsPort>, Arc<dyn PeerVerifier>),
     Simulated(Arc<dyn Network>),
 }
 
@@ -181,10 +181,10 @@ impl Dialer {
     /// Creates a dialer for connections to other members, which uses the certificate and the CAs of
     /// this node's peer port.
     ///
-    /// In [`Mode::Prefer`], the dialer falls back to plaintext if the member doesn't use TLS. It
+    /// In [`TlsMode::Prefer`], the dialer falls back to plaintext if the member doesn't use TLS. It
     /// never falls back because of an invalid certificate.
     #[must_use]
-    pub fn members(port: Arc<Port>, verifier: Arc<dyn PeerVerifier>) -> Self {
+    pub fn members(port: Arc<TlsPort>, verifier: Arc<dyn PeerVerifier>) -> Self {
         Self(DialMode::Member(port, verifier))
     }
 
@@ -215,7 +215,7 @@ impl Dialer {
 
 /// Connects to another member, and checks its certificate. The path of `uri` is the member's id.
 async fn connect_to_member(
-    local_port: Arc<Port>,
+    local_port: Arc<TlsPort>,
     verifier: &dyn PeerVerifier,
     uri: &Uri,
     host: &str,
@@ -225,7 +225,7 @@ async fn connect_to_member(
     let config = local_port.client_config().ok_or(io::ErrorKind::InvalidInput)?;
     let stream = match handshake(config, host, connect_tcp().await?).await {
         Ok(stream) => stream,
-        Err(error) if local_port.mode() == Mode::Prefer && peer_lacks_tls(&error) => {
+        Err(error) if local_port.mode() == TlsMode::Prefer && peer_lacks_tls(&error) => {
             return connect_tcp().await.map(OutgoingConnection::new);
         }
         Err(error) => return Err(with_advice(&error)),
@@ -262,7 +262,7 @@ impl HandshakeRefusal {
     /// Opens a new connection to the member at `address`, with the certificate of `local_port`.
     /// Returns `None` if the handshake succeeds, or fails for another reason than a certificate.
     /// The caller must set a timeout.
-    pub async fn probe(local_port: &Port, address: &str) -> Option<Self> {
+    pub async fn probe(local_port: &TlsPort, address: &str) -> Option<Self> {
         let (host, port) = address.rsplit_once(':')?;
         let host = host.trim_matches(['[', ']']);
         let stream = addresses::connect(host, port.parse().ok()?).await.ok()?;
@@ -380,7 +380,7 @@ pub struct OutgoingConnection {
     stream: Box<dyn Stream>,
     /// For a TLS connection to another member: the local port, which holds the list of revoked
     /// certificates, and the member's certificate to check against that list.
-    revocation_check: Option<(Arc<Port>, Certificate)>,
+    revocation_check: Option<(Arc<TlsPort>, Certificate)>,
 }
 
 impl OutgoingConnection {

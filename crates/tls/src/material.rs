@@ -22,7 +22,7 @@ use zeroize::Zeroizing;
 
 use crate::material::revoked::RevokedCertificates;
 use crate::material::validity::{Validity, find_issuers};
-use crate::names::Names;
+use crate::names::SubjectAltNames;
 
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 const UTF16_LE_BOM: &[u8] = b"\xff\xfe";
@@ -30,7 +30,7 @@ const UTF16_BE_BOM: &[u8] = b"\xfe\xff";
 
 /// The paths of the PEM files with a certificate, its private key, and the trusted CAs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Files {
+pub struct PemFiles {
     /// The certificate, followed by its intermediate certificates.
     pub certificate: PathBuf,
     /// The certificate's private key.
@@ -73,7 +73,7 @@ pub enum TlsError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certificate {
     /// The subject alternative names.
-    pub names: Names,
+    pub names: SubjectAltNames,
     /// Start of the validity period, in seconds since the Unix epoch.
     pub not_before: u64,
     /// End of the validity period, in seconds since the Unix epoch.
@@ -100,7 +100,7 @@ pub(crate) struct TlsMaterial {
 
 impl TlsMaterial {
     /// Reads all files whose path is not empty.
-    pub(crate) fn read(files: &Files) -> Result<Self, TlsError> {
+    pub(crate) fn read(files: &PemFiles) -> Result<Self, TlsError> {
         let mut hasher = Sha256::new();
         let mut read_and_hash = |path: &Path| -> Result<Option<Zeroizing<Vec<u8>>>, TlsError> {
             if path.as_os_str().is_empty() {
@@ -158,7 +158,7 @@ pub(crate) fn parse_certificate(der: &CertificateDer<'_>) -> Option<Certificate>
     Some(Certificate {
         // A certificate without the extended key usage extension may be used for any purpose.
         allows_server_auth: usage.is_none_or(|usage| usage.value.server_auth || usage.value.any),
-        names: Names::from_certificate(&parsed),
+        names: SubjectAltNames::from_certificate(&parsed),
         not_before: u64::try_from(parsed.validity().not_before.timestamp()).unwrap_or(0),
         not_after: u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0),
         fingerprint,
@@ -182,7 +182,7 @@ pub(crate) fn read_pem_file(path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError>
     let read_error = |source| TlsError::Read { path: path.to_owned(), source };
     let mut bytes = Zeroizing::new(Vec::new());
     // The guard logs a warning if the read hangs.
-    let _wait = crate::waiting::Wait::for_file(path);
+    let _wait = crate::waiting::SlowCallGuard::for_file(path);
     let open_result = std::fs::OpenOptions::new().read(true).open(path);
     open_result.and_then(|mut file| file.read_to_end(&mut bytes)).map_err(read_error)?;
 
@@ -226,7 +226,7 @@ fn contains_bytes(text: &[u8], needle: &[u8]) -> bool {
 }
 
 fn load_identity(
-    files: &Files,
+    files: &PemFiles,
     certificate_text: &[u8],
     key_text: &[u8],
 ) -> Result<(Arc<CertifiedKey>, Certificate), TlsError> {

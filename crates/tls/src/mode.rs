@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 /// Whether a port uses TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Mode {
+pub enum TlsMode {
     /// The port accepts only plaintext connections.
     #[default]
     Off,
@@ -16,7 +16,7 @@ pub enum Mode {
     Require,
 }
 
-impl FromStr for Mode {
+impl FromStr for TlsMode {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
@@ -29,7 +29,7 @@ impl FromStr for Mode {
     }
 }
 
-impl fmt::Display for Mode {
+impl fmt::Display for TlsMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Off => "off",
@@ -41,7 +41,7 @@ impl fmt::Display for Mode {
 
 /// The oldest accepted TLS version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Oldest {
+pub enum MinTlsVersion {
     /// TLS 1.2, for callers that support no later version.
     V1_2,
     /// TLS 1.3.
@@ -51,7 +51,7 @@ pub enum Oldest {
 
 static ONLY_1_3: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];
 
-impl Oldest {
+impl MinTlsVersion {
     pub(crate) fn versions(self) -> &'static [&'static rustls::SupportedProtocolVersion] {
         match self {
             Self::V1_2 => rustls::ALL_VERSIONS,
@@ -60,7 +60,7 @@ impl Oldest {
     }
 }
 
-impl FromStr for Oldest {
+impl FromStr for MinTlsVersion {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
@@ -72,7 +72,7 @@ impl FromStr for Oldest {
     }
 }
 
-impl fmt::Display for Oldest {
+impl fmt::Display for MinTlsVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::V1_2 => "1.2",
@@ -83,7 +83,7 @@ impl fmt::Display for Oldest {
 
 /// The kind of callers that a port serves, which decides whether they need a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Callers {
+pub enum CallerKind {
     /// Client applications. A client certificate is optional, and is requested only if CAs for
     /// clients are configured.
     Clients,

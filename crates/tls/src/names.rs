@@ -9,7 +9,7 @@ use x509_parser::extensions::GeneralName;
 /// The subject alternative names of a certificate, in the order in which the certificate lists
 /// them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Names {
+pub struct SubjectAltNames {
     /// URIs, for example SPIFFE ids.
     pub uris: Vec<String>,
     /// DNS names, in lower case.
@@ -18,7 +18,7 @@ pub struct Names {
     pub ips: Vec<IpAddr>,
 }
 
-impl Names {
+impl SubjectAltNames {
     pub(crate) fn from_certificate(certificate: &X509Certificate<'_>) -> Self {
         let mut names = Self::default();
         let Ok(Some(extension)) = certificate.subject_alternative_name() else { return names };
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn wildcard_name_covers_exactly_one_subdomain_level() {
-        let names = Names {
+        let names = SubjectAltNames {
             uris: vec!["spiffe://example.org/node/1".to_owned()],
             dns: vec!["*.jeton.example".to_owned(), "one.example".to_owned()],
             ips: vec![IpAddr::from([127, 0, 0, 1])],

@@ -18,17 +18,17 @@ use crate::accepted::IncomingConnection;
 use crate::caller_certificates::CallerCertificates;
 use crate::material::revoked::RevokedCertificates;
 use crate::material::validity::Validity;
-use crate::material::{Certificate, Files, TlsError, TlsMaterial, provider, read_pem_file};
-use crate::mode::{Callers, Mode, Oldest};
+use crate::material::{Certificate, PemFiles, TlsError, TlsMaterial, provider, read_pem_file};
+use crate::mode::{CallerKind, MinTlsVersion, TlsMode};
 use crate::verify::AuthorityVerifier;
 use crate::verify::unrevoked::RevocationVerifier;
 
-/// A port that accepts connections with TLS, and with [`Mode::Prefer`] also without.
-pub struct Port {
-    mode: Mode,
-    min_tls_version: Oldest,
-    callers: Callers,
-    files: Files,
+/// A port that accepts connections with TLS, and with [`TlsMode::Prefer`] also without.
+pub struct TlsPort {
+    mode: TlsMode,
+    min_tls_version: MinTlsVersion,
+    callers: CallerKind,
+    files: PemFiles,
     current_config: ArcSwap<CurrentConfig>,
     /// The revoked certificates. Open connections share this list, so that a revocation also closes
     /// them.
@@ -48,16 +48,16 @@ struct CurrentConfig {
     digest: [u8; 32],
 }
 
-impl Port {
+impl TlsPort {
     /// Reads the certificate files and builds the port's TLS configuration.
     ///
     /// # Errors
     /// Returns a [`TlsError`] that names the unusable file and explains how to fix it.
     pub fn open(
-        mode: Mode,
-        min_tls_version: Oldest,
-        callers: Callers,
-        files: Files,
+        mode: TlsMode,
+        min_tls_version: MinTlsVersion,
+        callers: CallerKind,
+        files: PemFiles,
     ) -> Result<Arc<Self>, TlsError> {
         let material = TlsMaterial::read(&files)?;
         let revoked_certificates =
@@ -110,7 +110,7 @@ impl Port {
     }
 
     /// Sets the name that the other members expect in this node's certificate. From now on,
-    /// [`Port::reload`] rejects a certificate that is not valid for this name.
+    /// [`TlsPort::reload`] rejects a certificate that is not valid for this name.
     pub fn set_required_name(&self, name: Option<&str>) {
         if self.expected_name.load().as_ref().map(|current| current.as_str()) != name {
             self.expected_name.store(name.map(|name| Arc::new(name.to_owned())));
@@ -118,7 +118,7 @@ impl Port {
     }
 
     /// Checks that the current certificate is valid for the name set by
-    /// [`Port::set_required_name`].
+    /// [`TlsPort::set_required_name`].
     ///
     /// # Errors
     /// Returns a [`TlsError`] with advice if the certificate lacks the name.
@@ -165,7 +165,7 @@ impl Port {
 
     /// Returns the port's TLS mode.
     #[must_use]
-    pub fn mode(&self) -> Mode {
+    pub fn mode(&self) -> TlsMode {
         self.mode
     }
 
@@ -179,7 +179,7 @@ impl Port {
     #[must_use]
     pub fn accept(&self, stream: TcpStream) -> IncomingConnection {
         let server = Arc::clone(&self.current_config.load().server);
-        let is_tls_required = self.mode == Mode::Require;
+        let is_tls_required = self.mode == TlsMode::Require;
         IncomingConnection::with_tls_detection(
             stream,
             server,
@@ -203,9 +203,9 @@ impl Port {
 impl CurrentConfig {
     fn new(
         material: TlsMaterial,
-        min_version: Oldest,
-        callers: Callers,
-        files: &Files,
+        min_version: MinTlsVersion,
+        callers: CallerKind,
+        files: &PemFiles,
     ) -> Result<Self, TlsError> {
         let missing_error = |what: &str| TlsError::Content {
             path: files.certificate.clone(),
@@ -219,16 +219,16 @@ impl CurrentConfig {
         let server = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(min_version.versions())?;
         let server = match (&material.authorities, callers) {
-            (None, Callers::Clients) => server.with_no_client_auth(),
-            (None, Callers::Members) => {
+            (None, CallerKind::Clients) => server.with_no_client_auth(),
+            (None, CallerKind::Members) => {
                 return Err(missing_error("the authorities of the other members"));
             }
             (Some(authorities), callers) => {
                 let authorities = Arc::clone(authorities);
                 let builder = WebPkiClientVerifier::builder_with_provider(authorities, provider());
                 let builder = match callers {
-                    Callers::Clients => builder.allow_unauthenticated(),
-                    Callers::Members => builder,
+                    CallerKind::Clients => builder.allow_unauthenticated(),
+                    CallerKind::Members => builder,
                 };
 
                 let build_result = builder.build();
@@ -244,12 +244,12 @@ impl CurrentConfig {
 
         let mut server = server.with_cert_resolver(resolver.clone());
         server.alpn_protocols = match callers {
-            Callers::Clients => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
-            Callers::Members => vec![b"h2".to_vec()],
+            CallerKind::Clients => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
+            CallerKind::Members => vec![b"h2".to_vec()],
         };
 
         let client = match (callers, material.authorities) {
-            (Callers::Members, Some(authorities)) => {
+            (CallerKind::Members, Some(authorities)) => {
                 Some(Arc::new(member_client_config(authorities, resolver, min_version)?))
             }
             _ => None,
@@ -259,7 +259,7 @@ impl CurrentConfig {
         Ok(Self { server: Arc::new(server), client, certificate, issuers, digest })
     }
 
-    fn check_handshake(&self, files: &Files) -> Result<(), TlsError> {
+    fn check_handshake(&self, files: &PemFiles) -> Result<(), TlsError> {
         let Some(client) = &self.client else { return Ok(()) };
         let client = ClientConnection::new(Arc::clone(client), Ipv4Addr::LOCALHOST.into())?;
         let server = ServerConnection::new(Arc::clone(&self.server))?;
@@ -279,7 +279,7 @@ impl CurrentConfig {
 fn member_client_config(
     authorities: Arc<RootCertStore>,
     resolver: Arc<SingleCertAndKey>,
-    min_version: Oldest,
+    min_version: MinTlsVersion,
 ) -> Result<ClientConfig, TlsError> {
     let verifier = AuthorityVerifier { authorities, provider: provider() };
     let client = ClientConfig::builder_with_provider(provider())

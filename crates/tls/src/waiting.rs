@@ -1,5 +1,5 @@
 //! Handles blocking calls that may never return, such as a DNS lookup, an external command, or a
-//! read from a lost mount. A [`Wait`] logs a warning if such a call takes long, and
+//! read from a lost mount. A [`SlowCallGuard`] logs a warning if such a call takes long, and
 //! [`run_detached`] keeps the call from blocking other tasks.
 //!
 //! A separate thread writes the warnings, so they appear even while the waiting thread is stuck in
@@ -32,7 +32,7 @@ static THREAD_PERMITS: Mutex<BTreeMap<String, Weak<Semaphore>>> = Mutex::new(BTr
 /// A guard to hold during a blocking call. A "still waiting" warning is logged periodically until
 /// the guard is dropped.
 #[must_use]
-pub struct Wait(u64);
+pub struct SlowCallGuard(u64);
 
 struct WaitRegistry {
     last_id: u64,
@@ -48,7 +48,7 @@ struct ActiveWait {
     seconds: u64,
 }
 
-impl Wait {
+impl SlowCallGuard {
     /// Starts to track a wait. `description` names the awaited resource, and `advice` explains what
     /// an operator can do about it. Both are logged, so neither may contain a secret.
     pub fn begin(description: String, advice: &'static str) -> Self {
@@ -70,7 +70,7 @@ impl Wait {
     }
 }
 
-impl Drop for Wait {
+impl Drop for SlowCallGuard {
     fn drop(&mut self) {
         WAITS.lock().active_waits.remove(&self.0);
     }

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use jeton_pki::{Authority, CertificatePurpose};
 use jeton_tls::{
-    Callers, ClientTls, Dialer, Files, Handshake, Mode, Names, Oldest, PeerVerifier, Port,
+    CallerKind, ClientTls, Dialer, Handshake, MinTlsVersion, PeerVerifier, PemFiles,
+    SubjectAltNames, TlsMode, TlsPort,
 };
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -52,10 +53,10 @@ impl TestCa {
         path
     }
 
-    fn issue_files(&self, holder: &str, purpose: CertificatePurpose, names: &[&str]) -> Files {
+    fn issue_files(&self, holder: &str, purpose: CertificatePurpose, names: &[&str]) -> PemFiles {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let issued = self.authority.issue(purpose, &names, DAY).unwrap();
-        Files {
+        PemFiles {
             certificate: self.write(&format!("{holder}.pem"), &issued.certificate),
             key: self.write(&format!("{holder}-key.pem"), &issued.key),
             authorities: self.authorities(),
@@ -67,7 +68,7 @@ impl TestCa {
         if path.exists() { path } else { self.write("ca.pem", self.authority.certificate()) }
     }
 
-    fn issue_node_files(&self, names: &[&str]) -> Files {
+    fn issue_node_files(&self, names: &[&str]) -> PemFiles {
         self.issue_files("node", CertificatePurpose::Node, names)
     }
 }
@@ -106,7 +107,8 @@ async fn client_connects_to_http1_server_with_tls_1_2() {
 
     let build_client_tls = || {
         let authorities = files.authorities.clone();
-        ClientTls::new(Files { authorities, ..Files::default() }, None).oldest(Oldest::V1_2)
+        ClientTls::new(PemFiles { authorities, ..PemFiles::default() }, None)
+            .oldest(MinTlsVersion::V1_2)
     };
     let call = async |tls: ClientTls| {
         let mut stream = Dialer::servers(Arc::new(tls)).call(uri.clone()).await?.into_inner();
@@ -118,7 +120,7 @@ async fn client_connects_to_http1_server_with_tls_1_2() {
     assert_eq!(call(build_client_tls().http1()).await.unwrap(), "HTTP/1.1 200");
     assert!(call(build_client_tls()).await.is_err(), "the server doesn't support HTTP/2");
     assert!(
-        call(build_client_tls().http1().oldest(Oldest::V1_3)).await.is_err(),
+        call(build_client_tls().http1().oldest(MinTlsVersion::V1_3)).await.is_err(),
         "the server doesn't support TLS 1.3"
     );
 }
@@ -138,8 +140,9 @@ async fn port_accepts_tls_1_2_only_if_configured() {
         .with_no_client_auth();
     let caller = TlsConnector::from(Arc::new(caller));
 
-    for (oldest, is_accepted) in [(Oldest::V1_2, true), (Oldest::V1_3, false)] {
-        let port = Port::open(Mode::Require, oldest, Callers::Clients, files.clone()).unwrap();
+    for (oldest, is_accepted) in [(MinTlsVersion::V1_2, true), (MinTlsVersion::V1_3, false)] {
+        let port =
+            TlsPort::open(TlsMode::Require, oldest, CallerKind::Clients, files.clone()).unwrap();
         let (uri, _server) = spawn_server(&port).await;
         let address = uri.authority().unwrap().as_str();
         let stream = TcpStream::connect(address).await.unwrap();
@@ -156,13 +159,13 @@ async fn port_accepts_tls_1_2_only_if_configured() {
     }
 }
 
-fn open_port(mode: Mode, callers: Callers, files: Files) -> Arc<Port> {
-    Port::open(mode, Oldest::V1_3, callers, files).unwrap()
+fn open_port(mode: TlsMode, callers: CallerKind, files: PemFiles) -> Arc<TlsPort> {
+    TlsPort::open(mode, MinTlsVersion::V1_3, callers, files).unwrap()
 }
 
 /// Spawns a server that responds to one `ping` with `pong`. Returns its URI, and a task that yields
 /// the result of the handshake.
-async fn spawn_server(port: &Arc<Port>) -> (Uri, JoinHandle<std::io::Result<Arc<Handshake>>>) {
+async fn spawn_server(port: &Arc<TlsPort>) -> (Uri, JoinHandle<std::io::Result<Arc<Handshake>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let port = Arc::clone(port);
@@ -173,7 +176,8 @@ async fn spawn_server(port: &Arc<Port>) -> (Uri, JoinHandle<std::io::Result<Arc<
             let mut connection = port.accept(stream);
             let mut request = [0; 4];
             // Keep accepting: a client whose handshake fails may reconnect without TLS.
-            if connection.read_exact(&mut request).await.is_err() && port.mode() != Mode::Require {
+            if connection.read_exact(&mut request).await.is_err() && port.mode() != TlsMode::Require
+            {
                 continue;
             }
             connection.write_all(b"pong").await?;
@@ -194,7 +198,7 @@ async fn ping(mut dialer: Dialer, uri: &Uri) -> Result<(), String> {
     Ok(())
 }
 
-fn client(files: Files, name: Option<&str>) -> Dialer {
+fn client(files: PemFiles, name: Option<&str>) -> Dialer {
     Dialer::servers(Arc::new(ClientTls::new(files, name.map(str::to_owned))))
 }
 
@@ -202,8 +206,8 @@ fn client(files: Files, name: Option<&str>) -> Dialer {
 async fn optional_client_certificate_identifies_the_caller() {
     let ca = TestCa::new();
     let port = open_port(
-        Mode::Require,
-        Callers::Clients,
+        TlsMode::Require,
+        CallerKind::Clients,
         ca.issue_node_files(&["127.0.0.1", "node.example"]),
     );
     let identity =
@@ -216,7 +220,8 @@ async fn optional_client_certificate_identifies_the_caller() {
     assert!(names.has("web.example") && names.has("spiffe://example/web"), "{names:?}");
 
     // A client without a certificate can connect, too.
-    let anonymous_files = Files { authorities: identity.authorities.clone(), ..Files::default() };
+    let anonymous_files =
+        PemFiles { authorities: identity.authorities.clone(), ..PemFiles::default() };
     let (uri, server) = spawn_server(&port).await;
     ping(client(anonymous_files.clone(), Some("node.example")), &uri).await.unwrap();
     let handshake = server.await.unwrap().unwrap();
@@ -234,7 +239,7 @@ async fn optional_client_certificate_identifies_the_caller() {
 async fn revoked_certificate_is_refused_immediately() {
     let ca = TestCa::persisted();
     let files = ca.issue_node_files(&["127.0.0.1"]);
-    let port = open_port(Mode::Require, Callers::Clients, files.clone());
+    let port = open_port(TlsMode::Require, CallerKind::Clients, files.clone());
     let stolen_files = ca.issue_files("web", CertificatePurpose::Client, &["web.example"]);
 
     // Open a connection while the certificate is still valid.
@@ -281,8 +286,8 @@ async fn revoked_certificate_is_refused_immediately() {
 async fn plaintext_callers_are_served_in_prefer_mode_and_get_an_error_in_require_mode() {
     let ca = TestCa::new();
     let files = ca.issue_node_files(&["127.0.0.1"]);
-    for mode in [Mode::Prefer, Mode::Require] {
-        let port = open_port(mode, Callers::Clients, files.clone());
+    for mode in [TlsMode::Prefer, TlsMode::Require] {
+        let port = open_port(mode, CallerKind::Clients, files.clone());
         for (call, expected) in [
             ("ping", "pong"),
             ("PRI * HTTP/2.0\r\n\r\n", "speaks TLS only"),
@@ -295,7 +300,7 @@ async fn plaintext_callers_are_served_in_prefer_mode_and_get_an_error_in_require
             stream.shutdown().await.unwrap();
 
             let mut response = Vec::new();
-            if mode == Mode::Require {
+            if mode == TlsMode::Require {
                 stream.read_to_end(&mut response).await.unwrap();
                 let response = String::from_utf8_lossy(&response);
                 assert!(call == "ping" || response.contains(expected), "{response}");
@@ -313,7 +318,7 @@ async fn plaintext_callers_are_served_in_prefer_mode_and_get_an_error_in_require
 async fn reload_applies_new_certificate_only_with_its_matching_key() {
     let ca = TestCa::new();
     let files = ca.issue_node_files(&["127.0.0.1"]);
-    let port = open_port(Mode::Require, Callers::Clients, files.clone());
+    let port = open_port(TlsMode::Require, CallerKind::Clients, files.clone());
     let first_certificate = port.certificate();
     assert!(!port.reload().unwrap(), "nothing has changed");
 
@@ -336,7 +341,7 @@ async fn reload_applies_new_certificate_only_with_its_matching_key() {
 
     let (uri, server) = spawn_server(&port).await;
     let caller = client(
-        Files { authorities: files.authorities.clone(), ..Files::default() },
+        PemFiles { authorities: files.authorities.clone(), ..PemFiles::default() },
         Some("renewed.example"),
     );
     ping(caller, &uri).await.unwrap();
@@ -346,7 +351,8 @@ async fn reload_applies_new_certificate_only_with_its_matching_key() {
 #[tokio::test]
 async fn peer_port_refuses_a_client_certificate() {
     let ca = TestCa::new();
-    let port = open_port(Mode::Require, Callers::Members, ca.issue_node_files(&["127.0.0.1"]));
+    let port =
+        open_port(TlsMode::Require, CallerKind::Members, ca.issue_node_files(&["127.0.0.1"]));
     for (purpose, accepted) in
         [(CertificatePurpose::Client, false), (CertificatePurpose::Node, true)]
     {
@@ -361,7 +367,8 @@ async fn peer_port_refuses_a_client_certificate() {
 async fn unknown_ca_is_refused_by_client_and_server() {
     let ca = TestCa::new();
     let other_ca = TestCa::new();
-    let port = open_port(Mode::Require, Callers::Members, ca.issue_node_files(&["127.0.0.1"]));
+    let port =
+        open_port(TlsMode::Require, CallerKind::Members, ca.issue_node_files(&["127.0.0.1"]));
     let foreign_files = other_ca.issue_files("web", CertificatePurpose::Client, &["web.example"]);
 
     let (uri, _server) = spawn_server(&port).await;
@@ -370,7 +377,7 @@ async fn unknown_ca_is_refused_by_client_and_server() {
 
     // Once the client trusts the server's CA, the server still refuses the client's certificate.
     let files_with_server_ca =
-        Files { authorities: ca.issue_node_files(&["127.0.0.1"]).authorities, ..foreign_files };
+        PemFiles { authorities: ca.issue_node_files(&["127.0.0.1"]).authorities, ..foreign_files };
     let (uri, server) = spawn_server(&port).await;
     assert!(ping(client(files_with_server_ca, None), &uri).await.is_err());
     assert!(server.await.unwrap().is_err());
@@ -379,7 +386,7 @@ async fn unknown_ca_is_refused_by_client_and_server() {
 struct NameVerifier(&'static str);
 
 impl PeerVerifier for NameVerifier {
-    fn admit(&self, _: Option<u64>, names: &Names) -> Result<(), String> {
+    fn admit(&self, _: Option<u64>, names: &SubjectAltNames) -> Result<(), String> {
         names.covers(self.0).then_some(()).ok_or_else(|| format!("not {}", self.0))
     }
 }
@@ -388,9 +395,9 @@ impl PeerVerifier for NameVerifier {
 async fn member_dialer_checks_names_and_falls_back_to_plaintext_in_prefer_mode() {
     let ca = TestCa::new();
     let files = ca.issue_node_files(&["node1.example"]);
-    let tls_required_port = open_port(Mode::Require, Callers::Members, files.clone());
+    let tls_required_port = open_port(TlsMode::Require, CallerKind::Members, files.clone());
     let build_dialer =
-        |port: &Arc<Port>, name| Dialer::members(Arc::clone(port), Arc::new(NameVerifier(name)));
+        |port: &Arc<TlsPort>, name| Dialer::members(Arc::clone(port), Arc::new(NameVerifier(name)));
 
     let (uri, server) = spawn_server(&tls_required_port).await;
     ping(build_dialer(&tls_required_port, "node1.example"), &uri).await.unwrap();
@@ -401,7 +408,7 @@ async fn member_dialer_checks_names_and_falls_back_to_plaintext_in_prefer_mode()
     assert!(error.contains("not node2.example"), "{error}");
 
     // Dial a member that doesn't use TLS.
-    let tls_preferred_port = open_port(Mode::Prefer, Callers::Members, files);
+    let tls_preferred_port = open_port(TlsMode::Prefer, CallerKind::Members, files);
     for (local_port, allows_plaintext) in [(&tls_preferred_port, true), (&tls_required_port, false)]
     {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -427,9 +434,9 @@ async fn member_dialer_checks_names_and_falls_back_to_plaintext_in_prefer_mode()
 async fn a_connection_to_a_member_ends_when_its_certificate_is_revoked() {
     let ca = TestCa::persisted();
     let local_port =
-        open_port(Mode::Require, Callers::Members, ca.issue_node_files(&["127.0.0.1"]));
+        open_port(TlsMode::Require, CallerKind::Members, ca.issue_node_files(&["127.0.0.1"]));
     let stolen_files = ca.issue_files("stolen", CertificatePurpose::Node, &["127.0.0.1"]);
-    let remote_port = open_port(Mode::Require, Callers::Members, stolen_files.clone());
+    let remote_port = open_port(TlsMode::Require, CallerKind::Members, stolen_files.clone());
 
     let (uri, _server) = spawn_server(&remote_port).await;
     let mut dialer = Dialer::members(Arc::clone(&local_port), Arc::new(NameVerifier("127.0.0.1")));
@@ -452,13 +459,13 @@ fn open_result(ca: &TestCa, certificate: &[u8], key: &[u8]) -> String {
         path
     };
 
-    let files = Files {
+    let files = PemFiles {
         certificate: write("certificate", certificate),
         key: write("key", key),
         authorities: PathBuf::new(),
     };
 
-    match Port::open(Mode::Require, Oldest::V1_3, Callers::Clients, files) {
+    match TlsPort::open(TlsMode::Require, MinTlsVersion::V1_3, CallerKind::Clients, files) {
         Ok(_) => "fine".to_owned(),
         Err(error) => error.to_string(),
     }

@@ -82,7 +82,7 @@ pub enum Basis {
 
 /// The cause, position and time of a revocation or suspension that currently applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Mark {
+pub struct RevocationMark {
     /// The kind of revocation or suspension.
     pub cause: RevocationCause,
     /// Position of the revocation.
@@ -91,14 +91,14 @@ pub struct Mark {
     pub at: UnixMs,
 }
 
-impl From<&RevokedBy> for Mark {
+impl From<&RevokedBy> for RevocationMark {
     #[inline]
     fn from(by: &RevokedBy) -> Self {
         Self { cause: by.cause, position: by.position, at: by.at }
     }
 }
 
-impl Mark {
+impl RevocationMark {
     /// Converts this revocation into an [`Access::Denied`] result. `basis` is the claim by which
     /// the revocation matched the token.
     #[inline]
@@ -119,7 +119,7 @@ pub enum Lineage {
     /// None of the roots of the token's family or session has been revoked since that login began.
     Active,
     /// A root of the token's family or session, such as its subject or grant, is revoked.
-    Revoked(Basis, Mark),
+    Revoked(Basis, RevocationMark),
 }
 
 /// The source in which [`check_claims`] looks up revocations: a node's state, or a client's local
@@ -133,7 +133,7 @@ pub trait RevocationFacts {
     ///
     /// # Errors
     /// If the query fails.
-    fn denial(&self, jti: &str, client: &str) -> Result<Option<Mark>, Self::Error>;
+    fn denial(&self, jti: &str, client: &str) -> Result<Option<RevocationMark>, Self::Error>;
 
     /// Returns a suspension that applies to `subject`, to `client` or to the whole tenant, if there
     /// is any. If several apply, returns the first.
@@ -144,21 +144,21 @@ pub trait RevocationFacts {
         &self,
         subject: Option<&str>,
         client: Option<&str>,
-    ) -> Result<Option<Mark>, Self::Error>;
+    ) -> Result<Option<RevocationMark>, Self::Error>;
 
     /// Returns the revocation that ended this session directly. Revocations of the session's roots
     /// are not considered.
     ///
     /// # Errors
     /// If the query fails.
-    fn session(&self, session: &str) -> Result<Option<Mark>, Self::Error>;
+    fn session(&self, session: &str) -> Result<Option<RevocationMark>, Self::Error>;
 
     /// Returns the family's direct revocation, or its suspension if it is not revoked. Revocations
     /// of the family's roots are not considered.
     ///
     /// # Errors
     /// If the query fails.
-    fn family(&self, family: FamilyId) -> Result<Option<Mark>, Self::Error>;
+    fn family(&self, family: FamilyId) -> Result<Option<RevocationMark>, Self::Error>;
 
     /// Returns whether any root of the token's family has been revoked. For a token without a
     /// family, checks the roots of its session.
@@ -183,13 +183,13 @@ pub trait RevocationFacts {
         mask: u8,
         names: [Option<&str>; 4],
         claims: &Claims<'_>,
-    ) -> Result<Option<Mark>, Self::Error>;
+    ) -> Result<Option<RevocationMark>, Self::Error>;
 
     /// Returns the newest `RequireReauthentication` of a subject.
     ///
     /// # Errors
     /// If the query fails.
-    fn reauthentication(&self, subject: &str) -> Result<Option<Mark>, Self::Error>;
+    fn reauthentication(&self, subject: &str) -> Result<Option<RevocationMark>, Self::Error>;
 }
 
 /// Checks whether any revocation or suspension in `facts` applies to an access token with these
@@ -245,7 +245,7 @@ pub fn check_claims<F: RevocationFacts>(
 
     // The age of a token without `iat` is unknown, so treat the token as older than every cutoff.
     let issued_at = claims.issued_at.unwrap_or(UnixMs(0));
-    let token_predates = |cutoff: &Mark| issued_at <= cutoff.at.plus(limits::ACCESS_SKEW);
+    let token_predates = |cutoff: &RevocationMark| issued_at <= cutoff.at.plus(limits::ACCESS_SKEW);
     let earliest_cutoff = first_cutoff(facts, claims, token_predates)?;
     match earliest_cutoff {
         Some(revocation) => Ok(revocation.into_denial(Basis::IssuedAt)),
@@ -258,10 +258,10 @@ pub fn check_claims<F: RevocationFacts>(
 fn first_cutoff<F: RevocationFacts>(
     facts: &F,
     claims: &Claims<'_>,
-    applies: impl Fn(&Mark) -> bool,
-) -> Result<Option<Mark>, F::Error> {
+    applies: impl Fn(&RevocationMark) -> bool,
+) -> Result<Option<RevocationMark>, F::Error> {
     let masks_in_use = facts.cutoff_masks();
-    let mut earliest_revocation: Option<Mark> = None;
+    let mut earliest_revocation: Option<RevocationMark> = None;
     if let Some(subject) = claims.subject {
         earliest_revocation = facts.reauthentication(subject)?.filter(&applies);
     }

@@ -1,8 +1,9 @@
 //! Measures and limits the cost of a command or a read. The cost is computed from rows and bytes,
 //! and never from elapsed time, so all replicas get the same result.
 //!
-//! The state machine accesses rows through the wrapper `Metered`, which charges every row that is
-//! read or written to a budget. The budget is exhausted once the charged work exceeds its limit.
+//! The state machine accesses rows through the wrapper `MeteredTables`, which charges every row
+//! that is read or written to a budget. The budget is exhausted once the charged work exceeds its
+//! limit.
 //!
 //! An exhausted budget does not interrupt anything by itself. Each loop over rows must check
 //! `ReadTables::is_spent` and react: a sweep leaves the remaining rows to its next step, a listing

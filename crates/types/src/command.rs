@@ -31,9 +31,9 @@ pub mod access;
 pub mod admin;
 mod budget;
 mod check;
-pub mod ending;
 mod grace;
 mod hints;
+pub mod invalidation;
 pub mod level;
 mod lock;
 mod name;
@@ -66,21 +66,22 @@ pub use admin::local_checks::SetLocalChecks;
 pub use admin::member_name::NameMember;
 pub use admin::oauth_client::SetOauthClient;
 pub use check::{Violation, attributes};
-pub use ending::Ending;
 pub use grace::Grace;
+pub use invalidation::InvalidationKind;
 use level::Level;
 pub use lock::{Acquire, LeaseName, Publish, Release, Renew, Withdraw};
 pub use personal_data::{DeleteTenant, EraseSubject};
 pub use record::{
     AttemptLimits, CollectExpired, Consume, DeleteRecord, DeleteRecords, LookUpRecord, OnExpiry,
-    Precondition, PutRecord, PutWhen, RecordKey, RecordKindSettings, RecordLogin, RecordName,
+    Precondition, PutCondition, PutRecord, RecordKey, RecordKindSettings, RecordLogin, RecordName,
     RecordRoots, SeenOnce, SetRecordKind, UpdateRecord,
 };
 pub use redis::{
-    Aggregate, AnyCommand, ChannelMessage, Combination, EndChange, EndWhen, FieldCommand,
-    HashCommand, ListCommand, MemberScan, NewEnd, OwnerRule, OwnerRuleError, RedisCommand,
-    RedisCommandSpec, RedisError, RedisKeyGuard, RunKeys, ScoreWhen, SetAnswer, SetCommand,
-    SetText, SetWhen, SortedCombination, SortedCommand, SortedRange, SortedSpan, TextCommand,
+    Aggregate, ChannelMessage, ExpiryChange, ExpiryCondition, FieldCommand, GenericCommand,
+    HashCommand, ListCommand, MemberScan, NewExpiry, OwnerRule, OwnerRuleError, RedisCommand,
+    RedisCommandSpec, RedisError, RedisKeyGuard, RunKeys, ScoreWhen, SetCommand, SetCondition,
+    SetOperation, SetReplyKind, SetText, SortedCombination, SortedRange, SortedSetCommand,
+    SortedSpan, StringCommand,
 };
 pub use redis::{float, integer};
 pub use revocation::{Criteria, Except, RevokeGrant, RevokeWhere, SweepRevocation};
@@ -422,7 +423,7 @@ macro_rules! settings {
             /// Returns `base` with these changes applied.
             #[inline]
             #[must_use]
-            pub fn over(&self, base: &TenantSettings) -> TenantSettings {
+            pub fn applied_to(&self, base: &TenantSettings) -> TenantSettings {
                 TenantSettings { $($setting: self.$setting.unwrap_or(base.$setting),)* }
             }
         }
@@ -465,7 +466,8 @@ settings! {
 /// The node that received the request has verified the token's MAC before proposing the command, so
 /// the MAC is not stored in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct PresentedToken {
+#[serde(rename = "PresentedToken")]
+pub struct PresentedNativeToken {
     /// The id of the key that computed the token's MAC.
     pub kid: Kid,
     /// The token's family.
@@ -478,16 +480,17 @@ pub struct PresentedToken {
 
 /// A refresh token that a client has presented, either native or opaque.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Presented {
+#[serde(rename = "Presented")]
+pub enum PresentedRefreshToken {
     /// A token in Jeton's own format, authenticated by a MAC that the cluster has computed.
-    Native(PresentedToken),
+    Native(PresentedNativeToken),
     /// A token that an authorization server minted, identified by the digest of its text.
     Opaque(SecretDigest),
 }
 
-impl From<PresentedToken> for Presented {
+impl From<PresentedNativeToken> for PresentedRefreshToken {
     #[inline]
-    fn from(token: PresentedToken) -> Self {
+    fn from(token: PresentedNativeToken) -> Self {
         Self::Native(token)
     }
 }
@@ -652,7 +655,7 @@ pub enum CapPolicy {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Rotate {
     /// The presented token.
-    pub token: Presented,
+    pub token: PresentedRefreshToken,
     /// Digest of the successor's secret, minted by the caller.
     pub successor: SecretDigest,
     /// The successor token, which the caller has encrypted with a key derived from the presented
@@ -676,7 +679,7 @@ pub struct Rotate {
 #[serde(rename = "Touch")]
 pub struct Touch {
     /// The token whose receipt the OAuth client confirms. It must be the family's newest token.
-    pub token: Presented,
+    pub token: PresentedRefreshToken,
     /// If set, the command reports a failed delivery instead of confirming one: `token` has been
     /// rotated, but its successor never reached the OAuth client.
     pub undelivered: bool,
@@ -715,7 +718,7 @@ pub struct RevokeFamily {
 pub struct RevokeToken {
     /// The presented token. An authentic spent token revokes the family, just as the current token
     /// does.
-    pub token: Presented,
+    pub token: PresentedRefreshToken,
     /// The calling client. Another client's token is refused (RFC 7009 §2.1).
     pub client: ClientId,
 }

@@ -30,12 +30,12 @@ use crate::ids::{
 };
 use crate::limits;
 
-pub use lock::{Flight, Granted, HeldView, LeaseNotice, LockView};
+pub use lock::{FlightState, HeldView, LeaseNotice, LockGrant, LockView};
 pub use login::{LoginEvent, LoginEventKind};
 pub use record::{CodeRefusal, ConsumedRecord, RecordPage, RecordView};
-pub use redis::{KeyNotice, KeysRan, RedisAnswer, format_float};
+pub use redis::{KeyNotice, RedisReply, RunKeysResult, format_float};
 pub use revocation::{MatchCount, RevocationView, RevokedWhere, SweepProgress};
-pub use rotation::{Adopted, FamilyCreated, OriginMatch, Replayed, Rotated};
+pub use rotation::{Adoption, FamilyCreated, OriginMatch, Replayed, Rotated};
 pub use session::{SessionCreated, SessionEnded, SessionTouched, SessionView};
 pub use transact::{Transacted, TransactionRun};
 
@@ -48,7 +48,7 @@ pub struct Reply {
     /// The state machine's time when it applied the command.
     pub at: UnixMs,
     /// The result of the command.
-    pub outcome: Result<Done, Refusal>,
+    pub outcome: Result<Success, Refusal>,
 }
 
 impl Reply {
@@ -56,10 +56,10 @@ impl Reply {
     #[must_use]
     pub fn stored_bytes(&self) -> usize {
         match &self.outcome {
-            Ok(Done::Consumed(record)) => record.value.len(),
-            Ok(Done::RecordFound(record)) => record.value.len(),
-            Ok(Done::Replayed(replayed)) => replayed.seal.len(),
-            Ok(Done::Transacted(transacted)) => match &transacted.ran {
+            Ok(Success::Consumed(record)) => record.value.len(),
+            Ok(Success::RecordFound(record)) => record.value.len(),
+            Ok(Success::Replayed(replayed)) => replayed.seal.len(),
+            Ok(Success::Transacted(transacted)) => match &transacted.ran {
                 TransactionRun::Completed(replies) => replies.iter().map(Self::stored_bytes).sum(),
                 TransactionRun::Stopped { .. } => 0,
             },
@@ -72,7 +72,7 @@ impl Reply {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 #[serde(rename = "Done")]
-pub enum Done {
+pub enum Success {
     /// The tenant was created.
     TenantCreated,
     /// The new settings are in force.
@@ -130,7 +130,7 @@ pub enum Done {
     /// The digest of the whole state just after this position.
     Digest(StateDigest),
     /// The caller holds the lock.
-    Granted(Granted),
+    Granted(LockGrant),
     /// The lock is held, so the caller was queued. This reply's position identifies the waiter.
     /// When the wait is over, a [`LeaseNotice::Settled`] with that position delivers the result.
     Queued {
@@ -196,7 +196,7 @@ pub enum Done {
     Fresh,
     /// Another caller had already rotated the presented token, but the family accepts this caller's
     /// successor too. Both successors have the same generation.
-    Adopted(Adopted),
+    Adopted(Adoption),
     /// The transaction was evaluated: either all operations took effect, or one was refused.
     Transacted(Box<Transacted>),
     /// Everything that matches is revoked as of this reply's position.
@@ -246,7 +246,7 @@ pub enum Done {
     /// The event will be sent to the receivers.
     SignalSent,
     /// Redis commands were executed.
-    KeysRan(Box<KeysRan>),
+    KeysRan(Box<RunKeysResult>),
     /// The new setting for local checks, which nodes answer from their own state, applies from this
     /// reply's position on.
     LocalChecksSet {
@@ -525,9 +525,9 @@ impl std::fmt::Display for StateDigest {
 
 /// Receives the replies and events of an entry while it is applied.
 ///
-/// Followers have no waiting callers, so [`Replies::wants_replies`] returns `false` and no replies
-/// are built.
-pub trait Replies {
+/// Followers have no waiting callers, so [`ApplyObserver::wants_replies`] returns `false` and no
+/// replies are built.
+pub trait ApplyObserver {
     /// Returns whether the state machine should build replies.
     fn wants_replies(&self) -> bool;
 
@@ -538,11 +538,11 @@ pub trait Replies {
     }
 
     /// Receives the reply to the command at `index` of the entry. Called once for each applied
-    /// command, in order, if [`Replies::wants_replies`].
+    /// command, in order, if [`ApplyObserver::wants_replies`].
     fn reply(&mut self, index: usize, reply: Reply);
 
     /// Receives the amount of work that the command at `index` used, if it exceeds
-    /// [`Work::ORDINARY`]. Only called if [`Replies::wants_replies`] returns `true`.
+    /// [`Work::ORDINARY`]. Only called if [`ApplyObserver::wants_replies`] returns `true`.
     fn report_work(&mut self, index: usize, work: Work) {
         let _ = (index, work);
     }

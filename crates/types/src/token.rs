@@ -19,7 +19,7 @@ use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 use zeroize::{ZeroizeOnDrop, Zeroizing};
 
-use crate::command::PresentedToken;
+use crate::command::PresentedNativeToken;
 use crate::ids::{FamilyId, Generation, Kid, Mac, SecretDigest, TenantId, first_bytes};
 
 /// The prefix of every native token, by which secret scanners can find it.
@@ -211,8 +211,8 @@ impl NativeToken {
     /// Returns the token's fields in the form that is sent to the store, where a digest replaces
     /// the secret. Also returns the token's MAC.
     #[must_use]
-    pub fn presented(&self) -> (PresentedToken, Mac) {
-        let token = PresentedToken {
+    pub fn presented(&self) -> (PresentedNativeToken, Mac) {
+        let token = PresentedNativeToken {
             kid: self.kid,
             family: self.family,
             generation: self.generation,

@@ -149,7 +149,7 @@ pub fn settings_change(changes: &pb::TenantSettings) -> Result<SettingsChange, V
 
 /// Decodes tenant settings, and uses the default for each setting that is unset.
 fn settings_from_pb(pb_settings: &pb::TenantSettings) -> Result<TenantSettings, Violation> {
-    Ok(settings_change(pb_settings)?.over(&TenantSettings::default()))
+    Ok(settings_change(pb_settings)?.applied_to(&TenantSettings::default()))
 }
 
 /// Encodes all settings.

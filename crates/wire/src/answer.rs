@@ -1,6 +1,6 @@
 //! Client-side types and decoders that the responses of all operations share.
 //!
-//! An *answer* is a protobuf response after the client has decoded it. It holds either a result or
+//! A `DecodedResponse` is what the client makes of a protobuf response. It holds either a result or
 //! a *refusal*, such as "the token is revoked". [`crate::reply`] is the server's counterpart.
 
 use std::time::Duration;
@@ -9,7 +9,7 @@ use jeton_types::ids::{FamilyId, Generation, Kid, Mac, Position, UnixMs};
 use jeton_types::reply::Refusal;
 
 use crate::check::{self, Violation};
-use crate::field::{Wire, decode_field, unknown_enum_value};
+use crate::field::{ProtoConvert, decode_field, unknown_enum_value};
 use crate::pb::v1;
 use crate::refusal;
 
@@ -122,7 +122,7 @@ pub fn decode_issued(field: &str, token: &v1::IssuedToken) -> Result<IssuedToken
     })
 }
 
-impl Wire<i32> for Revocation {
+impl ProtoConvert<i32> for Revocation {
     fn to_wire(&self) -> i32 {
         let variant = match self {
             Self::Revoked => v1::RevocationResult::Revoked,

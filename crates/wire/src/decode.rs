@@ -9,7 +9,9 @@
 
 use std::time::Duration;
 
-use jeton_types::command::{Command, Operation, Part, Presented, PresentedToken, RequestName};
+use jeton_types::command::{
+    Command, Operation, Part, PresentedNativeToken, PresentedRefreshToken, RequestName,
+};
 use jeton_types::ids::{DurationMs, Generation, Kid, Mac, Position, SecretDigest, TenantId};
 use jeton_types::limits;
 use jeton_types::token::{NativeToken, opaque_digest};
@@ -23,14 +25,14 @@ use crate::query::Query;
 #[derive(Debug, Clone, PartialEq)]
 pub enum CheckedRequest {
     /// The request changes something, so it goes through the log.
-    Write(Write),
+    Write(WriteRequest),
     /// A read, which this node serves from its local state.
-    Read(Read),
+    Read(ReadRequest),
 }
 
 /// A validated write request: the command, and the MACs of the native tokens that it presents.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Write {
+pub struct WriteRequest {
     /// The command to propose.
     pub command: Command,
     /// The MAC of the presented token. It must be verified before the command is proposed.
@@ -41,7 +43,7 @@ pub struct Write {
     pub part_macs: Vec<Option<Mac>>,
 }
 
-impl Write {
+impl WriteRequest {
     /// Creates a write without a tenant and a request id, which [`Self::with_header`] adds.
     pub(crate) fn new(operation: impl Into<Operation>) -> Self {
         let command =
@@ -63,7 +65,7 @@ impl Write {
     /// Returns the refresh tokens that the command presents. Each native token comes with its MAC.
     /// The opaque tokens of a transaction are omitted, because they may not exist yet: an earlier
     /// operation of the same transaction may create them.
-    pub fn presented_tokens(&self) -> impl Iterator<Item = (&Presented, Option<&Mac>)> {
+    pub fn presented_tokens(&self) -> impl Iterator<Item = (&PresentedRefreshToken, Option<&Mac>)> {
         let operation = &self.command.operation;
         let standalone_token = match operation {
             Operation::Rotate(rotate) => Some((&rotate.token, self.mac.as_ref())),
@@ -85,8 +87,8 @@ impl Write {
                 _ => return None,
             };
             match token {
-                Presented::Native(_) => Some((token, mac.as_ref())),
-                Presented::Opaque(_) => None,
+                PresentedRefreshToken::Native(_) => Some((token, mac.as_ref())),
+                PresentedRefreshToken::Opaque(_) => None,
             }
         });
 
@@ -96,7 +98,7 @@ impl Write {
 
 /// A query with its consistency level.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Read {
+pub struct ReadRequest {
     /// The tenant of the read.
     pub tenant: TenantId,
     /// The query to run.
@@ -135,7 +137,9 @@ pub(crate) fn name(name: Option<v1::RequestName>) -> Result<RequestName, Violati
 ///
 /// # Errors
 /// Returns a [`Violation`] if `token` is missing, or one of its fields is invalid.
-pub fn presented(token: Option<v1::PresentedToken>) -> Result<(Presented, Option<Mac>), Violation> {
+pub fn presented(
+    token: Option<v1::PresentedToken>,
+) -> Result<(PresentedRefreshToken, Option<Mac>), Violation> {
     let token = check::required("token", token)?;
     if !token.text.is_empty() {
         return decode_token_text(&token);
@@ -150,13 +154,13 @@ pub fn presented(token: Option<v1::PresentedToken>) -> Result<(Presented, Option
             return Err(Violation::new("token.opaque_digest", problem));
         }
         let digest = decode_field("token.opaque_digest", token.opaque_digest)?;
-        return Ok((Presented::Opaque(digest), None));
+        return Ok((PresentedRefreshToken::Opaque(digest), None));
     }
 
     let kid = u16::try_from(token.kid).map_err(|_| {
         Violation::new("token.kid", format!("is {}: keys have numbers up to 65535", token.kid))
     })?;
-    let presented = PresentedToken {
+    let presented = PresentedNativeToken {
         kid: Kid(kid),
         family: decode_field("token.family_id", token.family_id)?,
         generation: Generation(token.generation),
@@ -168,7 +172,9 @@ pub fn presented(token: Option<v1::PresentedToken>) -> Result<(Presented, Option
 /// Decodes a refresh token that was sent as text. Malformed text is treated as an unknown opaque
 /// token, and so leads to a refusal instead of a validation error. The caller has only forwarded
 /// the text from an OAuth client, so its request is not at fault.
-fn decode_token_text(token: &v1::PresentedToken) -> Result<(Presented, Option<Mac>), Violation> {
+fn decode_token_text(
+    token: &v1::PresentedToken,
+) -> Result<(PresentedRefreshToken, Option<Mac>), Violation> {
     let text = &*token.text;
     let text_only = v1::PresentedToken { text: text.to_owned(), ..v1::PresentedToken::default() };
     if *token != text_only {
@@ -189,7 +195,10 @@ fn decode_token_text(token: &v1::PresentedToken) -> Result<(Presented, Option<Ma
         }
         // The text is not a native token, so treat it as an opaque token. If it is too short or too
         // long for that, use the all-zero digest, which matches no issued token.
-        Err(_) => (Presented::Opaque(opaque_digest(text).unwrap_or(SecretDigest([0; 16]))), None),
+        Err(_) => (
+            PresentedRefreshToken::Opaque(opaque_digest(text).unwrap_or(SecretDigest([0; 16]))),
+            None,
+        ),
     })
 }
 

@@ -1,15 +1,15 @@
 //! Client-side encoders for the fields that many requests share.
 
-use jeton_types::command::{Presented, RequestName};
+use jeton_types::command::{PresentedRefreshToken, RequestName};
 use jeton_types::ids::{Mac, TenantId, millis};
 
 use crate::decode::Consistency;
-use crate::field::Wire as _;
+use crate::field::ProtoConvert as _;
 use crate::pb::v1;
 
 /// The fields that a write request carries in addition to its command: tenant, request id and MACs.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Header<'a> {
+pub struct WriteHeader<'a> {
     /// The tenant and the request id. `None` for an operation inside a transaction, which inherits
     /// both from the transaction.
     tenant_and_request: Option<(&'a TenantId, RequestName)>,
@@ -19,7 +19,7 @@ pub struct Header<'a> {
     part_macs: &'a [Option<Mac>],
 }
 
-impl<'a> Header<'a> {
+impl<'a> WriteHeader<'a> {
     /// Creates a header without MACs. `id_and_age` holds the request id, which every retry must
     /// repeat, and the time since the first attempt.
     #[must_use]
@@ -50,7 +50,7 @@ impl<'a> Header<'a> {
     }
 
     /// Encodes `token` with this header's MAC. Always returns `Some`, to fit the protobuf field.
-    pub(crate) fn token(&self, token: &Presented) -> Option<v1::PresentedToken> {
+    pub(crate) fn token(&self, token: &PresentedRefreshToken) -> Option<v1::PresentedToken> {
         Some(presented(token, self.mac))
     }
 
@@ -62,10 +62,10 @@ impl<'a> Header<'a> {
 /// Encodes the refresh token that a request presents. `mac` is included only if the token is
 /// native.
 #[must_use]
-pub fn presented(token: &Presented, mac: Option<&Mac>) -> v1::PresentedToken {
+pub fn presented(token: &PresentedRefreshToken, mac: Option<&Mac>) -> v1::PresentedToken {
     let token = match token {
-        Presented::Native(token) => token,
-        Presented::Opaque(digest) => {
+        PresentedRefreshToken::Native(token) => token,
+        PresentedRefreshToken::Opaque(digest) => {
             let opaque_digest = digest.to_wire();
             return v1::PresentedToken { opaque_digest, ..v1::PresentedToken::default() };
         }

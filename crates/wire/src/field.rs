@@ -1,8 +1,8 @@
 //! Converts core values to protobuf fields and back.
 //!
-//! One [`Wire`] implementation covers both directions. This file has the implementations for
-//! numbers, ids, text and lists, which the modules of all operations use. `None` is encoded as an
-//! empty field.
+//! One [`ProtoConvert`] implementation covers both directions. This file has the implementations
+//! for numbers, ids, text and lists, which the modules of all operations use. `None` is encoded as
+//! an empty field.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::check::{self, Violation};
 use crate::pb::v1;
 
 /// Converts a core value to and from its protobuf representation `P`.
-pub(crate) trait Wire<P>: Sized {
+pub(crate) trait ProtoConvert<P>: Sized {
     fn to_wire(&self) -> P;
 
     /// Decodes a value from its protobuf representation.
@@ -49,7 +49,7 @@ pub(crate) fn prefix_path(field: &str, violation: Violation) -> Violation {
 }
 
 /// Decodes a protobuf value. `field` is its name, which is added to the path of any violation.
-pub(crate) fn decode_field<P, T: Wire<P>>(field: &str, pb: P) -> Result<T, Violation> {
+pub(crate) fn decode_field<P, T: ProtoConvert<P>>(field: &str, pb: P) -> Result<T, Violation> {
     T::from_wire(pb).map_err(|violation| prefix_path(field, violation))
 }
 
@@ -59,7 +59,7 @@ fn invalid(problem: impl ToString) -> Violation {
 }
 
 /// Decodes each value of a list, in order.
-pub(crate) fn decode_list<P, T: Wire<P>>(values: Vec<P>) -> Result<Vec<T>, Violation> {
+pub(crate) fn decode_list<P, T: ProtoConvert<P>>(values: Vec<P>) -> Result<Vec<T>, Violation> {
     let decode_item = |(index, item)| {
         T::from_wire(item).map_err(|violation| prefix_path(&format!("[{index}]"), violation))
     };
@@ -67,17 +67,17 @@ pub(crate) fn decode_list<P, T: Wire<P>>(values: Vec<P>) -> Result<Vec<T>, Viola
 }
 
 /// Converts an `Option` to an optional protobuf field.
-impl<P, T: Wire<P>> Wire<Option<P>> for Option<T> {
+impl<P, T: ProtoConvert<P>> ProtoConvert<Option<P>> for Option<T> {
     fn to_wire(&self) -> Option<P> {
-        self.as_ref().map(Wire::to_wire)
+        self.as_ref().map(ProtoConvert::to_wire)
     }
 
     fn from_wire(pb: Option<P>) -> Result<Self, Violation> {
-        pb.map(Wire::from_wire).transpose()
+        pb.map(ProtoConvert::from_wire).transpose()
     }
 }
 
-impl<P, T: Wire<P>> Wire<P> for Box<T> {
+impl<P, T: ProtoConvert<P>> ProtoConvert<P> for Box<T> {
     fn to_wire(&self) -> P {
         (**self).to_wire()
     }
@@ -89,7 +89,7 @@ impl<P, T: Wire<P>> Wire<P> for Box<T> {
 
 macro_rules! impl_passthrough {
     ($($type:ty),*) => {$(
-        impl Wire<$type> for $type {
+        impl ProtoConvert<$type> for $type {
             fn to_wire(&self) -> $type {
                 self.clone()
             }
@@ -104,7 +104,7 @@ impl_passthrough!(bool, u32, u64, Bytes);
 
 macro_rules! impl_numbers {
     ($($type:ident),*) => {$(
-        impl Wire<u64> for $type {
+        impl ProtoConvert<u64> for $type {
             fn to_wire(&self) -> u64 {
                 self.0
             }
@@ -117,17 +117,17 @@ macro_rules! impl_numbers {
 }
 impl_numbers!(DurationMs, Fence, Generation, Position, UnixMs);
 
-/// Implements [`Wire`] for `Option<T>`, so that `None` is encoded as an empty protobuf string or
-/// empty bytes.
+/// Implements [`ProtoConvert`] for `Option<T>`, so that `None` is encoded as an empty protobuf
+/// string or empty bytes.
 macro_rules! impl_empty_as_none {
     ($($type:ty = $pb:ty),* $(,)?) => {$(
-        impl Wire<$pb> for Option<$type> {
+        impl ProtoConvert<$pb> for Option<$type> {
             fn to_wire(&self) -> $pb {
-                self.as_ref().map(Wire::to_wire).unwrap_or_default()
+                self.as_ref().map(ProtoConvert::to_wire).unwrap_or_default()
             }
 
             fn from_wire(pb: $pb) -> Result<Self, Violation> {
-                if pb.is_empty() { Ok(None) } else { Wire::from_wire(pb).map(Some) }
+                if pb.is_empty() { Ok(None) } else { ProtoConvert::from_wire(pb).map(Some) }
             }
         }
     )*};
@@ -135,7 +135,7 @@ macro_rules! impl_empty_as_none {
 
 macro_rules! impl_text_ids {
     ($($type:ident),*) => {$(
-        impl Wire<String> for $type {
+        impl ProtoConvert<String> for $type {
             fn to_wire(&self) -> String {
                 self.as_str().to_owned()
             }
@@ -154,7 +154,7 @@ impl_text_ids!(
 
 macro_rules! impl_byte_ids {
     ($($type:ident $what:literal),* $(,)?) => {$(
-        impl Wire<Bytes> for $type {
+        impl ProtoConvert<Bytes> for $type {
             fn to_wire(&self) -> Bytes {
                 Bytes::copy_from_slice(&self.0)
             }
@@ -177,7 +177,7 @@ impl_byte_ids!(
     SecretDigest "secret digest",
 );
 
-impl Wire<String> for IpRange {
+impl ProtoConvert<String> for IpRange {
     fn to_wire(&self) -> String {
         self.to_string()
     }
@@ -193,7 +193,7 @@ pub(crate) fn unknown_enum_value(number: i32) -> String {
     format!("{number} is unknown to this client")
 }
 
-impl Wire<String> for Arc<str> {
+impl ProtoConvert<String> for Arc<str> {
     fn to_wire(&self) -> String {
         self.to_string()
     }
@@ -203,7 +203,7 @@ impl Wire<String> for Arc<str> {
     }
 }
 
-impl Wire<String> for Option<Arc<str>> {
+impl ProtoConvert<String> for Option<Arc<str>> {
     fn to_wire(&self) -> String {
         self.as_deref().unwrap_or_default().to_owned()
     }
@@ -213,7 +213,7 @@ impl Wire<String> for Option<Arc<str>> {
     }
 }
 
-impl Wire<BTreeMap<String, String>> for check::Attributes {
+impl ProtoConvert<BTreeMap<String, String>> for check::Attributes {
     fn to_wire(&self) -> BTreeMap<String, String> {
         self.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect()
     }
@@ -234,7 +234,7 @@ pub(crate) fn stored_attributes(values: BTreeMap<String, String>) -> check::Attr
     values.into_iter().map(|(name, value)| (name.into(), value.into())).collect()
 }
 
-impl Wire<v1::Attributes> for check::Attributes {
+impl ProtoConvert<v1::Attributes> for check::Attributes {
     fn to_wire(&self) -> v1::Attributes {
         v1::Attributes { values: self.to_wire() }
     }
@@ -244,7 +244,7 @@ impl Wire<v1::Attributes> for check::Attributes {
     }
 }
 
-impl Wire<Option<v1::Binding>> for Binding {
+impl ProtoConvert<Option<v1::Binding>> for Binding {
     fn to_wire(&self) -> Option<v1::Binding> {
         let wire_binding =
             v1::Binding { jkt: self.jkt.to_wire(), x5t_s256: self.x5t_s256.to_wire() };
@@ -261,7 +261,7 @@ impl Wire<Option<v1::Binding>> for Binding {
 }
 
 /// Converts the device and IP address of a request.
-impl Wire<v1::Origin> for Origin {
+impl ProtoConvert<v1::Origin> for Origin {
     fn to_wire(&self) -> v1::Origin {
         v1::Origin { device: self.device.to_wire(), ip: self.ip.to_wire() }
     }
@@ -272,7 +272,7 @@ impl Wire<v1::Origin> for Origin {
 }
 
 /// Leaves the field unset if both the device and the IP address are unknown.
-impl Wire<Option<v1::Origin>> for Origin {
+impl ProtoConvert<Option<v1::Origin>> for Origin {
     fn to_wire(&self) -> Option<v1::Origin> {
         (*self != Self::default()).then(|| self.to_wire())
     }
@@ -283,7 +283,7 @@ impl Wire<Option<v1::Origin>> for Origin {
 }
 
 /// Converts a grace period to the two protobuf fields `grace_ms` and `grace_until_used`.
-impl Wire<(Option<u64>, bool)> for Option<Grace> {
+impl ProtoConvert<(Option<u64>, bool)> for Option<Grace> {
     fn to_wire(&self) -> (Option<u64>, bool) {
         (self.map(|grace| grace.time().0), self.is_some_and(Grace::is_until_used))
     }
@@ -294,13 +294,13 @@ impl Wire<(Option<u64>, bool)> for Option<Grace> {
     }
 }
 
-/// Implements [`Wire`] for `Vec`s. If the order of a list's elements has no meaning, add `sorted
-/// by`, so that decoding sorts the list.
+/// Implements [`ProtoConvert`] for `Vec`s. If the order of a list's elements has no meaning, add
+/// `sorted by`, so that decoding sorts the list.
 macro_rules! impl_lists {
     ($($type:ty = $pb:ty $(, sorted by $key:expr)?;)*) => {$(
-        impl Wire<Vec<$pb>> for Vec<$type> {
+        impl ProtoConvert<Vec<$pb>> for Vec<$type> {
             fn to_wire(&self) -> Vec<$pb> {
-                self.iter().map(Wire::to_wire).collect()
+                self.iter().map(ProtoConvert::to_wire).collect()
             }
 
             fn from_wire(pb: Vec<$pb>) -> Result<Self, Violation> {
@@ -318,7 +318,7 @@ impl_lists! {
     Precondition = v1::Precondition, sorted by |precondition| precondition.name.clone();
 }
 
-impl Wire<v1::Precondition> for Precondition {
+impl ProtoConvert<v1::Precondition> for Precondition {
     fn to_wire(&self) -> v1::Precondition {
         v1::Precondition { name: self.name.to_string(), digest: self.digest.to_wire() }
     }

@@ -7,7 +7,7 @@ use jeton_types::identity::{ApiKey, Grant, Identity, KeyHash, Role, StoredIdenti
 use jeton_types::ids::{IdentityName, UnixMs};
 
 use crate::check::Violation;
-use crate::field::{Wire, decode_field};
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::admin_v1 as pb;
 
 /// A caller identity, as decoded from an admin request.
@@ -100,7 +100,7 @@ fn normalize_certificate_name(name: &str) -> Arc<str> {
     if is_uri { Arc::from(name) } else { name.to_ascii_lowercase().into() }
 }
 
-impl Wire<i32> for Role {
+impl ProtoConvert<i32> for Role {
     fn to_wire(&self) -> i32 {
         let variant = match self {
             Self::AuthServer => pb::Role::AuthServer,

@@ -13,11 +13,11 @@ use jeton_types::command::LeaseName;
 use jeton_types::reply::HeldView;
 
 use crate::check::{self, Violation};
-use crate::field::{Wire, decode_field};
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1;
 
 /// Converts the three values that identify a lease: lock, holder and fencing token.
-impl Wire<v1::LeaseName> for LeaseName {
+impl ProtoConvert<v1::LeaseName> for LeaseName {
     fn to_wire(&self) -> v1::LeaseName {
         v1::LeaseName {
             lock: self.lock.to_wire(),
@@ -36,17 +36,17 @@ impl Wire<v1::LeaseName> for LeaseName {
 }
 
 /// Converts a required field. Its path is left empty here, because `decode_field` adds it.
-impl Wire<Option<v1::LeaseName>> for LeaseName {
+impl ProtoConvert<Option<v1::LeaseName>> for LeaseName {
     fn to_wire(&self) -> Option<v1::LeaseName> {
-        Some(Wire::to_wire(self))
+        Some(ProtoConvert::to_wire(self))
     }
 
     fn from_wire(pb: Option<v1::LeaseName>) -> Result<Self, Violation> {
-        Wire::from_wire(check::required("", pb)?)
+        ProtoConvert::from_wire(check::required("", pb)?)
     }
 }
 
-impl Wire<v1::LockHold> for HeldView {
+impl ProtoConvert<v1::LockHold> for HeldView {
     fn to_wire(&self) -> v1::LockHold {
         v1::LockHold {
             holder: self.holder.to_wire(),

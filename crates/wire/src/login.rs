@@ -3,10 +3,10 @@
 use jeton_types::reply::{LoginEvent, LoginEventKind};
 
 use crate::check::Violation;
-use crate::field::{Wire, decode_field};
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1::{self, login_event::Kind};
 
-impl Wire<v1::LoginEvent> for LoginEvent {
+impl ProtoConvert<v1::LoginEvent> for LoginEvent {
     fn to_wire(&self) -> v1::LoginEvent {
         v1::LoginEvent {
             position: self.position.to_wire(),
@@ -37,7 +37,7 @@ impl Wire<v1::LoginEvent> for LoginEvent {
     }
 }
 
-impl Wire<Option<Kind>> for LoginEventKind {
+impl ProtoConvert<Option<Kind>> for LoginEventKind {
     fn to_wire(&self) -> Option<Kind> {
         Some(match self {
             Self::SignedIn(expires_at) => Kind::SignedInUntilUnixMs(expires_at.to_wire()),
@@ -50,9 +50,11 @@ impl Wire<Option<Kind>> for LoginEventKind {
     fn from_wire(pb: Option<Kind>) -> Result<Self, Violation> {
         Ok(match pb {
             Some(Kind::SignedInUntilUnixMs(expires_at)) => {
-                Self::SignedIn(Wire::from_wire(expires_at)?)
+                Self::SignedIn(ProtoConvert::from_wire(expires_at)?)
             }
-            Some(Kind::RefreshedAfterMs(idle_time)) => Self::Refreshed(Wire::from_wire(idle_time)?),
+            Some(Kind::RefreshedAfterMs(idle_time)) => {
+                Self::Refreshed(ProtoConvert::from_wire(idle_time)?)
+            }
             Some(Kind::Reused(reuse)) => Self::Reused(decode_field("reused", reuse)?),
             Some(Kind::Revoked(revocation)) => Self::Revoked(decode_field("revoked", revocation)?),
             None => return Err(Violation::new("", "is unknown to this client")),
@@ -71,5 +73,5 @@ pub fn encode(event: &LoginEvent) -> v1::LoginEvent {
 /// # Errors
 /// [`Violation`] if the message violates the protocol.
 pub fn decode(event: v1::LoginEvent) -> Result<LoginEvent, Violation> {
-    Wire::from_wire(event)
+    ProtoConvert::from_wire(event)
 }

@@ -6,7 +6,7 @@ use jeton_types::ids::{ClientId, TenantId};
 use jeton_types::oauth_client::{OauthClient, OauthKind, Reach, StoredOauthClient};
 
 use crate::check::{self, Violation};
-use crate::field::{Wire, decode_field};
+use crate::field::{ProtoConvert, decode_field};
 use crate::identity::{self, RequestedKey};
 use crate::pb::admin_v1 as pb;
 
@@ -84,7 +84,7 @@ pub fn kind_to_pb(kind: &OauthKind) -> (pb::OauthClientKind, &str) {
 }
 
 /// Converts which tokens a client may revoke or introspect: none, its own, or any.
-impl Wire<i32> for Reach {
+impl ProtoConvert<i32> for Reach {
     fn to_wire(&self) -> i32 {
         let variant = match self {
             Self::None => pb::OauthReach::Unspecified,

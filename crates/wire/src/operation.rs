@@ -10,8 +10,9 @@
 //! `$service::$module` is the row's module.
 //!
 //! A *reply* comes from the state machine. The server encodes it as a protobuf *response*, which
-//! the client decodes into the operation's `Answer`. `done` is the result in a successful reply. A
-//! write request's *name* is its request id together with the time since its first attempt.
+//! the client decodes into the operation's `DecodedResponse`. `success` is the result in a
+//! successful reply. A write request's *name* is its request id together with the time since its
+//! first attempt.
 
 pub mod transaction;
 
@@ -22,8 +23,8 @@ use prost::Message as _;
 
 use crate::check::{self, Violation};
 use crate::codec::decode_message;
-use crate::decode::{self, CheckedRequest, Read};
-use crate::encode::Header;
+use crate::decode::{self, CheckedRequest, ReadRequest};
+use crate::encode::WriteHeader;
 use crate::failure::Failure;
 use crate::pb::v1;
 use crate::pb::v1::operation::Request;
@@ -193,7 +194,7 @@ macro_rules! decode_checked {
         let consistency = $request.consistency;
         let query = crate::$service::$module::decode_request($request)?;
         let consistency = decode::consistency(consistency)?;
-        CheckedRequest::Read(Read { tenant, query, consistency })
+        CheckedRequest::Read(ReadRequest { tenant, query, consistency })
     }};
     ($write_section:ident $service:ident $module:ident $request:ident) => {{
         let mut request = $request;
@@ -206,13 +207,13 @@ macro_rules! decode_checked {
 
 /// Builds the response to a write.
 macro_rules! encode_success {
-    (reads $name:ident $service:ident $module:ident $position:ident $done:ident $mac:ident) => {{
-        let _ = ($position, $done, $mac);
+    (reads $name:ident $service:ident $module:ident $position:ident $success:ident $mac:ident) => {{
+        let _ = ($position, $success, $mac);
         Err(internal_error("a read received the reply of a write"))
     }};
     ($write_section:ident $name:ident $service:ident $module:ident
-        $position:ident $done:ident $mac:ident) => {{
-        let mut response = crate::$service::$module::encode_response($done, $mac)?;
+        $position:ident $success:ident $mac:ident) => {{
+        let mut response = crate::$service::$module::encode_response($success, $mac)?;
         response.position = $position.0;
         Ok(Response::$name(response))
     }};
@@ -221,26 +222,28 @@ macro_rules! encode_success {
 /// A write command that a client can encode as a request, and whose response it can decode.
 pub trait Mutation {
     /// The decoded response.
-    type Answer;
+    type DecodedResponse;
 
     /// Builds the request.
-    fn encode_request(&self, header: Header<'_>) -> Request;
+    fn encode_request(&self, header: WriteHeader<'_>) -> Request;
 
     /// Decodes a response. Returns `None` if it belongs to another operation.
-    fn decode_response(response: Response) -> Option<Result<Self::Answer, Violation>>;
+    fn decode_response(response: Response) -> Option<Result<Self::DecodedResponse, Violation>>;
 }
 
 macro_rules! impl_mutation {
     (reads $name:ident $service:ident $module:ident) => {};
     ($write_section:ident $name:ident $service:ident $module:ident) => {
         impl Mutation for command::$name {
-            type Answer = crate::$service::$module::Answer;
+            type DecodedResponse = crate::$service::$module::DecodedResponse;
 
-            fn encode_request(&self, header: Header<'_>) -> Request {
+            fn encode_request(&self, header: WriteHeader<'_>) -> Request {
                 Request::$name(crate::$service::$module::encode_request(header, self))
             }
 
-            fn decode_response(response: Response) -> Option<Result<Self::Answer, Violation>> {
+            fn decode_response(
+                response: Response,
+            ) -> Option<Result<Self::DecodedResponse, Violation>> {
                 match response {
                     Response::$name(r) => Some(crate::$service::$module::decode_response(r)),
                     _ => None,
@@ -256,14 +259,14 @@ macro_rules! define_operations {
     })*) => {
         /// Identifies an operation of the API.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-        pub enum Kind {
+        pub enum OperationKind {
             $($(
                 #[doc = concat!("`", service!($service), ".", stringify!($name), "`")]
                 $name,
             )*)*
         }
 
-        impl Kind {
+        impl OperationKind {
             /// All operations.
             pub const ALL: &[Self] = &[$($(Self::$name,)*)*];
 
@@ -345,9 +348,9 @@ macro_rules! define_operations {
         ///
         /// # Errors
         /// Returns the errors of [`decode_message`].
-        pub fn request_from_bytes(kind: Kind, bytes: Bytes) -> Result<Request, Failure> {
+        pub fn request_from_bytes(kind: OperationKind, bytes: Bytes) -> Result<Request, Failure> {
             match kind {
-                $($(Kind::$name => decode_message(bytes).map(Request::$name),)*)*
+                $($(OperationKind::$name => decode_message(bytes).map(Request::$name),)*)*
             }
         }
 
@@ -363,9 +366,9 @@ macro_rules! define_operations {
         ///
         /// # Errors
         /// Returns the errors of [`decode_message`].
-        pub fn response_from_bytes(kind: Kind, bytes: Bytes) -> Result<Response, Failure> {
+        pub fn response_from_bytes(kind: OperationKind, bytes: Bytes) -> Result<Response, Failure> {
             match kind {
-                $($(Kind::$name => decode_message(bytes).map(Response::$name),)*)*
+                $($(OperationKind::$name => decode_message(bytes).map(Response::$name),)*)*
             }
         }
 
@@ -386,15 +389,19 @@ macro_rules! define_operations {
         /// # Errors
         /// Returns a [`Failure`] for refusals that [`crate::refusal`] maps to errors, and for a
         /// reply that does not match `kind`, which is a bug.
-        pub fn reply(kind: Kind, reply: Reply, mac: Option<&Mac>) -> Result<Response, Failure> {
+        pub fn reply(
+            kind: OperationKind,
+            reply: Reply,
+            mac: Option<&Mac>,
+        ) -> Result<Response, Failure> {
             let position = reply.position;
-            let done = match reply.outcome {
-                Ok(done) => done,
+            let success = match reply.outcome {
+                Ok(success) => success,
                 Err(refusal) => return refuse(kind, read_mark(position, None), refusal),
             };
             match kind {
-                $($(Kind::$name => {
-                    encode_success!($section $name $service $module position done mac)
+                $($(OperationKind::$name => {
+                    encode_success!($section $name $service $module position success mac)
                 })*)*
             }
         }
@@ -406,14 +413,14 @@ macro_rules! define_operations {
         /// # Errors
         /// Returns a [`Failure`] for refusals that [`crate::refusal`] maps to errors.
         pub fn refuse(
-            kind: Kind,
+            kind: OperationKind,
             mark: v1::ReadMark,
             refusal: Refusal,
         ) -> Result<Response, Failure> {
             let refusal = encode_refusal(kind, refusal)?;
             Ok(match kind {
                 $($(
-                    Kind::$name => response_with(Response::$name, |response| {
+                    OperationKind::$name => response_with(Response::$name, |response| {
                         set_position!($section response mark);
                         set_refusal!($refusal_location response refusal);
                     }),
@@ -423,10 +430,12 @@ macro_rules! define_operations {
 
         /// Returns a response's operation and its refusal, if any. Returns `None` for a failure.
         #[must_use]
-        pub fn outcome(response: &Response) -> Option<(Kind, Option<&v1::Refusal>)> {
+        pub fn outcome(response: &Response) -> Option<(OperationKind, Option<&v1::Refusal>)> {
             Some(match response {
                 Response::Failure(_) => return None,
-                $($(Response::$name(r) => (Kind::$name, refusal_in!($refusal_location r)),)*)*
+                $($(Response::$name(r) => {
+                    (OperationKind::$name, refusal_in!($refusal_location r))
+                })*)*
             })
         }
 
@@ -437,7 +446,7 @@ operations!(define_operations);
 
 /// Encodes a refusal. Record operations get their own messages, because the default messages refer
 /// to tokens and to signing in.
-fn encode_refusal(kind: Kind, refusal: Refusal) -> Result<v1::Refusal, Failure> {
+fn encode_refusal(kind: OperationKind, refusal: Refusal) -> Result<v1::Refusal, Failure> {
     let message = refusal_message(kind, &refusal);
     let mut pb = refusal::encode(refusal)?;
     if let Some(message) = message {
@@ -449,7 +458,7 @@ fn encode_refusal(kind: Kind, refusal: Refusal) -> Result<v1::Refusal, Failure> 
 /// Returns the message that a record operation uses for this refusal. Returns `None` if the default
 /// from [`refusal::message`] applies.
 #[must_use]
-pub fn refusal_message(kind: Kind, refusal: &Refusal) -> Option<&'static str> {
+pub fn refusal_message(kind: OperationKind, refusal: &Refusal) -> Option<&'static str> {
     if !kind.path().starts_with("/jeton.v1.RecordService/") {
         return None;
     }

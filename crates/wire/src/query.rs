@@ -1,7 +1,7 @@
 //! The decoded and validated queries of reads.
 
 use jeton_types::access::AccessClaims;
-use jeton_types::command::{Binding, Presented, RecordName, RevokeWhere};
+use jeton_types::command::{Binding, PresentedRefreshToken, RecordName, RevokeWhere};
 use jeton_types::ids::{
     ClientId, DurationMs, FamilyId, Fence, KeyDigest, LockName, Mac, Position, RecordKind,
     SessionId, SubjectId,
@@ -14,7 +14,7 @@ pub enum Query {
     /// Checks whether a token is the newest token of an active family.
     Validate {
         /// The token.
-        token: Presented,
+        token: PresentedRefreshToken,
         /// The MAC of a native token, which the node must verify before it runs the query.
         mac: Option<Mac>,
         /// The client that the token must belong to, if set.
@@ -27,7 +27,7 @@ pub enum Query {
     /// The family of a token.
     FamilyByToken {
         /// The token, which may be the newest or an old one.
-        token: Presented,
+        token: PresentedRefreshToken,
         /// The MAC of a native token, which the node must verify before it runs the query.
         mac: Option<Mac>,
     },

@@ -16,11 +16,11 @@ mod view;
 use jeton_types::command::RecordRoots;
 
 use crate::check::Violation;
-use crate::field::{Wire, decode_field};
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1;
 
 /// Converts the owners of a record. Revoking any of them also revokes the record.
-impl Wire<v1::RecordRoots> for RecordRoots {
+impl ProtoConvert<v1::RecordRoots> for RecordRoots {
     fn to_wire(&self) -> v1::RecordRoots {
         v1::RecordRoots {
             subject: self.subject.to_wire(),
@@ -44,14 +44,14 @@ impl Wire<v1::RecordRoots> for RecordRoots {
     }
 }
 
-impl Wire<Option<v1::RecordRoots>> for RecordRoots {
+impl ProtoConvert<Option<v1::RecordRoots>> for RecordRoots {
     fn to_wire(&self) -> Option<v1::RecordRoots> {
-        if self.is_empty() { None } else { Some(Wire::to_wire(self)) }
+        if self.is_empty() { None } else { Some(ProtoConvert::to_wire(self)) }
     }
 
     fn from_wire(pb: Option<v1::RecordRoots>) -> Result<Self, Violation> {
         match pb {
-            Some(roots) => Wire::from_wire(roots),
+            Some(roots) => ProtoConvert::from_wire(roots),
             None => Ok(Self::default()),
         }
     }

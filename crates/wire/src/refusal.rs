@@ -22,7 +22,7 @@ use tonic::Code;
 
 use crate::check::{self, Violation};
 use crate::failure::{Failure, reason};
-use crate::field::{Wire, decode_field, stored_text, unknown_enum_value};
+use crate::field::{ProtoConvert, decode_field, stored_text, unknown_enum_value};
 use crate::pb::v1;
 use v1::refusal::Code as WireCode;
 
@@ -137,7 +137,7 @@ fn encode_code_refusal(pb: &mut v1::Refusal, code: CodeRefusal) -> WireCode {
     }
 }
 
-impl Wire<v1::Revoked> for RevokedBy {
+impl ProtoConvert<v1::Revoked> for RevokedBy {
     fn to_wire(&self) -> v1::Revoked {
         v1::Revoked {
             cause: self.cause.to_wire(),
@@ -157,7 +157,7 @@ impl Wire<v1::Revoked> for RevokedBy {
     }
 }
 
-impl Wire<i32> for RevocationCause {
+impl ProtoConvert<i32> for RevocationCause {
     fn to_wire(&self) -> i32 {
         let variant = match self {
             Self::Family => v1::revoked::Cause::Family,
@@ -194,7 +194,7 @@ impl Wire<i32> for RevocationCause {
     }
 }
 
-impl Wire<v1::Reused> for Reuse {
+impl ProtoConvert<v1::Reused> for Reuse {
     fn to_wire(&self) -> v1::Reused {
         v1::Reused {
             class: self.class.to_wire(),
@@ -218,7 +218,7 @@ impl Wire<v1::Reused> for Reuse {
     }
 }
 
-impl Wire<i32> for ReuseClass {
+impl ProtoConvert<i32> for ReuseClass {
     fn to_wire(&self) -> i32 {
         let variant = match self {
             Self::Predecessor => v1::reused::Class::Predecessor,

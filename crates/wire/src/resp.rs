@@ -10,7 +10,7 @@
 //! an error reply, so the connection stays usable.
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use jeton_types::reply::{RedisAnswer, format_float};
+use jeton_types::reply::{RedisReply, format_float};
 
 /// Maximum total size of a request's arguments. A command of this size fits into the Raft log.
 pub const REQUEST_BYTES_MAX: usize = 480 * 1024;
@@ -310,44 +310,44 @@ fn parse_integer(digits: &[u8]) -> Option<i64> {
 
 /// The RESP version in which a client receives replies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Version {
+pub enum RespVersion {
     /// RESP 2.
     #[default]
-    Two,
+    Resp2,
     /// RESP 3, which distinguishes maps, sets and numbers.
-    Three,
+    Resp3,
 }
 
-impl Version {
+impl RespVersion {
     /// Returns the version number.
     #[must_use]
     pub fn number(self) -> i64 {
-        if self == Self::Two { 2 } else { 3 }
+        if self == Self::Resp2 { 2 } else { 3 }
     }
 
     /// Appends an encoded reply to `out`.
-    pub fn write(self, reply: &RedisAnswer, out: &mut Vec<u8>) {
-        let is_resp3 = self == Self::Three;
+    pub fn write(self, reply: &RedisReply, out: &mut Vec<u8>) {
+        let is_resp3 = self == Self::Resp3;
         match reply {
-            RedisAnswer::Ok => out.extend_from_slice(b"+OK\r\n"),
-            RedisAnswer::Nil | RedisAnswer::NilList if is_resp3 => out.extend_from_slice(b"_\r\n"),
-            RedisAnswer::Nil => out.extend_from_slice(b"$-1\r\n"),
-            RedisAnswer::NilList => out.extend_from_slice(b"*-1\r\n"),
-            RedisAnswer::Int(number) => write_header(out, b':', *number),
-            RedisAnswer::Text(text) => write_bulk(out, text),
-            RedisAnswer::Word(word) => write_line(out, b'+', word),
-            RedisAnswer::Error(error) => write_line(out, b'-', &error.to_string()),
-            RedisAnswer::Float(number) if is_resp3 => write_line(out, b',', &format_float(*number)),
-            RedisAnswer::Float(number) => write_bulk(out, format_float(*number).as_bytes()),
-            RedisAnswer::List(replies) => self.write_aggregate(out, b'*', replies),
-            RedisAnswer::Set(replies) => {
+            RedisReply::Ok => out.extend_from_slice(b"+OK\r\n"),
+            RedisReply::Nil | RedisReply::NilList if is_resp3 => out.extend_from_slice(b"_\r\n"),
+            RedisReply::Nil => out.extend_from_slice(b"$-1\r\n"),
+            RedisReply::NilList => out.extend_from_slice(b"*-1\r\n"),
+            RedisReply::Int(number) => write_header(out, b':', *number),
+            RedisReply::Text(text) => write_bulk(out, text),
+            RedisReply::Word(word) => write_line(out, b'+', word),
+            RedisReply::Error(error) => write_line(out, b'-', &error.to_string()),
+            RedisReply::Float(number) if is_resp3 => write_line(out, b',', &format_float(*number)),
+            RedisReply::Float(number) => write_bulk(out, format_float(*number).as_bytes()),
+            RedisReply::List(replies) => self.write_aggregate(out, b'*', replies),
+            RedisReply::Set(replies) => {
                 self.write_aggregate(out, if is_resp3 { b'~' } else { b'*' }, replies)
             }
-            RedisAnswer::Map(pairs) if is_resp3 => {
+            RedisReply::Map(pairs) if is_resp3 => {
                 write_header(out, b'%', pairs.len() as i64);
                 self.write_pairs(out, pairs);
             }
-            RedisAnswer::Pairs(pairs) if is_resp3 => {
+            RedisReply::Pairs(pairs) if is_resp3 => {
                 write_header(out, b'*', pairs.len() as i64);
                 for (first, second) in pairs {
                     write_header(out, b'*', 2);
@@ -355,7 +355,7 @@ impl Version {
                     self.write(second, out);
                 }
             }
-            RedisAnswer::Map(pairs) | RedisAnswer::Pairs(pairs) => {
+            RedisReply::Map(pairs) | RedisReply::Pairs(pairs) => {
                 write_header(out, b'*', 2 * pairs.len() as i64);
                 self.write_pairs(out, pairs);
             }
@@ -363,16 +363,16 @@ impl Version {
     }
 
     /// Appends an out-of-band push message to `out`.
-    pub fn push(self, parts: &[RedisAnswer], out: &mut Vec<u8>) {
-        self.write_aggregate(out, if self == Self::Three { b'>' } else { b'*' }, parts);
+    pub fn push(self, parts: &[RedisReply], out: &mut Vec<u8>) {
+        self.write_aggregate(out, if self == Self::Resp3 { b'>' } else { b'*' }, parts);
     }
 
-    fn write_aggregate(self, out: &mut Vec<u8>, type_byte: u8, replies: &[RedisAnswer]) {
+    fn write_aggregate(self, out: &mut Vec<u8>, type_byte: u8, replies: &[RedisReply]) {
         write_header(out, type_byte, replies.len() as i64);
         replies.iter().for_each(|reply| self.write(reply, out));
     }
 
-    fn write_pairs(self, out: &mut Vec<u8>, pairs: &[(RedisAnswer, RedisAnswer)]) {
+    fn write_pairs(self, out: &mut Vec<u8>, pairs: &[(RedisReply, RedisReply)]) {
         for (first, second) in pairs {
             self.write(first, out);
             self.write(second, out);
@@ -531,27 +531,27 @@ mod tests {
 
     #[test]
     fn replies_are_encoded_for_resp2_and_resp3() {
-        let text = |text: &'static str| RedisAnswer::Text(Bytes::from_static(text.as_bytes()));
-        let encode_reply = |version: Version, reply: &RedisAnswer| {
+        let text = |text: &'static str| RedisReply::Text(Bytes::from_static(text.as_bytes()));
+        let encode_reply = |version: RespVersion, reply: &RedisReply| {
             let mut out = Vec::new();
             version.write(reply, &mut out);
             String::from_utf8(out).unwrap()
         };
 
-        let map = RedisAnswer::Map(vec![(text("a"), RedisAnswer::Float(1.5))]);
-        let pairs = RedisAnswer::Pairs(vec![(text("a"), RedisAnswer::Float(1.0))]);
+        let map = RedisReply::Map(vec![(text("a"), RedisReply::Float(1.5))]);
+        let pairs = RedisReply::Pairs(vec![(text("a"), RedisReply::Float(1.0))]);
         for (reply, resp2, resp3) in [
-            (RedisAnswer::Ok, "+OK\r\n", "+OK\r\n"),
-            (RedisAnswer::Nil, "$-1\r\n", "_\r\n"),
-            (RedisAnswer::NilList, "*-1\r\n", "_\r\n"),
-            (RedisAnswer::Int(-5), ":-5\r\n", ":-5\r\n"),
+            (RedisReply::Ok, "+OK\r\n", "+OK\r\n"),
+            (RedisReply::Nil, "$-1\r\n", "_\r\n"),
+            (RedisReply::NilList, "*-1\r\n", "_\r\n"),
+            (RedisReply::Int(-5), ":-5\r\n", ":-5\r\n"),
             (map, "*2\r\n$1\r\na\r\n$3\r\n1.5\r\n", "%1\r\n$1\r\na\r\n,1.5\r\n"),
             (pairs, "*2\r\n$1\r\na\r\n$1\r\n1\r\n", "*1\r\n*2\r\n$1\r\na\r\n,1\r\n"),
-            (RedisAnswer::Set(vec![text("")]), "*1\r\n$0\r\n\r\n", "~1\r\n$0\r\n\r\n"),
+            (RedisReply::Set(vec![text("")]), "*1\r\n$0\r\n\r\n", "~1\r\n$0\r\n\r\n"),
             (RedisError::new("ERR a\r\n+OK").into(), "-ERR a  +OK\r\n", "-ERR a  +OK\r\n"),
         ] {
-            assert_eq!(encode_reply(Version::Two, &reply), resp2);
-            assert_eq!(encode_reply(Version::Three, &reply), resp3);
+            assert_eq!(encode_reply(RespVersion::Resp2, &reply), resp2);
+            assert_eq!(encode_reply(RespVersion::Resp3, &reply), resp3);
         }
     }
 }

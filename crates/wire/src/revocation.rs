@@ -3,12 +3,12 @@
 
 use bytes::Bytes;
 use jeton_types::command::{Criteria, Except, Suspendable};
-use jeton_types::reply::Done;
+use jeton_types::reply::Success;
 
 use crate::Failure;
 use crate::answer::Revocation;
 use crate::check::{self, Violation};
-use crate::field::{Wire, decode_field};
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1;
 use crate::reply::reply_mismatch;
 
@@ -25,16 +25,16 @@ pub mod suspend;
 pub mod track_access_token;
 
 /// Converts the state machine's reply for a revoked token or family to a [`Revocation`].
-fn to_revocation(done: &Done) -> Result<Revocation, Failure> {
-    Ok(match done {
-        Done::Revoked { already: false } => Revocation::Revoked,
-        Done::Revoked { already: true } => Revocation::Already,
-        Done::NothingToRevoke => Revocation::Unknown,
+fn to_revocation(success: &Success) -> Result<Revocation, Failure> {
+    Ok(match success {
+        Success::Revoked { already: false } => Revocation::Revoked,
+        Success::Revoked { already: true } => Revocation::Already,
+        Success::NothingToRevoke => Revocation::Unknown,
         _ => return Err(reply_mismatch()),
     })
 }
 
-impl Wire<v1::RevokeWhereRequest> for Criteria {
+impl ProtoConvert<v1::RevokeWhereRequest> for Criteria {
     fn to_wire(&self) -> v1::RevokeWhereRequest {
         v1::RevokeWhereRequest {
             subject: self.subject.to_wire(),
@@ -75,7 +75,7 @@ impl Wire<v1::RevokeWhereRequest> for Criteria {
 /// Builds a request that contains only the criteria. If there are no criteria, it sets
 /// `whole_tenant`, which the API requires for revoking everything.
 fn encode_criteria(matching: &Criteria) -> v1::RevokeWhereRequest {
-    let has_criteria = matching.names_any();
+    let has_criteria = matching.has_criteria();
     v1::RevokeWhereRequest { whole_tenant: !has_criteria, ..matching.to_wire() }
 }
 
@@ -101,13 +101,13 @@ pub(crate) fn decode_spared(families: &[Bytes], sessions: &[String]) -> Result<E
 
 /// Encodes the family ids and session ids that a revocation spares.
 pub(crate) fn encode_except(except: &Except) -> (Vec<Bytes>, Vec<String>) {
-    let families = except.families.iter().map(Wire::to_wire);
-    let sessions = except.sessions.iter().map(Wire::to_wire);
+    let families = except.families.iter().map(ProtoConvert::to_wire);
+    let sessions = except.sessions.iter().map(ProtoConvert::to_wire);
     (families.collect(), sessions.collect())
 }
 
 /// Converts the target of a `Suspend` or `Resume`, which is a required field.
-impl Wire<Option<v1::Suspendable>> for Suspendable {
+impl ProtoConvert<Option<v1::Suspendable>> for Suspendable {
     fn to_wire(&self) -> Option<v1::Suspendable> {
         use v1::suspendable::Root;
         let root = match self {

@@ -16,7 +16,7 @@ use jeton_types::ids::{ClientId, UnixMs};
 use jeton_types::text::hex;
 
 use crate::check::Violation;
-use crate::field::{Wire, decode_field};
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1;
 
 /// Returns the page token that resumes a listing after the session or client id `last`.
@@ -50,7 +50,7 @@ fn decode_clients(names: Vec<String>) -> Result<Vec<ClientId>, Violation> {
 
 /// Converts the details of an authentication without validating them. The authorization server
 /// chooses the values, and Jeton doesn't interpret them.
-impl Wire<v1::Proof> for Proof {
+impl ProtoConvert<v1::Proof> for Proof {
     fn to_wire(&self) -> v1::Proof {
         v1::Proof {
             methods: self.methods.iter().map(|method| method.to_string()).collect(),

@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use jeton_types::ids::{StreamId, TenantId, UnixMs};
-use jeton_types::issuer::{Hidden, StoredIssuer};
-use jeton_types::stream::{Acknowledged, Delivery, Status, StoredStream, Stream};
+use jeton_types::issuer::{SecretBytes, StoredIssuer};
+use jeton_types::stream::{AcknowledgedEvents, Delivery, Status, StoredStream, Stream};
 
 use crate::check::{self, Violation};
-use crate::field::{Wire, decode_field};
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::admin_v1 as pb;
 
 /// Encodes an issuer, without its private keys.
@@ -28,7 +28,7 @@ pub fn issuer_to_pb(tenant: &TenantId, stored: &StoredIssuer) -> pb::Issuer {
     }
 }
 
-impl Wire<i32> for Status {
+impl ProtoConvert<i32> for Status {
     fn to_wire(&self) -> i32 {
         let variant = match self {
             Self::Enabled => pb::StreamStatus::Enabled,
@@ -55,7 +55,7 @@ pub fn stream_to_pb(
     tenant: &TenantId,
     id: &StreamId,
     stored: &StoredStream,
-    acknowledged: &Acknowledged,
+    acknowledged: &AcknowledgedEvents,
     behind_since: Option<UnixMs>,
     problem: Option<pb::DeliveryProblem>,
 ) -> pb::Stream {
@@ -92,7 +92,7 @@ pub struct StreamChange {
     requested: pb::Stream,
     delivery: Option<Delivery>,
     /// The value of the `Authorization` header for the receiver.
-    authorization: Option<Hidden>,
+    authorization: Option<SecretBytes>,
     status: Option<Status>,
 }
 
@@ -109,7 +109,7 @@ pub fn decode_stream_change(
         decode_stream_ids(&requested_stream.tenant, &requested_stream.id, "stream.")?;
 
     let authorization = authorization.trim_ascii();
-    let authorization = (!authorization.is_empty()).then(|| Hidden(authorization.to_vec()));
+    let authorization = (!authorization.is_empty()).then(|| SecretBytes(authorization.to_vec()));
 
     let delivery = match requested_stream.delivery.clone() {
         None => None,

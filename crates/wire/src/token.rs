@@ -4,7 +4,8 @@
 //! 1. `encode_request`: the client converts a command or query to a protobuf request.
 //! 2. `decode_request`: the server validates the request, and converts it back.
 //! 3. `encode_response`: the server converts the state machine's reply to a protobuf response.
-//! 4. `decode_response`: the client converts the response to the `Answer` that its caller gets.
+//! 4. `decode_response`: the client converts the response to the `DecodedResponse` that its caller
+//!    gets.
 
 pub mod count_families;
 pub mod create_family;

@@ -6,7 +6,7 @@ use jeton_types::feed::{Change, FeedEntry};
 use jeton_types::ids::{ClusterId, Position, UnixMs};
 
 use crate::check::{self, Violation};
-use crate::field::{Wire as _, decode_field};
+use crate::field::{ProtoConvert as _, decode_field};
 use crate::pb::v1;
 use crate::revocation;
 

@@ -16,7 +16,7 @@ use jeton_client::{
     Check, Client, Config, Cut, Issued, NewFamily, Reach, RedisConnection, Refusal, Tenant,
     Validation,
 };
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
@@ -244,14 +244,14 @@ async fn acquire_and_release(
         None => {
             let mut connection = RedisConnection::connect(address, None).await?;
             let replies = connection.ask(&[vec!["AUTH", BYSTANDER, "any"]]).await?;
-            ensure!(replies == [RedisAnswer::Ok], "AUTH returned {replies:?}");
+            ensure!(replies == [RedisReply::Ok], "AUTH returned {replies:?}");
             connection
         }
     };
 
     for script in [ACQUIRE_SCRIPT, RELEASE_SCRIPT] {
         let replies = connection.ask(&[vec!["EVAL", script, "1", name, "holder"]]).await?;
-        ensure!(replies == [RedisAnswer::Int(1)], "the script returned {replies:?}");
+        ensure!(replies == [RedisReply::Int(1)], "the script returned {replies:?}");
     }
 
     pool.lock().push(connection);

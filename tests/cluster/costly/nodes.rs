@@ -9,7 +9,7 @@ use jeton_client::Cut;
 use jeton_client::admin::{ClusterStatus, SettingsChange};
 use jeton_core::ids::Position;
 use jeton_harness::cluster::{Cluster, ClusterSpec};
-use jeton_harness::scratch::Scratch;
+use jeton_harness::scratch::ScratchDir;
 use tokio::time::{Instant, sleep};
 
 use super::kinds::web;
@@ -22,13 +22,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Nodes {
     pub cluster: Cluster,
     /// Holds the nodes' launch script and the keys of their OAuth clients.
-    _files: Scratch,
+    _files: ScratchDir,
 }
 
 impl Nodes {
     /// Starts the nodes, creates both tenants, and waits until the cluster is at its highest level.
     pub async fn start(options: &Options) -> Result<Self> {
-        let files = Scratch::new()?;
+        let files = ScratchDir::new()?;
         let memory_limit = options.memory_bytes;
         let binary = options.binary.canonicalize();
         let binary = binary.with_context(|| format!("can't find {}", options.binary.display()))?;

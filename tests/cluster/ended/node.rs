@@ -10,7 +10,7 @@ use jeton_client::admin::Identity;
 use jeton_client::{ApiKey, Client, Config, OsEntropy, Reach, Role, UnixMs};
 use jeton_core::level::Level;
 use jeton_harness::process::{Process, ProcessSpec};
-use jeton_harness::scratch::Scratch;
+use jeton_harness::scratch::ScratchDir;
 use jeton_raft::{Clock as _, SystemClock};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -32,7 +32,7 @@ pub struct Node {
     pub clock_offset: Duration,
     /// The API key of the root identity.
     pub key: ApiKey,
-    home: Scratch,
+    home: ScratchDir,
 }
 
 /// Waits until `done` returns true.
@@ -47,7 +47,7 @@ pub async fn wait_until(description: &str, done: impl AsyncFn() -> Result<bool>)
 
 impl Node {
     pub async fn new(binary: PathBuf) -> Result<Self> {
-        let home = Scratch::new()?;
+        let home = ScratchDir::new()?;
         let mut node = Self {
             process: None,
             client: None,

@@ -14,7 +14,7 @@ use jeton_client::{
     RedisConnection, RefreshToken, Role, RotateContext, Rotation, SessionChange, StreamStatus,
     Tenant, Token, UnixMs, Validation, digest,
 };
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 
 use super::node::Node;
 use super::records::Record;
@@ -147,14 +147,14 @@ impl User {
         Ok(node.client().tenant(&*self.tenant)?)
     }
 
-    pub async fn redis(&self, node: &Node, command: &[&str]) -> Result<RedisAnswer> {
+    pub async fn redis(&self, node: &Node, command: &[&str]) -> Result<RedisReply> {
         let mut redis = RedisConnection::log_in(&node.config(), self.store(node)?.id()).await?;
         redis.ask(&[command.to_vec()]).await?.pop().context("no reply")
     }
 
     async fn save_in_redis(&self, node: &Node) -> Result<bool> {
         let value = format!(r#"{{"cookie":{{}},"userId":"{}"}}"#, self.name);
-        Ok(self.redis(node, &["SET", &self.redis_key(), &value]).await? == RedisAnswer::Ok)
+        Ok(self.redis(node, &["SET", &self.redis_key(), &value]).await? == RedisReply::Ok)
     }
 
     pub fn redis_key(&self) -> String {
@@ -203,8 +203,8 @@ impl User {
             }
             AccessKind::RedisSession => {
                 match self.redis(node, &["GET", &self.redis_key()]).await? {
-                    RedisAnswer::Text(_) => true,
-                    RedisAnswer::Nil => false,
+                    RedisReply::Text(_) => true,
+                    RedisReply::Nil => false,
                     other => bail!("GET returned {other:?}"),
                 }
             }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use jeton_client::admin::ClusterStatus;
 use jeton_raft::peer::Peers;
-use jeton_raft::peer::handler::Identity;
+use jeton_raft::peer::handler::NodeIdentity;
 use jeton_raft::{Member, Timers};
 use jeton_storage::disk::MemDisk;
 use openraft::impls::leader_id_adv::LeaderId;
@@ -94,7 +94,7 @@ async fn vote_for(
     node: usize,
     status: &ClusterStatus,
 ) -> Result<()> {
-    let identity = Identity { cluster: status.cluster.context("no cluster")?, node: rival };
+    let identity = NodeIdentity { cluster: status.cluster.context("no cluster")?, node: rival };
     let mut peers = Peers::new(Arc::new(SimulatedNetwork), identity, Arc::new(MemDisk::new()));
     let member = Member { peer_addr: peer_address(node).to_string(), client_addr: String::new() };
 

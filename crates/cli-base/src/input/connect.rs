@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use jeton_client::admin::ClusterStatus;
 use jeton_client::{ApiKey, Client, Config, Tenant, Tls};
 
-use crate::input::flags::{Connection, TenantFlag};
+use crate::input::flags::{ConnectionFlags, TenantFlag};
 use crate::output::exit::UsageError;
 
 /// The environment variable for the API key. There is no flag for the key itself, because arguments
@@ -20,26 +20,26 @@ static KEY_FROM_STDIN: LazyLock<io::Result<String>> =
     LazyLock::new(|| io::read_to_string(io::stdin()));
 
 /// Creates a client, and connects it to any one of the configured endpoints.
-pub async fn client(connection: &Connection) -> anyhow::Result<Client> {
+pub async fn client(connection: &ConnectionFlags) -> anyhow::Result<Client> {
     Ok(Client::connect(config(connection)?).await?)
 }
 
 /// Connects, and returns the status that the node reports.
-pub async fn status(connection: &Connection) -> anyhow::Result<ClusterStatus> {
+pub async fn status(connection: &ConnectionFlags) -> anyhow::Result<ClusterStatus> {
     Ok(client(connection).await?.admin().status(connection.timeout).await?)
 }
 
 /// Connects, and returns a handle to the tenant.
-pub async fn tenant(connection: &Connection, flag: &TenantFlag) -> anyhow::Result<Tenant> {
+pub async fn tenant(connection: &ConnectionFlags, flag: &TenantFlag) -> anyhow::Result<Tenant> {
     Ok(client(connection).await?.tenant(&flag.tenant)?)
 }
 
 /// Builds the client configuration from the connection flags.
-pub fn config(connection: &Connection) -> anyhow::Result<Config> {
+pub fn config(connection: &ConnectionFlags) -> anyhow::Result<Config> {
     let endpoints = connection.endpoints.iter().map(|endpoint| endpoint.trim());
     let mut config = Config::new(endpoints).connect_timeout(connection.timeout);
 
-    let Connection { tls, tls_ca, tls_cert, tls_key, tls_name, api_key_file, .. } = connection;
+    let ConnectionFlags { tls, tls_ca, tls_cert, tls_key, tls_name, api_key_file, .. } = connection;
     if *tls || tls_ca.is_some() || tls_cert.is_some() || tls_name.is_some() {
         let mut tls_config = Tls::new();
         if let Some(authorities) = tls_ca {

@@ -9,7 +9,7 @@ use crate::output::duration;
 
 /// How to reach the cluster.
 #[derive(Debug, Clone, Args)]
-pub struct Connection {
+pub struct ConnectionFlags {
     /// Take the connection and the tenant from this profile, and not from variables. Default: the
     /// profile in JETON_PROFILE, or that of `jeton profile use`.
     #[arg(long, global = true, value_name = "NAME", help_heading = "Connection")]
@@ -53,7 +53,7 @@ pub struct Connection {
     pub api_key_file: Option<PathBuf>,
 }
 
-impl Connection {
+impl ConnectionFlags {
     /// Returns a copy of these flags with `endpoint` as the only endpoint.
     pub fn with_endpoint(&self, endpoint: &str) -> Self {
         Self { endpoints: vec![endpoint.to_owned()], ..self.clone() }
@@ -65,7 +65,7 @@ impl Connection {
 pub struct ClusterScoped<C: Subcommand> {
     /// How to reach the cluster.
     #[command(flatten)]
-    pub connection: Connection,
+    pub connection: ConnectionFlags,
     /// The subcommand.
     #[command(subcommand)]
     pub command: C,
@@ -76,7 +76,7 @@ pub struct ClusterScoped<C: Subcommand> {
 pub struct TenantScoped<C: Subcommand> {
     /// How to reach the cluster.
     #[command(flatten)]
-    pub connection: Connection,
+    pub connection: ConnectionFlags,
     /// The tenant.
     #[command(flatten)]
     pub tenant: TenantFlag,

@@ -36,7 +36,7 @@ pub fn read_file(name: &str) -> anyhow::Result<String> {
         std::io::stdin().read_to_end(&mut bytes)?;
     } else {
         // Opening a named pipe can block. This guard logs a warning if the wait is long.
-        let _wait_guard = jeton_server::waiting::Wait::for_file(name.as_ref());
+        let _wait_guard = jeton_server::waiting::SlowCallGuard::for_file(name.as_ref());
         let open_result = std::fs::OpenOptions::new().read(true).open(name);
         open_result.and_then(|mut file| file.read_to_end(&mut bytes)).map_err(read_error)?;
     }

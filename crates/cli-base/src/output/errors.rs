@@ -12,8 +12,8 @@ use serde_json::json;
 
 use crate::output::exit::{Exit, UsageError, server_exit_code, start_error};
 use crate::output::refusal::reason;
-use crate::output::terminal::Screen;
-use crate::output::{Format, escape, print_stderr, progress};
+use crate::output::terminal::TerminalCapabilities;
+use crate::output::{OutputFormat, escape, print_stderr, progress};
 
 /// The JSON form of an error.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
@@ -177,20 +177,20 @@ fn terminal_message(error: &anyhow::Error) -> String {
 }
 
 /// Prints an error, and returns the process's exit code.
-pub fn print_error(error: &anyhow::Error, format: Format) -> ExitCode {
+pub fn print_error(error: &anyhow::Error, format: OutputFormat) -> ExitCode {
     match format {
-        Format::Json => print_stderr(&ErrorReport::from_error(error).to_json()),
+        OutputFormat::Json => print_stderr(&ErrorReport::from_error(error).to_json()),
         // The cluster's message may contain untrusted text. Escape its newlines, so that it can't
         // forge further lines of output.
-        Format::Table if error.downcast_ref::<Error>().is_some() => {
-            let is_terminal = Screen::detect(std::io::stderr()).columns.is_some();
+        OutputFormat::Table if error.downcast_ref::<Error>().is_some() => {
+            let is_terminal = TerminalCapabilities::detect(std::io::stderr()).columns.is_some();
             let message = if is_terminal { terminal_message(error) } else { full_message(error) };
             print_stderr(&format!("error: {}", escape::line(&message)));
         }
-        Format::Table => print_stderr(&format!("error: {}", full_message(error))),
+        OutputFormat::Table => print_stderr(&format!("error: {}", full_message(error))),
     }
 
-    if format == Format::Table {
+    if format == OutputFormat::Table {
         suggest_diagnosis(error);
     }
 
@@ -219,11 +219,11 @@ fn suggest_diagnosis(error: &anyhow::Error) {
 }
 
 /// Prints a command-line parse error, or the requested help text.
-pub fn print_parse_error(error: &clap::Error, format: Format) -> ExitCode {
+pub fn print_parse_error(error: &clap::Error, format: OutputFormat) -> ExitCode {
     // clap also returns the output of `--help` and `--version` as an error.
     if !error.use_stderr() {
         let help = error.render();
-        let screen = Screen::detect(std::io::stdout());
+        let screen = TerminalCapabilities::detect(std::io::stdout());
         let help = if screen.has_colour { help.ansi().to_string() } else { help.to_string() };
         // Ignore write errors: the reader may have closed the pipe.
         let _ = crate::output::write(&help);
@@ -238,8 +238,8 @@ pub fn print_parse_error(error: &clap::Error, format: Format) -> ExitCode {
     let text = text.replace("\n\n\n", "\n\n");
 
     match format {
-        Format::Table => print_stderr(text.trim_end()),
-        Format::Json => {
+        OutputFormat::Table => print_stderr(text.trim_end()),
+        OutputFormat::Json => {
             // Omit the usage section from JSON.
             let message = text.split("\n\nUsage:").next().unwrap_or_default();
             let message = message.trim().trim_start_matches("error: ").to_owned();
@@ -254,10 +254,12 @@ pub fn print_parse_error(error: &clap::Error, format: Format) -> ExitCode {
 }
 
 /// Prints a warning.
-pub fn warn(message: &str, format: Format) {
+pub fn warn(message: &str, format: OutputFormat) {
     match format {
-        Format::Table => print_stderr(&format!("warning: {}", escape::line(message))),
-        Format::Json => print_stderr(&escape::json(&json!({ "warning": message }).to_string())),
+        OutputFormat::Table => print_stderr(&format!("warning: {}", escape::line(message))),
+        OutputFormat::Json => {
+            print_stderr(&escape::json(&json!({ "warning": message }).to_string()))
+        }
     }
 }
 

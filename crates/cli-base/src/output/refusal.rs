@@ -6,12 +6,12 @@ use jeton_wire::causes;
 use jeton_wire::pb::v1::refusal::Code;
 use jeton_wire::refusal::{encode, message};
 
-use crate::output::{Printout, time};
+use crate::output::{CliOutput, time};
 
 /// Formats the state of a token family or a session. `refusal` is the reason why the cluster would
 /// reject it, or `None` if it is active. The table names the exact state. JSON has only `ACTIVE` or
 /// `DEAD`, and reports the cause in a separate member, `dead`.
-pub fn state(refusal: Option<&Refusal>) -> Printout {
+pub fn state(refusal: Option<&Refusal>) -> CliOutput {
     let label = match refusal {
         None => "ACTIVE",
         Some(Refusal::Revoked(by)) if by.cause == RevocationCause::Suspension => "SUSPENDED",
@@ -19,7 +19,7 @@ pub fn state(refusal: Option<&Refusal>) -> Printout {
         Some(_) => "REVOKED",
     };
     let json_state = if refusal.is_some() { "DEAD" } else { "ACTIVE" };
-    Printout::default().json("state", json_state).row("state", label)
+    CliOutput::default().json("state", json_state).row("state", label)
 }
 
 /// Describes when and why a family or a session stopped being active.
@@ -41,10 +41,10 @@ pub fn describe_revocation(by: &RevokedBy, explanation: &str) -> String {
 }
 
 /// Formats a refusal with its API reason, and a message that includes the remedy.
-pub fn refused(refusal: Refusal) -> Printout {
+pub fn refused(refusal: Refusal) -> CliOutput {
     let reason = reason(&refusal);
     let message = message(&refusal);
-    let printout = Printout::default()
+    let output = CliOutput::default()
         .json("result", "REFUSED")
         .json("reason", reason)
         .row("result", format!("REFUSED ({reason})"))
@@ -54,7 +54,7 @@ pub fn refused(refusal: Refusal) -> Printout {
     match refusal {
         // Add the cause and the log position of the revocation or suspension.
         Refusal::Revoked(by) | Refusal::Suspended(by) | Refusal::SessionDead { by: Some(by) } => {
-            printout.json("cause", cause(by.cause)).json("position", by.position.to_string())
+            output.json("cause", cause(by.cause)).json("position", by.position.to_string())
         }
         Refusal::Reused(reuse) => {
             let class = match reuse.class {
@@ -62,9 +62,9 @@ pub fn refused(refusal: Refusal) -> Printout {
                 ReuseClass::Recent => "RECENT",
                 ReuseClass::Ancestor => "ANCESTOR",
             };
-            printout.json("class", class).json("family_revoked", reuse.revoked)
+            output.json("class", class).json("family_revoked", reuse.revoked)
         }
-        _ => printout,
+        _ => output,
     }
 }
 

@@ -4,7 +4,7 @@
 use clap::builder::styling::Style;
 use unicode_width::UnicodeWidthStr as _;
 
-use super::terminal::{BAD, CAUTION, FAINT, GOOD, STRONG, Screen, wrap};
+use super::terminal::{BAD, CAUTION, FAINT, GOOD, STRONG, TerminalCapabilities, wrap};
 
 const COLUMN_GAP: usize = 2;
 /// The minimum width of a wrapped column.
@@ -20,7 +20,11 @@ struct Column {
 }
 
 /// Renders a table. Without headings, the first cell of each row is its label.
-pub(super) fn render(headings: &[&str], rows: &[Vec<String>], screen: Screen) -> String {
+pub(super) fn render(
+    headings: &[&str],
+    rows: &[Vec<String>],
+    screen: TerminalCapabilities,
+) -> String {
     let heading_row: Vec<String> = headings.iter().map(|heading| (*heading).to_owned()).collect();
     let lines: Vec<_> =
         std::iter::once(&heading_row).filter(|line| !line.is_empty()).chain(rows).collect();
@@ -123,7 +127,7 @@ mod tests {
 
     fn render_row(columns: Option<usize>, headings: &[&str], row: &[&str]) -> String {
         let row = row.iter().map(|cell| (*cell).to_owned()).collect();
-        render(headings, &[row], Screen { columns, has_colour: false })
+        render(headings, &[row], TerminalCapabilities { columns, has_colour: false })
     }
 
     #[test]

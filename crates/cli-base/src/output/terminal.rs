@@ -26,13 +26,13 @@ static SHOWS_PROGRESS: Mutex<bool> = Mutex::new(false);
 
 /// The capabilities of an output stream. The default is a pipe or file: no colour or wrapping.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Screen {
+pub struct TerminalCapabilities {
     /// The terminal's width, or `None` if the stream is not a terminal.
     pub columns: Option<usize>,
     pub has_colour: bool,
 }
 
-impl Screen {
+impl TerminalCapabilities {
     pub fn detect(stream: impl IsTerminal + AsFd) -> Self {
         if !stream.is_terminal() {
             return Self::default();
@@ -110,7 +110,7 @@ pub fn wrap_hanging(line: &str, columns: usize) -> String {
 
 /// Redraws the progress line, if standard error supports it. An empty `text` clears the line.
 pub fn show_progress(text: &str) {
-    let screen = Screen::detect(io::stderr());
+    let screen = TerminalCapabilities::detect(io::stderr());
     let mut is_progress_visible = SHOWS_PROGRESS.lock();
     if screen.can_redraw() && (*is_progress_visible || !text.is_empty()) {
         // Truncate the text, because `CLEAR_LINE` erases only one line of the screen.

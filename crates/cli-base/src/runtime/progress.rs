@@ -8,7 +8,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
 use crate::output::numbers::format_number;
 use crate::output::print_stderr;
-use crate::output::terminal::{Screen, show_progress};
+use crate::output::terminal::{TerminalCapabilities, show_progress};
 
 /// Interval between progress messages. Work that finishes sooner prints none.
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
@@ -62,7 +62,9 @@ impl Progress {
     /// Reports progress until the future is dropped: as a bar at a terminal, otherwise as a line
     /// every few seconds.
     pub async fn print(&self, label: &str) -> Infallible {
-        if self.part_count != UNLIMITED_PARTS && Screen::detect(std::io::stderr()).can_redraw() {
+        if self.part_count != UNLIMITED_PARTS
+            && TerminalCapabilities::detect(std::io::stderr()).can_redraw()
+        {
             return self.draw_bar(label).await;
         }
 
@@ -133,7 +135,8 @@ pub async fn with_timer_bar<T>(
 ) -> T {
     let draw = async {
         let bar = ProgressBar::new(label);
-        while Screen::detect(std::io::stderr()).can_redraw() && bar.started_at.elapsed() < duration
+        while TerminalCapabilities::detect(std::io::stderr()).can_redraw()
+            && bar.started_at.elapsed() < duration
         {
             bar.show(bar.started_at.elapsed().as_millis() as u64, duration.as_millis() as u64);
             sleep(REDRAW_INTERVAL).await;

@@ -24,7 +24,7 @@ use jeton_client::{SubjectId, UnixMs};
 use jeton_core::command::RedisError;
 use jeton_core::limits::KEY_NAME_BYTES_MAX;
 use jeton_core::redis::KeyValue;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use tokio::time::Instant;
 
 mod resume;
@@ -303,7 +303,7 @@ impl<'a> Copier<'a> {
         let mut deletions = Vec::new();
         for (key_name, reply) in key_names.into_iter().zip(self.target.pipeline(&queries).await?) {
             // The reply alternates field names and values: first the state, then the user.
-            if let [_, RedisAnswer::Text(state), _, RedisAnswer::Text(user), ..] =
+            if let [_, RedisReply::Text(state), _, RedisReply::Text(user), ..] =
                 owner_fields(&reply)?
                 && state == "SUSPENDED"
                 && let Some(tracked) = self.known_keys.get_mut(key_name)
@@ -486,8 +486,8 @@ impl<'a> Copier<'a> {
             // The `JETON.OWNER` reply holds the key's state and subject. A key that the cluster
             // doesn't have can't belong to another user.
             let owner = match owner_fields(&reply)? {
-                [_, _, _, RedisAnswer::Text(subject), ..] => Some(user_hash(&key.name, subject)),
-                [_, RedisAnswer::Text(state), ..] if state == "NO_OWNER" => None,
+                [_, _, _, RedisReply::Text(subject), ..] => Some(user_hash(&key.name, subject)),
+                [_, RedisReply::Text(state), ..] if state == "NO_OWNER" => None,
                 _ => continue,
             };
             let new_owner = subject.as_ref().map(|user| user_hash(&key.name, user.as_str()));
@@ -525,7 +525,7 @@ impl<'a> Copier<'a> {
     }
 
     /// Writes the values, and returns one reply per change.
-    async fn send_writes(&mut self, changes: &[ChangedKey<'_>]) -> Result<Vec<RedisAnswer>> {
+    async fn send_writes(&mut self, changes: &[ChangedKey<'_>]) -> Result<Vec<RedisReply>> {
         let mut commands = Vec::new();
         let mut reply_indexes = Vec::new();
         for ChangedKey { key, previous, .. } in changes {
@@ -551,7 +551,7 @@ impl<'a> Copier<'a> {
         let mut refused_indexes = Vec::new();
         let mut retries = Vec::new();
         for (change, &reply_index) in changes.iter().zip(&reply_indexes) {
-            if matches!(replies[reply_index], RedisAnswer::Error(_))
+            if matches!(replies[reply_index], RedisReply::Error(_))
                 && commands[reply_index][0] == "SET"
             {
                 refused_indexes.push(reply_index);
@@ -577,7 +577,7 @@ impl<'a> Copier<'a> {
         let replies = self.send_writes(changes).await?;
         let mut extensions = Vec::new();
         let owner_revoked_reply =
-            RedisAnswer::from(RedisError::new(&RedisError::OwnerRevoked.to_string()));
+            RedisReply::from(RedisError::new(&RedisError::OwnerRevoked.to_string()));
 
         for (change, reply) in changes.iter().zip(&replies) {
             let key = change.key;
@@ -585,24 +585,24 @@ impl<'a> Copier<'a> {
             let reply = match reply {
                 // A list is the reply to a transaction's `EXEC`. Its last element is the result of
                 // the write.
-                RedisAnswer::List(executed) => executed.last().unwrap_or(&RedisAnswer::NilList),
+                RedisReply::List(executed) => executed.last().unwrap_or(&RedisReply::NilList),
                 reply => reply,
             };
             match reply {
-                RedisAnswer::Ok => {
+                RedisReply::Ok => {
                     counts.copied += 1;
                     let state = if is_new { CopyState::Copied } else { change.previous.state };
                     self.record_outcome(change, state, true);
                 }
                 // The update had no effect, because the key no longer exists in the cluster.
-                RedisAnswer::Nil if !is_new => {
+                RedisReply::Nil if !is_new => {
                     let state = self.handle_missing_copy(&change.previous, counts);
                     counts.existing += 1;
                     self.record_outcome(change, state, false);
                 }
                 // The cluster already has the key, or has revoked its session. Don't retry the
                 // write, because that might revive the session.
-                reply if *reply == RedisAnswer::Nil || *reply == owner_revoked_reply => {
+                reply if *reply == RedisReply::Nil || *reply == owner_revoked_reply => {
                     counts.existing += 1;
                     self.record_outcome(change, CopyState::Foreign, true);
                     // Keep the cluster's value, but let it last at least as long as in Redis.
@@ -611,7 +611,7 @@ impl<'a> Copier<'a> {
                     }
                 }
                 // Only count the error. The key's state is unchanged, so the next pass retries it.
-                RedisAnswer::Error(error) => self.count_refusal(key, &error.to_string(), counts),
+                RedisReply::Error(error) => self.count_refusal(key, &error.to_string(), counts),
                 other => self.count_refusal(key, &format!("the node returned {other:?}"), counts),
             }
         }
@@ -758,9 +758,9 @@ fn user_hash(key_name: &[u8], user: impl AsRef<[u8]>) -> u64 {
 
 /// Returns the alternating names and values in a `JETON.OWNER` reply. The key's state is at index
 /// 1, and its subject is at index 3.
-fn owner_fields(reply: &RedisAnswer) -> Result<&[RedisAnswer]> {
+fn owner_fields(reply: &RedisReply) -> Result<&[RedisReply]> {
     match reply {
-        RedisAnswer::List(fields) => Ok(fields),
+        RedisReply::List(fields) => Ok(fields),
         _ => bail!("the node did not return a key's owner: {reply:?}"),
     }
 }

@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use jeton_core::limits::{KEY_ELEMENT_BYTES, KEY_NAME_BYTES_MAX, KEY_VALUE_BYTES_MAX};
 use jeton_core::redis::{KeyType, KeyValue};
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use tokio::time::{Duration, Instant};
 
 use super::server::RedisServer;
@@ -45,8 +45,8 @@ pub async fn scan_names(
     server: &mut RedisServer,
     cursor: &str,
 ) -> Result<(Option<String>, Vec<Bytes>)> {
-    if let RedisAnswer::List(reply) = server.query(&["SCAN", cursor, "COUNT", SCAN_COUNT]).await?
-        && let Ok([RedisAnswer::Text(next), names]) = <[_; 2]>::try_from(reply)
+    if let RedisReply::List(reply) = server.query(&["SCAN", cursor, "COUNT", SCAN_COUNT]).await?
+        && let Ok([RedisReply::Text(next), names]) = <[_; 2]>::try_from(reply)
         && let Some(names) = into_strings(names)
     {
         return Ok(((next != "0").then(|| String::from_utf8_lossy(&next).into_owned()), names));
@@ -91,7 +91,7 @@ async fn read_types(server: &mut RedisServer, names: Vec<Bytes>) -> Result<Vec<T
     let types = query_keys(server, names.iter().map(|name| command("TYPE", name))).await?;
     let mut typed_keys = Vec::new();
     for (name, reply) in names.into_iter().zip(types) {
-        let Some(RedisAnswer::Word(type_name)) = reply else {
+        let Some(RedisReply::Word(type_name)) = reply else {
             bail!("Redis sent an unexpected reply to TYPE")
         };
         if &*type_name == "none" {
@@ -122,7 +122,7 @@ async fn reject_oversized_keys(
         // least `KEY_ELEMENT_BYTES`. `read_values` checks the exact size.
         let element_bytes = if key.kind == Ok(KeyType::Text) { 1 } else { KEY_ELEMENT_BYTES };
         let len_max = (KEY_VALUE_BYTES_MAX / element_bytes) as i64;
-        if matches!(length, Some(RedisAnswer::Int(len)) if len > len_max) {
+        if matches!(length, Some(RedisReply::Int(len)) if len > len_max) {
             key.kind = Err(UnsupportedKey::TooLarge);
         }
     }
@@ -157,8 +157,8 @@ async fn read_values(
                     continue;
                 }
                 // The key was deleted in the meantime.
-                Some(RedisAnswer::Nil) => continue,
-                Some(RedisAnswer::List(parts)) if parts.is_empty() => continue,
+                Some(RedisReply::Nil) => continue,
+                Some(RedisReply::List(parts)) if parts.is_empty() => continue,
                 Some(reply) => {
                     Ok(parse_value(kind, reply).context("Redis sent a malformed value")?)
                 }
@@ -168,9 +168,9 @@ async fn read_values(
 
         // `PTTL` returns -2 for a missing key, and -1 for a key without an expiry.
         let expiry = match ttl_reply {
-            Some(RedisAnswer::Int(-2)) => continue,
-            Some(RedisAnswer::Int(-1)) => None,
-            Some(RedisAnswer::Int(ttl_ms @ 0..)) => {
+            Some(RedisReply::Int(-2)) => continue,
+            Some(RedisReply::Int(-1)) => None,
+            Some(RedisReply::Int(ttl_ms @ 0..)) => {
                 sent_at.checked_add(Duration::from_millis(ttl_ms.cast_unsigned()))
             }
             _ => bail!("Redis sent an unexpected reply to PTTL"),
@@ -200,13 +200,13 @@ async fn reject_hashes_with_expiring_fields(
 
     for (key, reply) in hashes.into_iter().zip(server.pipeline(&commands).await?) {
         match reply {
-            RedisAnswer::List(ttl_replies) => {
+            RedisReply::List(ttl_replies) => {
                 // A negative TTL means that the field doesn't expire, or doesn't exist.
-                if ttl_replies.iter().any(|ttl| !matches!(ttl, RedisAnswer::Int(..0))) {
+                if ttl_replies.iter().any(|ttl| !matches!(ttl, RedisReply::Int(..0))) {
                     key.value = Err(UnsupportedKey::FieldLifetimes);
                 }
             }
-            RedisAnswer::Error(error) => match error.to_string() {
+            RedisReply::Error(error) => match error.to_string() {
                 // Older servers have neither `HPTTL` nor expiring fields.
                 error if error.starts_with("ERR unknown command") => {}
                 // The key is no longer a hash.
@@ -261,12 +261,12 @@ pub fn command(words: &str, name: &Bytes) -> Vec<Bytes> {
 async fn query_keys(
     server: &mut RedisServer,
     commands: impl Iterator<Item = Vec<Bytes>>,
-) -> Result<Vec<Option<RedisAnswer>>> {
+) -> Result<Vec<Option<RedisReply>>> {
     let commands: Vec<_> = commands.collect();
     let replies = server.pipeline(&commands).await?;
-    let check_reply = |(reply, command): (RedisAnswer, Vec<Bytes>)| match reply {
-        RedisAnswer::Error(error) if error.to_string().starts_with("WRONGTYPE") => Ok(None),
-        RedisAnswer::Error(error) => {
+    let check_reply = |(reply, command): (RedisReply, Vec<Bytes>)| match reply {
+        RedisReply::Error(error) if error.to_string().starts_with("WRONGTYPE") => Ok(None),
+        RedisReply::Error(error) => {
             Err(server.explain_error(&String::from_utf8_lossy(&command[0]), &error.to_string()))
         }
         reply => Ok(Some(reply)),
@@ -275,14 +275,14 @@ async fn query_keys(
 }
 
 /// Returns the elements of a reply that is an array of strings.
-pub fn into_strings(reply: RedisAnswer) -> Option<Vec<Bytes>> {
-    let RedisAnswer::List(parts) = reply else { return None };
-    let text = |part| if let RedisAnswer::Text(text) = part { Some(text) } else { None };
+pub fn into_strings(reply: RedisReply) -> Option<Vec<Bytes>> {
+    let RedisReply::List(parts) = reply else { return None };
+    let text = |part| if let RedisReply::Text(text) = part { Some(text) } else { None };
     parts.into_iter().map(text).collect()
 }
 
-fn parse_value(kind: KeyType, reply: RedisAnswer) -> Option<KeyValue> {
-    if let (KeyType::Text, RedisAnswer::Text(text)) = (kind, &reply) {
+fn parse_value(kind: KeyType, reply: RedisReply) -> Option<KeyValue> {
+    if let (KeyType::Text, RedisReply::Text(text)) = (kind, &reply) {
         return Some(KeyValue::Text(text.clone()));
     }
 

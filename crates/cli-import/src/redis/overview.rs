@@ -10,7 +10,7 @@ use jeton_core::redis::owner::{OwnerFinding, PathContent};
 
 use super::keys::{Key, UnsupportedKey};
 use super::owners::KeyOwnerResolver;
-use jeton_cli_base::output::Printout;
+use jeton_cli_base::output::CliOutput;
 
 /// Limits the number of key-prefix groups in a report. Once the report has `GROUPS_MAX` groups, new
 /// groups use a prefix of one word instead of two. Once it has `2 * GROUPS_MAX` groups, keys that
@@ -133,7 +133,7 @@ impl DryRunSummary {
     }
 
     /// Formats the overview, with `notes` before the summary line.
-    pub fn printout(&self, has_rules: bool, notes: Vec<String>) -> Printout {
+    pub fn output(&self, has_rules: bool, notes: Vec<String>) -> CliOutput {
         let rows = self.prefixes.0.iter().map(|(prefix, stats)| {
             let counts = [
                 ("keys", stats.key_count),
@@ -146,7 +146,7 @@ impl DryRunSummary {
             ];
             let cells =
                 [prefix.clone()].into_iter().chain(counts.map(|(_, count)| count.to_string()));
-            let row = Printout::default().cells(cells).json("prefix", &**prefix);
+            let row = CliOutput::default().cells(cells).json("prefix", &**prefix);
             counts.into_iter().fold(row, |row, (name, count)| row.json(name, count))
         });
 
@@ -165,7 +165,7 @@ impl DryRunSummary {
         let unsupported_count: u64 = self.unsupported_reasons.values().sum();
         let no_rules_note =
             "No session has a user, so no revocation will end one: set redis_subjects.";
-        Printout::with_headings(headings)
+        CliOutput::with_headings(headings)
             .json("result", "DRY_RUN")
             .json("keys", key_count)
             .json("refused", unsupported_count)

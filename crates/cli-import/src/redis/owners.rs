@@ -11,7 +11,7 @@ use jeton_core::command::OwnerRule;
 use jeton_core::limits::{ACCESS_CHECKS_MAX, ACCESS_SKEW};
 use jeton_core::redis::KeyValue;
 use jeton_core::redis::owner::{KeyRules, OwnerFinding, PathContent};
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 
 use super::target::ClusterTarget;
 
@@ -31,8 +31,8 @@ impl KeyOwnerResolver {
         timeout: Duration,
     ) -> Result<Self> {
         let entries = match target.pipeline(&[vec!["JETON.SUBJECTS"]]).await?.pop() {
-            Some(RedisAnswer::List(entries)) => entries,
-            Some(RedisAnswer::Error(error)) if error.to_string().contains("unknown command") => {
+            Some(RedisReply::List(entries)) => entries,
+            Some(RedisReply::Error(error)) if error.to_string().contains("unknown command") => {
                 vec![]
             }
             other => bail!("the node did not return its redis_subjects: {other:?}"),
@@ -40,7 +40,7 @@ impl KeyOwnerResolver {
 
         let mut rules = Vec::new();
         for entry in entries {
-            let RedisAnswer::Text(entry) = entry else { bail!("the node returned {entry:?}") };
+            let RedisReply::Text(entry) = entry else { bail!("the node returned {entry:?}") };
             let (_tenant, rule) = OwnerRule::parse(&String::from_utf8_lossy(&entry))?;
             rules.push(rule);
         }

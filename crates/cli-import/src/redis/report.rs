@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::overview::KeyPrefixMap;
-use jeton_cli_base::output::Printout;
+use jeton_cli_base::output::CliOutput;
 
 /// Counts what happened to the keys during one or more copy passes over Redis.
 #[derive(Default, Clone, PartialEq, Eq)]
@@ -70,7 +70,7 @@ impl CopyPassCounts {
         self.refused.0.values().flat_map(BTreeMap::values).sum()
     }
 
-    pub fn printout(&self) -> Printout {
+    pub fn output(&self) -> CliOutput {
         let Self {
             copied,
             existing,
@@ -97,7 +97,7 @@ impl CopyPassCounts {
              them, although some may be logouts. Raise maxmemory, and flush nothing during the move"
         );
 
-        Printout::default()
+        CliOutput::default()
             .cells([
                 format!("{copied} copied"),
                 format!("{existing} there already"),
@@ -160,7 +160,7 @@ impl CopyPassCounts {
         &self,
         comparison: &KeyCountComparison,
         notes: Vec<String>,
-    ) -> (Printout, bool) {
+    ) -> (CliOutput, bool) {
         let KeyCountComparison { in_redis, in_jeton } = comparison;
         let refused_keys = self.refused_keys();
         let summary = format!("Jeton has {in_jeton} of the {in_redis} keys that Redis had");
@@ -202,8 +202,8 @@ impl CopyPassCounts {
             ("IMPORTED", format!("{summary}."))
         };
 
-        let printout = self.printout().json("result", result);
-        let printout = printout.json("in_redis", *in_redis).json("in_jeton", *in_jeton);
-        (printout.notes(notes).note(last_line), result == "IMPORTED")
+        let output = self.output().json("result", result);
+        let output = output.json("in_redis", *in_redis).json("in_jeton", *in_jeton);
+        (output.notes(notes).note(last_line), result == "IMPORTED")
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use jeton_client::{RedisConnection, Tls};
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use tokio::time::timeout;
 
 use super::address::Address;
@@ -79,7 +79,7 @@ impl RedisServer {
         let mut server =
             Self { address, connection, options: options.clone(), run_id: String::new() };
         for reply in server.send(&handshake).await? {
-            if let RedisAnswer::Error(error) = reply {
+            if let RedisReply::Error(error) = reply {
                 bail!("Redis at {endpoint} refuses the connection: {error}");
             }
         }
@@ -92,14 +92,14 @@ impl RedisServer {
     pub async fn pipeline<W: AsRef<[u8]>>(
         &mut self,
         commands: &[Vec<W>],
-    ) -> Result<Vec<RedisAnswer>> {
+    ) -> Result<Vec<RedisReply>> {
         match self.send(commands).await {
             Err(_) if self.reconnect().await => self.send(commands).await,
             replies => replies,
         }
     }
 
-    async fn send<W: AsRef<[u8]>>(&mut self, commands: &[Vec<W>]) -> Result<Vec<RedisAnswer>> {
+    async fn send<W: AsRef<[u8]>>(&mut self, commands: &[Vec<W>]) -> Result<Vec<RedisReply>> {
         let replies = timeout(self.options.timeout, self.connection.ask(commands)).await;
         replies.map_err(std::io::Error::from).flatten().with_context(|| {
             format!("lost the connection to Redis at {}", self.address.host_port())
@@ -115,16 +115,16 @@ impl RedisServer {
         let contains_run_id = |info: &[u8]| String::from_utf8_lossy(info).contains(&self.run_id);
         let replies = new_server.send(&[vec!["INFO", "server"]]).await.unwrap_or_default();
         let is_same_process =
-            matches!(&replies[..], [RedisAnswer::Text(info)] if contains_run_id(info));
+            matches!(&replies[..], [RedisReply::Text(info)] if contains_run_id(info));
         self.connection = new_server.connection;
         // An unknown (empty) run id matches any reply, so it proves nothing.
         is_same_process && !self.run_id.is_empty()
     }
 
     /// Sends one command. Fails on an error reply.
-    pub async fn query(&mut self, command: &[&str]) -> Result<RedisAnswer> {
+    pub async fn query(&mut self, command: &[&str]) -> Result<RedisReply> {
         match self.pipeline(&[command.to_vec()]).await?.pop().context("no answer")? {
-            RedisAnswer::Error(error) => Err(self.explain_error(command[0], &error.to_string())),
+            RedisReply::Error(error) => Err(self.explain_error(command[0], &error.to_string())),
             reply => Ok(reply),
         }
     }
@@ -157,7 +157,7 @@ impl RedisServer {
     pub async fn info(&mut self) -> Result<InfoReply> {
         let mut info = InfoReply::default();
         for command in [&["INFO"][..], &["INFO", "commandstats"]] {
-            let RedisAnswer::Text(text) = self.query(command).await? else {
+            let RedisReply::Text(text) = self.query(command).await? else {
                 bail!("Redis sent an unexpected reply to INFO");
             };
             let text = String::from_utf8_lossy(&text);
@@ -199,11 +199,11 @@ impl RedisServer {
 
     /// Returns whether the server is a standalone primary. Requires no ACL permissions.
     pub async fn is_standalone_primary(&mut self) -> Result<bool> {
-        let Some(RedisAnswer::List(hello)) = self.pipeline(&[vec!["HELLO", "2"]]).await?.pop()
+        let Some(RedisReply::List(hello)) = self.pipeline(&[vec!["HELLO", "2"]]).await?.pop()
         else {
             return Ok(false);
         };
-        let hello_contains = |word: &'static str| hello.contains(&RedisAnswer::Text(word.into()));
+        let hello_contains = |word: &'static str| hello.contains(&RedisReply::Text(word.into()));
         Ok(hello_contains("standalone") && hello_contains("master"))
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use tokio::time::{Duration, Instant, sleep};
 
 use super::address::Address;
@@ -102,7 +102,7 @@ impl RedisSource {
 
         // A one-time import from a standalone primary works without permission for `INFO`.
         let can_read_info =
-            !matches!(seed_server.pipeline(&[vec!["INFO"]]).await?[..], [RedisAnswer::Error(_)]);
+            !matches!(seed_server.pipeline(&[vec!["INFO"]]).await?[..], [RedisReply::Error(_)]);
         if !can_read_info && !follows_changes && seed_server.is_standalone_primary().await? {
             source.shards.push(Shard { server: seed_server, primary: None, identity: None });
             return Ok(source);
@@ -127,7 +127,7 @@ impl RedisSource {
             // slot's keys may be on a node that the slot map doesn't list yet.
             let nodes = server.query(&["CLUSTER", "NODES"]).await?;
             ensure!(
-                matches!(nodes, RedisAnswer::Text(text) if !text.contains(&b'>')),
+                matches!(nodes, RedisReply::Text(text) if !text.contains(&b'>')),
                 "the cluster is being resharded: import when that has finished"
             );
             source.add_shard(server, options, follows_changes).await?;
@@ -203,7 +203,7 @@ impl Shard {
 
     async fn fetch_counters(&mut self) -> Result<ShardCounters> {
         self.catch_up().await?;
-        let RedisAnswer::Int(keys @ 0..) = self.server.query(&["DBSIZE"]).await? else {
+        let RedisReply::Int(keys @ 0..) = self.server.query(&["DBSIZE"]).await? else {
             bail!("Redis sent an unexpected reply to DBSIZE");
         };
         let keys = keys.cast_unsigned();
@@ -266,8 +266,8 @@ fn server_identity(info: &InfoReply) -> String {
 }
 
 /// Parses one element of the reply to `CLUSTER SLOTS`.
-fn parse_slot_range(range: &RedisAnswer) -> Option<SlotRange> {
-    use RedisAnswer::{Int, List, Nil, Text};
+fn parse_slot_range(range: &RedisReply) -> Option<SlotRange> {
+    use RedisReply::{Int, List, Nil, Text};
     let List(range) = range else { return None };
     let [Int(first), Int(last), List(primary), ..] = &range[..] else { return None };
     let (host, port) = match &primary[..] {
@@ -281,7 +281,7 @@ fn parse_slot_range(range: &RedisAnswer) -> Option<SlotRange> {
 
 async fn fetch_slot_map(server: &mut RedisServer) -> Result<SlotMap> {
     let slots: Option<SlotMap> = match server.query(&["CLUSTER", "SLOTS"]).await? {
-        RedisAnswer::List(ranges) => ranges.iter().map(parse_slot_range).collect(),
+        RedisReply::List(ranges) => ranges.iter().map(parse_slot_range).collect(),
         _ => None,
     };
     let mut slots = slots.context("Redis sent an unexpected reply to CLUSTER SLOTS")?;

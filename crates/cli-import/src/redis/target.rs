@@ -6,7 +6,7 @@ use anyhow::bail;
 use bytes::Bytes;
 use jeton_client::{Config, RedisConnection, TenantId, UnixMs};
 use jeton_core::command::RedisError;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::clock::ClusterClock;
@@ -45,7 +45,7 @@ impl ClusterTarget {
     pub async fn pipeline<W: AsRef<[u8]>>(
         &mut self,
         commands: &[Vec<W>],
-    ) -> anyhow::Result<Vec<RedisAnswer>> {
+    ) -> anyhow::Result<Vec<RedisReply>> {
         if commands.is_empty() {
             return Ok(Vec::new());
         }
@@ -75,8 +75,8 @@ impl ClusterTarget {
     pub async fn clock(&mut self) -> anyhow::Result<ClusterClock> {
         let replies = self.pipeline(&[vec!["TIME"]]).await?;
         let parse_number = |text| str::from_utf8(text).ok()?.parse::<u64>().ok();
-        if let [RedisAnswer::List(time)] = &replies[..]
-            && let [RedisAnswer::Text(seconds), RedisAnswer::Text(micros)] = &time[..]
+        if let [RedisReply::List(time)] = &replies[..]
+            && let [RedisReply::Text(seconds), RedisReply::Text(micros)] = &time[..]
             && let Some(seconds) = parse_number(seconds)
             && let Some(micros) = parse_number(micros)
         {
@@ -88,8 +88,8 @@ impl ClusterTarget {
     /// Pipelines commands that must return integers.
     pub async fn query_integers(&mut self, commands: &[Vec<Bytes>]) -> anyhow::Result<Vec<u64>> {
         let into_integer = |reply| match reply {
-            RedisAnswer::Int(number) => Ok(number.unsigned_abs()),
-            RedisAnswer::Error(error) => bail!("the cluster refused the keys: {error}"),
+            RedisReply::Int(number) => Ok(number.unsigned_abs()),
+            RedisReply::Error(error) => bail!("the cluster refused the keys: {error}"),
             other => bail!("the node returned {other:?}"),
         };
         self.pipeline(commands).await?.into_iter().map(into_integer).collect()
@@ -107,12 +107,12 @@ impl ClusterTarget {
             (0..key_names.len()).filter(|&index| !key_exists[index]).collect();
         let queries: Vec<_> =
             missing_indexes.iter().map(|&index| command("JETON.OWNER", key_names[index])).collect();
-        let suspended_reply = RedisAnswer::Text("SUSPENDED".into());
+        let suspended_reply = RedisReply::Text("SUSPENDED".into());
         for (index, reply) in missing_indexes.into_iter().zip(self.pipeline(&queries).await?) {
             // The reply alternates field names and values. Index 1 is the key's state.
             key_exists[index] = matches!(
                 reply,
-                RedisAnswer::List(fields) if fields.get(1) == Some(&suspended_reply)
+                RedisReply::List(fields) if fields.get(1) == Some(&suspended_reply)
             );
         }
         Ok(key_exists)
@@ -125,12 +125,12 @@ impl ClusterTarget {
             self.pipeline(&[command("SCAN COUNT 200 INCLUDE SUSPENDED", cursor)]).await?;
 
         // Nodes before release 0.4.0 don't support `INCLUDE SUSPENDED`.
-        if replies == [RedisAnswer::from(RedisError::new(&RedisError::Syntax.to_string()))] {
+        if replies == [RedisReply::from(RedisError::new(&RedisError::Syntax.to_string()))] {
             replies = self.pipeline(&[command("SCAN COUNT 200", cursor)]).await?;
         }
 
-        let [RedisAnswer::List(page)] = &replies[..] else { bail!("SCAN failed: {replies:?}") };
-        if let [RedisAnswer::Text(next_cursor), key_names] = &page[..]
+        let [RedisReply::List(page)] = &replies[..] else { bail!("SCAN failed: {replies:?}") };
+        if let [RedisReply::Text(next_cursor), key_names] = &page[..]
             && let Some(key_names) = into_strings(key_names.clone())
         {
             return Ok(((next_cursor != "0").then(|| next_cursor.clone()), key_names));
@@ -155,14 +155,14 @@ impl ClusterTarget {
     async fn try_once<W: AsRef<[u8]>>(
         &mut self,
         commands: &[Vec<W>],
-    ) -> std::io::Result<Vec<RedisAnswer>> {
+    ) -> std::io::Result<Vec<RedisReply>> {
         let connection = match &mut self.connection {
             Some(connection) => connection,
             empty_slot => {
                 let mut new_connection =
                     RedisConnection::log_in(&self.config, &self.tenant).await?;
                 let select_command = [vec!["SELECT".to_owned(), self.db.to_string()]];
-                if let Some(RedisAnswer::Error(error)) =
+                if let Some(RedisReply::Error(error)) =
                     new_connection.ask(&select_command).await?.pop()
                 {
                     return Err(std::io::Error::other(error.to_string()));
@@ -175,8 +175,8 @@ impl ClusterTarget {
     }
 }
 
-fn transient_error(reply: &RedisAnswer) -> Option<String> {
-    let RedisAnswer::Error(error) = reply else { return None };
+fn transient_error(reply: &RedisReply) -> Option<String> {
+    let RedisReply::Error(error) = reply else { return None };
     let error = error.to_string();
     TRANSIENT_ERRORS.iter().any(|prefix| error.starts_with(prefix)).then_some(error)
 }

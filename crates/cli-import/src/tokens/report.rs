@@ -10,7 +10,7 @@ use super::rows::RowError;
 use super::transfer::TokenOutcome;
 use super::values::SkipReason;
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, Json, Printout, escape, print_stderr, time};
+use jeton_cli_base::output::{CliOutput, Json, OutputFormat, escape, print_stderr, time};
 
 /// The maximum number of row errors in table output.
 const TABLE_ERRORS_MAX: usize = 100;
@@ -65,7 +65,7 @@ pub struct ImportReport {
     pub invalid: usize,
     row_errors: Vec<RowError>,
     counts_by_reason: BTreeMap<String, usize>,
-    preview_rows: Vec<Printout>,
+    preview_rows: Vec<CliOutput>,
     /// Whether any active token has a client id that is not just a number.
     has_named_client: bool,
     /// Whether any active token has no issue time.
@@ -137,7 +137,7 @@ impl ImportReport {
         mut self,
         outcome: ImportOutcome,
         columns: &Columns,
-        format: Format,
+        format: OutputFormat,
     ) -> anyhow::Result<Exit> {
         // If the import sent no tokens to the cluster, report the number of active rows in the file
         // instead.
@@ -148,7 +148,7 @@ impl ImportReport {
         }
 
         self.row_errors.sort_by_key(|problem| problem.line);
-        if format == Format::Table {
+        if format == OutputFormat::Table {
             for RowError { line, reason } in self.row_errors.iter().take(TABLE_ERRORS_MAX) {
                 print_stderr(&escape::line(&format!("line {line}: {reason}")));
             }
@@ -159,17 +159,17 @@ impl ImportReport {
         }
 
         let exit = if self.is_success() { Exit::Ok } else { Exit::Refused };
-        let mut printout = self.printout(outcome, columns);
+        let mut output = self.output(outcome, columns);
         if outcome == ImportOutcome::DryRun {
             let headings = ["LINE", "SUBJECT", "CLIENT", "ISSUED", "EXPIRES", "IN THE FILE"];
-            let rows = Printout::with_headings(headings).parts("first_rows", self.preview_rows);
-            if format == Format::Table && self.rows > 0 {
+            let rows = CliOutput::with_headings(headings).parts("first_rows", self.preview_rows);
+            if format == OutputFormat::Table && self.rows > 0 {
                 format.print(&rows.clone().note(""))?;
             }
-            printout = printout.and(rows.json_only());
+            output = output.and(rows.json_only());
         }
 
-        format.print(&printout)?;
+        format.print(&output)?;
         Ok(exit)
     }
 
@@ -218,7 +218,7 @@ impl ImportReport {
         }
     }
 
-    fn printout(&self, outcome: ImportOutcome, columns: &Columns) -> Printout {
+    fn output(&self, outcome: ImportOutcome, columns: &Columns) -> CliOutput {
         let is_dry_run = matches!(outcome, ImportOutcome::DryRun | ImportOutcome::Stopped);
         // Each entry is a JSON name, a table label and a count.
         let counts = [
@@ -240,19 +240,19 @@ impl ImportReport {
             );
         }
 
-        let mut printout = Printout::result(result);
+        let mut output = CliOutput::result(result);
         for (name, label, count) in counts {
             // JSON reports the count of a dry run as `would_import` instead.
             let json_count = if name == "imported" && is_dry_run { 0 } else { count };
-            printout = printout.row(label, count.to_string()).json(name, json_count);
+            output = output.row(label, count.to_string()).json(name, json_count);
         }
 
         let format_row_error = |error: &RowError| {
-            Printout::default().json("line", error.line).json("reason", &*error.reason)
+            CliOutput::default().json("line", error.line).json("reason", &*error.reason)
         };
         let meanings =
             columns.fields.iter().map(|(name, field)| (name.to_string(), field.to_string()));
-        printout
+        output
             .notes(self.notes(is_dry_run, columns))
             .note(last_line)
             .json_if("would_import", is_dry_run.then_some(self.imported))
@@ -347,7 +347,7 @@ impl ImportReport {
 }
 
 /// Formats a row for the dry-run preview. Never includes the token.
-fn preview_row(line: usize, content: Option<&RowContent>) -> Printout {
+fn preview_row(line: usize, content: Option<&RowContent>) -> CliOutput {
     let (state, entry) = match content {
         Some(RowContent::Active(entry)) => ("active", Some(entry)),
         Some(RowContent::Skipped(SkipReason::Expired, _)) => ("expired", None),
@@ -372,6 +372,6 @@ fn preview_row(line: usize, content: Option<&RowContent>) -> Printout {
     ];
 
     let cells = fields.clone().map(|(_, text)| text.unwrap_or_else(|| "–".to_owned()));
-    let row = Printout::default().cells([line.to_string()].into_iter().chain(cells));
+    let row = CliOutput::default().cells([line.to_string()].into_iter().chain(cells));
     fields.into_iter().fold(row.json("line", line), |row, (name, text)| row.json(name, text))
 }

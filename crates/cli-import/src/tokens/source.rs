@@ -7,7 +7,7 @@ use std::io::{self, BufRead as _, BufReader, BufWriter, Read, Seek, SeekFrom, Wr
 use std::path::Path;
 
 use jeton_server::text::TextError;
-use jeton_server::waiting::Wait;
+use jeton_server::waiting::SlowCallGuard;
 use tempfile::SpooledTempFile;
 
 /// The size above which a copy of the input spills from memory to a temporary file.
@@ -35,7 +35,7 @@ impl ExportReader {
             return Self::from_reader(spool(io::stdin())?);
         }
         // This guard logs a warning if the file blocks for long, as a named pipe can.
-        let _wait = Wait::for_file(path);
+        let _wait = SlowCallGuard::for_file(path);
         let file = std::fs::OpenOptions::new().read(true).open(path)?;
         Self::from_reader(if file.metadata()?.is_file() { Box::new(file) } else { spool(file)? })
     }

@@ -23,7 +23,7 @@ use super::nodes::{self, CLIENT, STEP_TIMEOUT, TENANT};
 use super::order::spread;
 use super::report::{ratio, rounded};
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, Printout, print_stderr};
+use jeton_cli_base::output::{CliOutput, OutputFormat, print_stderr};
 
 /// Timeout for loading the view's snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -53,7 +53,7 @@ pub struct CheckArgs {
 }
 
 /// Runs the benchmark.
-pub async fn run(args: CheckArgs, format: Format) -> Result<Exit> {
+pub async fn run(args: CheckArgs, format: OutputFormat) -> Result<Exit> {
     let (mut cluster, client) = nodes::start_single(args.dir.clone()).await?;
     let tenant = client.tenant(TENANT)?;
 
@@ -92,7 +92,7 @@ pub async fn run(args: CheckArgs, format: Format) -> Result<Exit> {
     let times = bench.measure().await?;
     cluster.stop_all(Duration::from_secs(20)).await?;
 
-    format.print(&printout(&times, entry_count, table_bytes, memory_growth, load_time))?;
+    format.print(&output(&times, entry_count, table_bytes, memory_growth, load_time))?;
     Ok(Exit::Ok)
 }
 
@@ -114,18 +114,18 @@ struct CheckTimes {
 
 /// Formats the results. `table_bytes` is the size of the view's tables. `memory_growth` is the
 /// growth of the process's resident memory, which includes leftovers from loading the snapshot.
-fn printout(
+fn output(
     times: &CheckTimes,
     entries: u64,
     table_bytes: u64,
     memory_growth: Option<u64>,
     load_time: Duration,
-) -> Printout {
+) -> CliOutput {
     let one_decimal = |value: f64| (value * 10.0).round() / 10.0;
     let per_entry = |bytes: u64| one_decimal(ratio(u128::from(bytes), u128::from(entries)));
     let snapshot_s = rounded(load_time.as_secs_f64());
 
-    let mut printout = Printout::default()
+    let mut output = CliOutput::default()
         .field("entries", entries)
         .json("snapshot_s", snapshot_s)
         .row("snapshot", format!("{snapshot_s:.2} s"))
@@ -142,9 +142,9 @@ fn printout(
     ];
     for (name, label, ns) in figures {
         let ns = one_decimal(ns);
-        printout = printout.json(name, ns).row(label, format!("{ns:.1} ns"));
+        output = output.json(name, ns).row(label, format!("{ns:.1} ns"));
     }
-    printout.json("one_look_per_hash_map", rounded(times.single_lookup_ns / times.hash_map_ns))
+    output.json("one_look_per_hash_map", rounded(times.single_lookup_ns / times.hash_map_ns))
 }
 
 async fn write_revocations(tenant: &Tenant, entries: usize) -> Result<()> {
@@ -312,7 +312,7 @@ mod tests {
             hash_map_ns: 100.0,
         };
 
-        let report = printout(&times, 10, 1_000, None, Duration::from_millis(1_500));
+        let report = output(&times, 10, 1_000, None, Duration::from_millis(1_500));
         assert_eq!(
             serde_json::to_string(&report).unwrap(),
             "{\"entries\":10,\"snapshot_s\":1.5,\"bytes_per_entry\":100.0,\"active_ns\":123.4,\

@@ -18,8 +18,8 @@ use super::operations::rotate::{self, Family};
 use super::report::LoadSummary;
 use super::{fill, load};
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::Connection;
-use jeton_cli_base::output::Format;
+use jeton_cli_base::input::flags::ConnectionFlags;
+use jeton_cli_base::output::OutputFormat;
 use jeton_cli_base::output::exit::{Exit, UsageError};
 
 /// The tenant of the benchmark. All its token families are revoked at the end, so nobody else may
@@ -33,7 +33,7 @@ const WARMUP: Duration = Duration::from_secs(1);
 pub struct ClusterArgs {
     /// How to reach the cluster.
     #[command(flatten)]
-    pub connection: Connection,
+    pub connection: ConnectionFlags,
     /// Rotations per second, at even intervals. With several numbers, each is measured in a step of
     /// its own.
     #[arg(long, value_name = "PER_SECOND,…", value_delimiter = ',', default_value = "100,500")]
@@ -59,7 +59,7 @@ struct RemoteNodes(Vec<Client>);
 
 impl RemoteNodes {
     /// Connects to every member separately.
-    async fn connect(connection: &Connection, client: &Client) -> Result<Self> {
+    async fn connect(connection: &ConnectionFlags, client: &Client) -> Result<Self> {
         let mut clients = Vec::new();
         for member in client.admin().status(STEP_TIMEOUT).await?.members {
             let member_connection = connection.with_endpoint(&member.client_address);
@@ -87,7 +87,7 @@ impl Nodes for RemoteNodes {
 }
 
 /// Runs the benchmark.
-pub async fn run(args: ClusterArgs, format: Format) -> Result<Exit> {
+pub async fn run(args: ClusterArgs, format: OutputFormat) -> Result<Exit> {
     let ClusterArgs { connection, rate: rates, in_flight, seconds, families } = args;
     if in_flight > families {
         return Err(UsageError::error(

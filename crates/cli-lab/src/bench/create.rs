@@ -14,7 +14,7 @@ use super::meter::UsageMeter;
 use super::nodes::{self, NodesArgs};
 use super::operations::rotate::{self, Family};
 use super::report::{LoadSummary, rounded_ratio};
-use jeton_cli_base::output::Format;
+use jeton_cli_base::output::OutputFormat;
 use jeton_cli_base::output::exit::Exit;
 
 /// The arguments of `jeton bench create`.
@@ -38,7 +38,7 @@ pub struct CreateArgs {
 }
 
 /// Runs the benchmark.
-pub async fn run(args: CreateArgs, format: Format) -> Result<Exit> {
+pub async fn run(args: CreateArgs, format: OutputFormat) -> Result<Exit> {
     let mut cluster = args.nodes.start().await?;
     let tenants =
         nodes::connect_tenants(&cluster, args.connections, |config| config.prefer_leader(true))
@@ -60,8 +60,8 @@ pub async fn run(args: CreateArgs, format: Format) -> Result<Exit> {
     let durability = args.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
 
-    let printout = LoadSummary::new(&measurement)
-        .printout("creations")
+    let output = LoadSummary::new(&measurement)
+        .output("creations")
         .json("first_tenth_per_s", first_tenth_rate)
         .row("the first tenth", format!("{first_tenth_rate:.0}/s"))
         .json("last_tenth_per_s", last_tenth_rate)
@@ -69,8 +69,8 @@ pub async fn run(args: CreateArgs, format: Format) -> Result<Exit> {
         .json("last_per_first", rounded_ratio(last_tenth_rate, first_tenth_rate))
         .json("durability", &*durability)
         .json("families", measurement.latencies.len())
-        .and(footprint.printout())
+        .and(footprint.output())
         .row("durability", durability);
-    format.print(&printout)?;
+    format.print(&output)?;
     Ok(Exit::Ok)
 }

@@ -34,7 +34,7 @@ use super::report::{SIGNIFICANT_DIGITS, as_f64, rounded_ratio};
 use super::{fill, load};
 use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::numbers::format_latency;
-use jeton_cli_base::output::{Format, Printout};
+use jeton_cli_base::output::{CliOutput, OutputFormat};
 
 /// The address that the flood comes from.
 const FLOOD_SOURCE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
@@ -84,11 +84,11 @@ const FAMILIES: u32 = 10_000;
 const WARMUP: Duration = Duration::from_secs(1);
 
 /// Formats the latencies of rotations.
-fn latency_printout(latencies: &Histogram<u64>, label: &str) -> Printout {
+fn latency_output(latencies: &Histogram<u64>, label: &str) -> CliOutput {
     let p50_us = latencies.value_at_quantile(0.5);
     let p99_us = latencies.value_at_quantile(0.99);
     let max_us = latencies.max();
-    Printout::default()
+    CliOutput::default()
         .row(
             label,
             format!(
@@ -105,7 +105,7 @@ fn latency_printout(latencies: &Histogram<u64>, label: &str) -> Printout {
 }
 
 /// Runs the benchmark.
-pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
+pub async fn run(args: FloodArgs, format: OutputFormat) -> Result<Exit> {
     if args.nodes.tls {
         return Err(UsageError::error("jeton bench flood does not support TLS: omit --tls"));
     }
@@ -159,9 +159,9 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
     let p99 = |latencies: &Histogram<u64>| as_f64(latencies.value_at_quantile(0.99));
     let p99_ratio = rounded_ratio(p99(&flood_latencies), p99(&baseline_latencies));
 
-    let printout = Printout::default()
-        .part("alone", latency_printout(&baseline_latencies, "rotations alone"))
-        .part("beside_flood", latency_printout(&flood_latencies, "beside the flood"))
+    let output = CliOutput::default()
+        .part("alone", latency_output(&baseline_latencies, "rotations alone"))
+        .part("beside_flood", latency_output(&flood_latencies, "beside the flood"))
         .json("p99_ratio", p99_ratio)
         .row("p99, beside per alone", format!("{p99_ratio:.2}"))
         .json("flood_answered_per_s", served_per_s)
@@ -169,7 +169,7 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
         .json("flood_refused_per_s", refused_per_s)
         .row("flood, refused", format!("{refused_per_s:.0}/s"))
         .field("durability", durability);
-    format.print(&printout)?;
+    format.print(&output)?;
     Ok(Exit::Ok)
 }
 

@@ -4,7 +4,7 @@ use anyhow::Result;
 use jeton_harness::cluster::Cluster;
 
 use super::report::{as_f64, rounded_ratio};
-use jeton_cli_base::output::{Printout, or_dash};
+use jeton_cli_base::output::{CliOutput, or_dash};
 
 /// Each node's memory usage at three stages, and its final disk usage. Memory values are `None` if
 /// the system doesn't report them.
@@ -68,7 +68,7 @@ impl Footprint {
     }
 
     /// Formats the memory and disk usage for the benchmark's report.
-    pub fn printout(&self) -> Printout {
+    pub fn output(&self) -> CliOutput {
         let per_family = self.memory_bytes_per_family;
         let disk: Vec<_> = self.disk_bytes.iter().copied().map(Some).collect();
         let memory_rows = [
@@ -77,11 +77,11 @@ impl Footprint {
             ("memory_end_bytes", "nodes' memory, at the end", &self.memory_end_bytes),
         ];
 
-        let mut printout = Printout::default();
+        let mut output = CliOutput::default();
         for (name, label, bytes) in memory_rows {
-            printout = printout.json(name, bytes.as_slice()).row(label, format_mebibytes(bytes));
+            output = output.json(name, bytes.as_slice()).row(label, format_mebibytes(bytes));
         }
-        printout
+        output
             .json("memory_bytes_per_family", per_family)
             .row(
                 "of this, a family and node",

@@ -20,7 +20,7 @@ use super::regions::{WARMUP, best_leader_index, make_leader, percentile};
 use super::report::micros;
 use calls::Call;
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, Json, Printout, print_stderr};
+use jeton_cli_base::output::{CliOutput, Json, OutputFormat, print_stderr};
 
 /// How long an isolated follower is polled.
 const ISOLATED_POLL_DURATION: Duration = WARMUP;
@@ -55,7 +55,7 @@ pub struct LocalChecksArgs {
 type Latencies = BTreeMap<(Call, bool), Vec<Vec<Duration>>>;
 
 /// Runs the benchmark.
-pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
+pub async fn run(args: LocalChecksArgs, format: OutputFormat) -> Result<Exit> {
     let (mut cluster, leader) = start(&args).await?;
     let node_tenants = cluster.pinned_clients()?.into_iter().map(|node| node.tenant(TENANT));
     let tenants = node_tenants.collect::<Result<Vec<_>, _>>()?;
@@ -90,7 +90,7 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
     }
 
     // The last round has left local checks on, which the partition measurement below relies on.
-    let mut printout = latency_table(latencies, tenants.len())
+    let mut output = latency_table(latencies, tenants.len())
         .json("leader_node", leader + 1)
         .note(format!("\nMedians and 99th percentiles in ms; node {} leads.", leader + 1));
 
@@ -98,12 +98,12 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
     // after one voter is isolated.
     let voters = usize::from(args.nodes.nodes);
     if args.round_trips.is_some() && voters >= 3 {
-        printout =
-            printout.and(measure_follower_partitions(&cluster, &tenants[..voters], leader).await?);
+        output =
+            output.and(measure_follower_partitions(&cluster, &tenants[..voters], leader).await?);
     }
 
     nodes::stop(&mut cluster).await?;
-    format.print(&printout)?;
+    format.print(&output)?;
     Ok(Exit::Ok)
 }
 
@@ -137,7 +137,7 @@ async fn measure_follower_partitions(
     cluster: &Cluster,
     voters: &[Tenant],
     leader: usize,
-) -> Result<Printout> {
+) -> Result<CliOutput> {
     let mut longest_serving = Duration::ZERO;
     let mut slowest_logout = Duration::ZERO;
     for follower in (0..voters.len()).filter(|node| *node != leader) {
@@ -160,7 +160,7 @@ async fn measure_follower_partitions(
         sleep(WARMUP).await;
     }
 
-    Ok(Printout::default()
+    Ok(CliOutput::default()
         .json("cut_off_answers_us", micros(longest_serving))
         .json("cut_off_logout_max_us", micros(slowest_logout))
         .note(format!(
@@ -186,10 +186,10 @@ async fn time_until_last_success(follower: &Tenant) -> Duration {
 }
 
 /// Formats a row for each call and setting, and a column for each node.
-fn latency_table(latencies: Latencies, nodes: usize) -> Printout {
+fn latency_table(latencies: Latencies, nodes: usize) -> CliOutput {
     let headings = ["CALL", "LOCAL"].map(str::to_owned).into_iter();
-    let mut printout =
-        Printout::default().cells(headings.chain((1..=nodes).map(|node| format!("NODE {node}"))));
+    let mut output =
+        CliOutput::default().cells(headings.chain((1..=nodes).map(|node| format!("NODE {node}"))));
 
     let mut rows = Vec::new();
     for ((call, is_local), per_node) in latencies {
@@ -204,11 +204,11 @@ fn latency_table(latencies: Latencies, nodes: usize) -> Printout {
                 p50 as f64 / 1e3,
                 p99 as f64 / 1e3
             ));
-            let row = Printout::default().json("call", call.name()).json("local_checks", is_local);
+            let row = CliOutput::default().json("call", call.name()).json("local_checks", is_local);
             rows.push(row.json("node", node).json("p50_us", p50).json("p99_us", p99));
         }
-        printout = printout.cells(cells);
+        output = output.cells(cells);
     }
 
-    printout.json("calls", rows.into_iter().collect::<Json>())
+    output.json("calls", rows.into_iter().collect::<Json>())
 }

@@ -30,7 +30,7 @@ use super::order::spread;
 use super::plot::PlotFile;
 use super::report::{LoadSummary, as_f64};
 use jeton_cli_base::output::exit::{Exit, UsageError};
-use jeton_cli_base::output::{Format, print_stderr};
+use jeton_cli_base::output::{OutputFormat, print_stderr};
 use jeton_cli_base::runtime::parallel;
 use report::{LoadReport, LoadStepResult};
 
@@ -240,7 +240,7 @@ impl LoadArgs {
 /// operation's item.
 async fn run_on_families<I: OperationTarget>(
     args: FamiliesArgs,
-    format: Format,
+    format: OutputFormat,
     operation_name: &'static str,
     to_item: impl Fn(rotate::Family) -> I,
     to_family: impl Fn(I) -> rotate::Family,

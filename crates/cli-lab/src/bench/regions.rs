@@ -21,7 +21,7 @@ use super::nodes::{self, NodesArgs, STEP_TIMEOUT, TENANT};
 use super::report::micros;
 use crate::demo::random_seed;
 use jeton_cli_base::output::exit::{Exit, UsageError};
-use jeton_cli_base::output::{Format, Json, Printout, print_stderr};
+use jeton_cli_base::output::{CliOutput, Json, OutputFormat, print_stderr};
 use visit::{CALLS, RegionClients};
 
 /// How long to wait before measuring, so that the nodes can determine their round-trip times and
@@ -57,7 +57,7 @@ pub struct RegionsArgs {
 }
 
 /// Runs the benchmark.
-pub async fn run(args: RegionsArgs, format: Format) -> Result<Exit> {
+pub async fn run(args: RegionsArgs, format: OutputFormat) -> Result<Exit> {
     let round_trips = &args.round_trips;
     let node_count = usize::from(args.nodes.nodes);
     // Nodes are assigned to regions round-robin, so a region's zero-based index is also the index
@@ -82,19 +82,18 @@ pub async fn run(args: RegionsArgs, format: Format) -> Result<Exit> {
     measure(WARMUP).await?;
     let latencies = measure(Duration::from_secs(args.seconds)).await?;
 
-    let mut printout = latency_table(&latencies).json("leader_region", leader + 1);
-    printout = printout
+    let mut output = latency_table(&latencies).json("leader_region", leader + 1);
+    output = output
         .note(format!("\nMedians and 99th percentiles; the leader is in region {}.", leader + 1));
 
     if args.outages > 0 {
         print_stderr(&format!("the leader's region falls silent {} times", args.outages));
-        printout = outage::measure(&mut cluster, round_trips, leader, args.outages)
-            .await?
-            .add_to(printout);
+        output =
+            outage::measure(&mut cluster, round_trips, leader, args.outages).await?.add_to(output);
     }
 
     nodes::stop(&mut cluster).await?;
-    format.print(&printout)?;
+    format.print(&output)?;
     Ok(Exit::Ok)
 }
 
@@ -186,9 +185,9 @@ pub(super) fn percentile(times: &[Duration], percent: usize) -> Duration {
 
 /// Formats a row for each kind of call, and a column for each region. `regions[region][call]` holds
 /// the sorted latencies of one kind of call.
-fn latency_table(regions: &[Vec<Vec<Duration>>]) -> Printout {
+fn latency_table(regions: &[Vec<Vec<Duration>>]) -> CliOutput {
     let headings = (1..=regions.len()).map(|region| format!("REGION {region}"));
-    let mut printout = Printout::default().cells(["CALL".to_owned()].into_iter().chain(headings));
+    let mut output = CliOutput::default().cells(["CALL".to_owned()].into_iter().chain(headings));
 
     let mut calls = Vec::new();
     for (call, name) in CALLS.into_iter().enumerate() {
@@ -197,11 +196,11 @@ fn latency_table(regions: &[Vec<Vec<Duration>>]) -> Printout {
             let p50 = percentile(&region[call], 50);
             let p99 = percentile(&region[call], 99);
             cells.push(format!("{} ms ({})", p50.as_millis(), p99.as_millis()));
-            let row = Printout::default().json("call", name).json("region", index + 1);
+            let row = CliOutput::default().json("call", name).json("region", index + 1);
             calls.push(row.json("p50_us", micros(p50)).json("p99_us", micros(p99)));
         }
-        printout = printout.cells(cells);
+        output = output.cells(cells);
     }
 
-    printout.json("calls", calls.into_iter().collect::<Json>())
+    output.json("calls", calls.into_iter().collect::<Json>())
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::load::Measurement;
-use jeton_cli_base::output::Printout;
+use jeton_cli_base::output::CliOutput;
 use jeton_cli_base::output::numbers::format_latency;
 
 /// The precision of latency histograms.
@@ -59,7 +59,7 @@ impl LoadSummary {
     }
 
     /// Formats the summary. `operation_name` labels the throughput row.
-    pub fn printout(&self, operation_name: &str) -> Printout {
+    pub fn output(&self, operation_name: &str) -> CliOutput {
         // Each entry is a JSON name, a table label and a value in microseconds.
         let mut latencies = vec![
             ("p50_us", "p50", self.p50_us),
@@ -72,13 +72,13 @@ impl LoadSummary {
         }
         latencies.push(("standstill_us", "machine's longest pause", self.stall_us));
 
-        let mut printout = Printout::default()
+        let mut output = CliOutput::default()
             .json("ops_per_s", self.ops_per_s)
             .row(&format!("{operation_name}/s"), format!("{:.0}", self.ops_per_s));
         for (name, label, us) in latencies {
-            printout = printout.json(name, us).row(label, format_latency(us));
+            output = output.json(name, us).row(label, format_latency(us));
         }
-        printout
+        output
             .json("server_cpu_s_per_1k", self.server_cpu_s_per_1k)
             .row("nodes' CPU per 1,000", format!("{:.4} s", self.server_cpu_s_per_1k))
             .labelled("log_syncs", "log syncs, all nodes", self.log_syncs)
@@ -146,7 +146,7 @@ mod tests {
 
         let summary = LoadSummary::new(&Measurement { latencies, usage });
         assert_eq!(
-            serde_json::to_string(&summary.printout("rotations")).unwrap(),
+            serde_json::to_string(&summary.output("rotations")).unwrap(),
             "{\"ops_per_s\":2000.0,\"p50_us\":500,\"p99_us\":990,\"p999_us\":999,\
              \"longest_us\":1000,\"standstill_us\":2000,\
              \"server_cpu_s_per_1k\":0.06,\"log_syncs\":30,\"commands_per_entry\":100.5,\

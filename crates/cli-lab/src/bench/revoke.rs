@@ -33,10 +33,10 @@ use tokio::time::{Instant, sleep};
 use super::fill;
 use super::nodes::{self, NodesArgs, STEP_TIMEOUT};
 use jeton_cli_base::output::exit::{Exit, UsageError};
-use jeton_cli_base::output::{Format, print_stderr};
+use jeton_cli_base::output::{OutputFormat, print_stderr};
 use jeton_cli_base::runtime::parallel;
 use load::{Family, RunState, Sample};
-use report::{Timeline, VerificationResults, printout};
+use report::{Timeline, VerificationResults, output};
 
 /// The address range whose families the benchmark revokes.
 const REVOKED_RANGE: &str = "10.0.0.0/8";
@@ -90,7 +90,7 @@ struct RunResult {
 }
 
 /// Runs the benchmark.
-pub async fn run(args: RevokeArgs, format: Format) -> Result<Exit> {
+pub async fn run(args: RevokeArgs, format: OutputFormat) -> Result<Exit> {
     if args.families / 2 < args.in_flight {
         let problem = "--families must be at least twice --in-flight: two for each caller";
         return Err(UsageError::error(problem));
@@ -114,7 +114,7 @@ pub async fn run(args: RevokeArgs, format: Format) -> Result<Exit> {
     let durability = args.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
 
-    format.print(&printout(&result, &findings, durability)?)?;
+    format.print(&output(&result, &findings, durability)?)?;
     for error in &findings.errors {
         print_stderr(&format!("wrong: {error}"));
     }

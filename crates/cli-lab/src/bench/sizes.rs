@@ -33,7 +33,7 @@ use super::plot::PlotFile;
 use super::report::{LoadSummary, rounded};
 use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::numbers::format_number;
-use jeton_cli_base::output::{Format, print_stderr};
+use jeton_cli_base::output::{OutputFormat, print_stderr};
 use jeton_cli_base::runtime::parallel;
 use report::{SizeReport, SizesReport};
 
@@ -103,7 +103,7 @@ struct SizedCluster {
 }
 
 /// Runs the benchmark.
-pub async fn run(args: SizesArgs, format: Format) -> Result<Exit> {
+pub async fn run(args: SizesArgs, format: OutputFormat) -> Result<Exit> {
     if args.families.iter().any(|families| *families < args.in_flight) {
         let problem = "each of --families must be at least --in-flight";
         return Err(UsageError::error(problem));
@@ -153,7 +153,7 @@ pub async fn run(args: SizesArgs, format: Format) -> Result<Exit> {
 
     let report = SizesReport { sizes, durability: durability.unwrap_or_default() };
     // Print before writing the plot, so that a full disk can't lose the results of a long run.
-    format.print(&report.printout())?;
+    format.print(&report.output())?;
     if let Some(file) = plot {
         file.write(&report.plot())?;
     }

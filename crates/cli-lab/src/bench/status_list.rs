@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use super::nodes::{self, STEP_TIMEOUT, TENANT};
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, Printout, print_stderr};
+use jeton_cli_base::output::{CliOutput, OutputFormat, print_stderr};
 
 /// The number of concurrent calls while tokens are added to the status list.
 const TRACK_CONCURRENCY: usize = 1_024;
@@ -78,7 +78,7 @@ impl TokenIdentifiers {
 }
 
 /// Runs the benchmark.
-pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
+pub async fn run(args: StatusListArgs, format: OutputFormat) -> Result<Exit> {
     let (mut cluster, client) = nodes::start_single(args.dir.clone()).await?;
     let endpoint = cluster.endpoints().first().cloned().context("the cluster has no node")?;
     let address = endpoint.trim_start_matches("http://").to_owned();
@@ -109,13 +109,13 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
     let tracked_per_s = (tokens as f64 / tracked_s).round();
     let delay_rows = delays.iter().map(|(scope, delay_s)| {
         let delay_s = round_to_millisecond(*delay_s);
-        Printout::default()
+        CliOutput::default()
             .row(scope, format!("published after {delay_s:.2} s"))
             .json("what", *scope)
             .json("s", delay_s)
     });
 
-    let printout = Printout::default()
+    let output = CliOutput::default()
         .field("tokens", tokens)
         .field("revoked", revoked_count)
         .labelled("wrong", "bits that are wrong", mismatches)
@@ -131,7 +131,7 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
         .json("bytes_before", initial_bytes)
         .json("bytes", last_bytes)
         .json_if("resident_bytes", resident_bytes);
-    format.print(&printout)?;
+    format.print(&output)?;
 
     ensure!(
         mismatches == 0,

@@ -4,7 +4,7 @@ use jeton_core::ids::millis;
 use jeton_harness::check::Rule;
 use jeton_harness::workload::Drill;
 
-use jeton_cli_base::output::Printout;
+use jeton_cli_base::output::CliOutput;
 
 /// Returns whether the demo has passed. Every guarantee must have held, even if the report doesn't
 /// list it. Every kind of event, such as token reuse, must also have happened at least once,
@@ -16,14 +16,14 @@ pub fn is_ok(drill: &Drill) -> bool {
 
 /// Formats the results of a run. `field` and `labelled` add a value to both the table and the JSON
 /// output, `row` only to the table, and `json` only to the JSON output.
-pub fn printout(drill: &Drill) -> Printout {
+pub fn output(drill: &Drill) -> CliOutput {
     let verdict = &drill.verdict;
     let totals = drill.totals;
     let unavailable_ms = millis(drill.unavailable);
     let slowest_denial_ms = millis(totals.slowest_denial);
     let kills = drill.leader_kills;
 
-    Printout::default()
+    CliOutput::default()
         .field("rotated", totals.rotated)
         .labelled("replayed", "replayed, identical successor", totals.replayed)
         .labelled("reused", "thefts caught", totals.reused)
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn json_has_documented_keys_in_order() {
-        let json = serde_json::to_string(&printout(&passing_drill())).unwrap();
+        let json = serde_json::to_string(&output(&passing_drill())).unwrap();
         assert_eq!(
             json,
             "{\"rotated\":9,\"replayed\":5,\"reused\":2,\"revoked\":3,\"lost\":0,\

@@ -11,7 +11,7 @@ use crate::admin::released_streams;
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::ClusterScoped;
 use jeton_cli_base::output::exit::{Exit, UsageError};
-use jeton_cli_base::output::{Format, Printout, print_stderr};
+use jeton_cli_base::output::{CliOutput, OutputFormat, print_stderr};
 
 /// The version of an identity that the cluster has not stored yet.
 const UNSAVED_VERSION: u64 = 0;
@@ -110,25 +110,25 @@ fn parse_role(text: &str) -> Result<Role, String> {
 
 /// Runs a `jeton access` subcommand. Changing or removing an identity can leave Shared Signals
 /// event streams without an owner. The `*_with_streams` calls return those streams.
-pub async fn run(args: ClusterScoped<AccessCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: ClusterScoped<AccessCommand>, format: OutputFormat) -> anyhow::Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
     match args.command {
         AccessCommand::List => {
             let identities = admin.identities(timeout).await?;
             let headings = ["NAME", "ROLES", "CERTIFICATES", "KEYS"];
-            let identities = identities.into_iter().map(printout);
-            format.print(&Printout::listing("identities", headings, identities))?;
+            let identities = identities.into_iter().map(output);
+            format.print(&CliOutput::listing("identities", headings, identities))?;
         }
         AccessCommand::Who => {
             let caller = admin.who_am_i(timeout).await?;
             let describe_anonymous =
                 || "anonymous, and may do everything: access control is off".to_owned();
-            let printout = Printout::default()
+            let output = CliOutput::default()
                 .json("name", caller.name.clone())
                 .row("you are", caller.name.unwrap_or_else(describe_anonymous))
-                .and(roles_printout(&caller.grants));
-            format.print(&printout)?;
+                .and(roles_output(&caller.grants));
+            format.print(&output)?;
         }
         AccessCommand::Grant { name, role, tenant, certificates } => {
             let mut identity = get_or_new(&admin, &name, timeout).await?;
@@ -144,7 +144,7 @@ pub async fn run(args: ClusterScoped<AccessCommand>, format: Format) -> anyhow::
             let (updated, orphaned_streams) =
                 admin.set_identity_with_streams(&identity, None, timeout).await?;
             let can_authenticate = !updated.certificates.is_empty() || !updated.keys.is_empty();
-            format.print(&printout(updated).and(released_streams::printout(orphaned_streams)))?;
+            format.print(&output(updated).and(released_streams::output(orphaned_streams)))?;
 
             if !can_authenticate {
                 print_stderr(&format!(
@@ -166,13 +166,13 @@ pub async fn run(args: ClusterScoped<AccessCommand>, format: Format) -> anyhow::
             identity.grants.retain(|known| *known != grant);
             let (updated, orphaned_streams) =
                 admin.set_identity_with_streams(&identity, None, timeout).await?;
-            format.print(&printout(updated).and(released_streams::printout(orphaned_streams)))?;
+            format.print(&output(updated).and(released_streams::output(orphaned_streams)))?;
         }
         AccessCommand::Delete { name } => {
             let identity = get_identity(&admin, &name, timeout).await?;
             let orphaned_streams = admin.remove_identity_with_streams(&identity, timeout).await?;
-            let removal_printout = Printout::result("REMOVED").field("name", name);
-            format.print(&removal_printout.and(released_streams::printout(orphaned_streams)))?;
+            let removal_output = CliOutput::result("REMOVED").field("name", name);
+            format.print(&removal_output.and(released_streams::output(orphaned_streams)))?;
         }
         AccessCommand::Key { command } => {
             return run_key_command(&admin, command, timeout, format).await;
@@ -185,7 +185,7 @@ async fn run_key_command(
     admin: &Admin,
     command: KeyCommand,
     timeout: Duration,
-    format: Format,
+    format: OutputFormat,
 ) -> anyhow::Result<Exit> {
     match command {
         KeyCommand::Add { name, options } => {
@@ -199,13 +199,13 @@ async fn run_key_command(
             let (updated, orphaned_streams) =
                 store_then_register(options.to.as_deref(), key.reveal(), request).await?;
 
-            let owner_printout = Printout::default().field("name", &*name);
+            let owner_output = CliOutput::default().field("name", &*name);
             let file = options.to.as_deref();
             // Print the key only if it wasn't written to a file.
             let revealed_key = file.is_none().then(|| key.reveal());
-            let new_key_printout =
-                key_options::add_new_key(owner_printout, &updated.keys, "key", revealed_key, file);
-            format.print(&new_key_printout.and(released_streams::printout(orphaned_streams)))?;
+            let new_key_output =
+                key_options::add_new_key(owner_output, &updated.keys, "key", revealed_key, file);
+            format.print(&new_key_output.and(released_streams::output(orphaned_streams)))?;
 
             if is_new {
                 print_stderr(&format!(
@@ -222,7 +222,7 @@ async fn run_key_command(
             }
 
             identity.keys.retain(|key| key.number != number);
-            format.print(&printout(admin.set_identity(&identity, None, timeout).await?))?;
+            format.print(&output(admin.set_identity(&identity, None, timeout).await?))?;
         }
     }
     Ok(Exit::Ok)
@@ -277,15 +277,15 @@ fn describe_roles(grants: &[Grant]) -> String {
     grants.iter().map(describe_grant).collect::<Vec<_>>().join(", ")
 }
 
-fn roles_printout(grants: &[Grant]) -> Printout {
+fn roles_output(grants: &[Grant]) -> CliOutput {
     let roles: Vec<String> = grants.iter().map(format_grant).collect();
-    Printout::default().row("roles", describe_roles(grants)).json("roles", roles)
+    CliOutput::default().row("roles", describe_roles(grants)).json("roles", roles)
 }
 
-fn printout(identity: Identity) -> Printout {
-    Printout::default()
+fn output(identity: Identity) -> CliOutput {
+    CliOutput::default()
         .field("name", identity.name)
-        .and(roles_printout(&identity.grants))
+        .and(roles_output(&identity.grants))
         .field("certificates", identity.certificates)
         .json("keys", key_options::list(&identity.keys))
         .row("keys", key_options::describe_keys(&identity.keys))

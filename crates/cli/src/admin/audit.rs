@@ -19,11 +19,11 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::{ClusterScoped, Connection};
+use jeton_cli_base::input::flags::{ClusterScoped, ConnectionFlags};
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, Printout, escape, print_stderr, time, write};
+use jeton_cli_base::output::{CliOutput, OutputFormat, escape, print_stderr, time, write};
 use source::{LogSource, ParsedLine};
-use tampering::{Fault, LogLine, find_faults};
+use tampering::{LogLine, Tampering, find_faults};
 
 /// Timeout for the cluster to record the chain of a new audit log. Nodes report their logs to the
 /// cluster once a second.
@@ -77,11 +77,11 @@ pub enum AuditCommand {
 }
 
 /// Runs the command.
-pub async fn run(args: ClusterScoped<AuditCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: ClusterScoped<AuditCommand>, format: OutputFormat) -> anyhow::Result<Exit> {
     match args.command {
         AuditCommand::Verify { files, older_are_gone } => {
-            let (printout, exit) = verify(&args.connection, files, older_are_gone).await?;
-            format.print(&printout)?;
+            let (output, exit) = verify(&args.connection, files, older_are_gone).await?;
+            format.print(&output)?;
             Ok(exit)
         }
         AuditCommand::Search { files, who, action, tenant, outcome, since, until } => {
@@ -132,10 +132,10 @@ impl LineFilter {
 
 /// Prints the lines of `sources` that match `filter`.
 async fn search(
-    connection: &Connection,
+    connection: &ConnectionFlags,
     sources: Vec<LogSource>,
     filter: &LineFilter,
-    format: Format,
+    format: OutputFormat,
 ) -> anyhow::Result<Exit> {
     // Becomes false once the program that reads standard output, such as `head`, has closed it.
     let mut is_stdout_open = true;
@@ -164,8 +164,8 @@ async fn search(
 }
 
 /// Prints an audit line. Returns `false` if the reader has closed standard output.
-fn print_line(value: &Value, line: &[u8], format: Format) -> anyhow::Result<bool> {
-    if format == Format::Json {
+fn print_line(value: &Value, line: &[u8], format: OutputFormat) -> anyhow::Result<bool> {
+    if format == OutputFormat::Json {
         return write(&format!("{}\n", escape::json(&String::from_utf8_lossy(line))));
     }
 
@@ -179,16 +179,16 @@ fn print_line(value: &Value, line: &[u8], format: Format) -> anyhow::Result<bool
         cells.push(value["jeton.request"].to_string());
     }
 
-    format.print_next(&Printout::default().cells(cells))
+    format.print_next(&CliOutput::default().cells(cells))
 }
 
 /// Verifies audit logs against the chains that the cluster has recorded. Reads the logs from
 /// `files`, or from all members if `files` is empty.
 async fn verify(
-    connection: &Connection,
+    connection: &ConnectionFlags,
     files: Vec<PathBuf>,
     older_are_gone: bool,
-) -> anyhow::Result<(Printout, Exit)> {
+) -> anyhow::Result<(CliOutput, Exit)> {
     let admin = connect::client(connection).await?.admin();
     let sources = source::resolve(connection, &admin, files).await?;
 
@@ -227,22 +227,22 @@ async fn verify(
         ("INTACT", Exit::Ok)
     };
 
-    let chain_printout = |log: &AuditChain| {
+    let chain_output = |log: &AuditChain| {
         let line_count_note = format!("the cluster has recorded {} lines", log.sequence);
-        Printout::default()
+        CliOutput::default()
             .rows([(format!("node {}", log.node), line_count_note)])
             .json("chain", log.chain.to_string())
             .json("node_id", log.node)
             .json("known_lines", log.sequence)
     };
 
-    let printout = Printout::result(result)
+    let output = CliOutput::result(result)
         .field("lines", lines.len())
-        .parts("logs", checked_chains.iter().map(chain_printout))
-        .parts("faults", faults.iter().map(|fault| fault_printout(fault, &source_names)))
+        .parts("logs", checked_chains.iter().map(chain_output))
+        .parts("faults", faults.iter().map(|fault| tampering_output(fault, &source_names)))
         .notes(unchecked_logs.iter().map(|log| format!("not checked: {log}")))
         .json("unseen", unchecked_logs);
-    Ok((printout, exit))
+    Ok((output, exit))
 }
 
 /// The audit logs that [`verify`] has read.
@@ -260,7 +260,7 @@ struct LogContents {
 
 /// Reads and parses all logs. An unreadable file is an error, but an unreadable member is skipped.
 async fn read_logs(
-    connection: &Connection,
+    connection: &ConnectionFlags,
     sources: Vec<LogSource>,
 ) -> anyhow::Result<LogContents> {
     let mut logs = LogContents::default();
@@ -304,19 +304,22 @@ async fn read_logs(
 }
 
 /// Fetches what the cluster has recorded about each audit log, by checking an empty list of lines.
-async fn fetch_chains(admin: &Admin, connection: &Connection) -> anyhow::Result<Vec<AuditChain>> {
+async fn fetch_chains(
+    admin: &Admin,
+    connection: &ConnectionFlags,
+) -> anyhow::Result<Vec<AuditChain>> {
     let (_, chains) = admin.check_audit_lines(&[], connection.timeout).await?;
     Ok(chains)
 }
 
 /// Formats a tampering fault, with its location, if any, and the affected sequence numbers.
-fn fault_printout(fault: &Fault, names: &[String]) -> Printout {
+fn tampering_output(fault: &Tampering, names: &[String]) -> CliOutput {
     let location = fault.location();
     let sequence_range = fault.sequence_range();
     let prefix =
         location.map(|(file, line)| format!("{}:{line}: ", names[file])).unwrap_or_default();
 
-    Printout::default()
+    CliOutput::default()
         .note(format!("{prefix}{fault}"))
         .json("fault", fault.name())
         .json_if("file", location.map(|(file, _)| names[file].as_str()))
@@ -333,7 +336,7 @@ async fn wait_for_chains(
     parsed_lines: &[(usize, AuditLine)],
     chains: &mut Vec<AuditChain>,
     admin: &Admin,
-    connection: &Connection,
+    connection: &ConnectionFlags,
 ) -> anyhow::Result<()> {
     let chain_ids: BTreeSet<ChainId> = parsed_lines.iter().map(|(_, line)| line.chain).collect();
     let deadline = Instant::now() + LOG_DISCOVERY_TIMEOUT;

@@ -15,7 +15,7 @@ pub use check::is_check_command;
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::ClusterScoped;
 use jeton_cli_base::output::exit::{Exit, UsageError};
-use jeton_cli_base::output::{Format, Printout};
+use jeton_cli_base::output::{CliOutput, OutputFormat};
 
 const NOTES: &str = "\
 The endpoint can be any node: the command finds the leader, which changes the members.
@@ -99,7 +99,10 @@ pub enum ClusterCommand {
 }
 
 /// Runs a `jeton cluster` subcommand and prints its result.
-pub async fn run(args: ClusterScoped<ClusterCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(
+    args: ClusterScoped<ClusterCommand>,
+    format: OutputFormat,
+) -> anyhow::Result<Exit> {
     if matches!(args.command, ClusterCommand::Init { .. }) && args.connection.endpoints.len() > 1 {
         return Err(UsageError::error(
             "cluster init takes one endpoint, that of the first node: with another one, a repeated \
@@ -110,8 +113,8 @@ pub async fn run(args: ClusterScoped<ClusterCommand>, format: Format) -> anyhow:
     let connect_admin =
         async || connect::client(&args.connection).await.map(|client| client.admin());
     let timeout = args.connection.timeout;
-    let printout = match args.command {
-        ClusterCommand::Status => status::printout(connect_admin().await?.status(timeout).await?),
+    let output = match args.command {
+        ClusterCommand::Status => status::output(connect_admin().await?.status(timeout).await?),
         // These commands query each node separately.
         ClusterCommand::Check { can_stop: None } => {
             return check::run(&args.connection, format).await;
@@ -123,42 +126,42 @@ pub async fn run(args: ClusterScoped<ClusterCommand>, format: Format) -> anyhow:
         ClusterCommand::Init { members } => {
             let response = connect_admin().await?.init(&members, timeout).await?;
             let result = if response.created { "CREATED" } else { "EXISTS" };
-            Printout::result(result).field("cluster", response.cluster.to_string())
+            CliOutput::result(result).field("cluster", response.cluster.to_string())
         }
         ClusterCommand::Add { peer_address, voter } => {
             let node = connect_admin().await?.add_member(&peer_address, voter, timeout).await?;
-            Printout::result("ADDED").labelled("node_id", "node", node)
+            CliOutput::result("ADDED").labelled("node_id", "node", node)
         }
         ClusterCommand::Promote { node } => {
             connect_admin().await?.promote_member(node, timeout).await?;
-            Printout::result("PROMOTED").labelled("node_id", "node", node)
+            CliOutput::result("PROMOTED").labelled("node_id", "node", node)
         }
         ClusterCommand::Remove { node } => {
             connect_admin().await?.remove_member(node, timeout).await?;
-            Printout::result("REMOVED").labelled("node_id", "node", node)
+            CliOutput::result("REMOVED").labelled("node_id", "node", node)
         }
         ClusterCommand::TransferLeader { node } => {
             let leader = connect_admin().await?.transfer_leader(node, timeout).await?;
-            Printout::result("TRANSFERRED").labelled("leader_id", "leader", leader)
+            CliOutput::result("TRANSFERRED").labelled("leader_id", "leader", leader)
         }
         ClusterCommand::LocalChecks(subcommand) => {
             local_checks::set(&connect_admin().await?, subcommand, timeout).await?
         }
         ClusterCommand::Checkpoint { base } => {
             let checkpoint = connect_admin().await?.checkpoint(base, timeout).await?;
-            Printout::result("WRITTEN")
+            CliOutput::result("WRITTEN")
                 .labelled("checkpoint_index", "checkpoint at index", checkpoint.index)
                 .json_if("base_index", checkpoint.base_index)
                 .rows(checkpoint.base_index.map(|index| ("base at index", index.to_string())))
         }
         ClusterCommand::SetClockBack => {
             let by_ms = connect_admin().await?.set_clock_back(timeout).await?.0;
-            Printout::result("SET_BACK")
+            CliOutput::result("SET_BACK")
                 .json("by_ms", by_ms)
                 .row("by", format!("{} s", by_ms / 1_000))
         }
     };
 
-    format.print(&printout)?;
+    format.print(&output)?;
     Ok(Exit::Ok)
 }

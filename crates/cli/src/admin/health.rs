@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::{Connection, default_endpoint};
+use jeton_cli_base::input::flags::{ConnectionFlags, default_endpoint};
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, Printout};
+use jeton_cli_base::output::{CliOutput, OutputFormat};
 
 /// The environment variable that holds the local node's listen address.
 const LISTEN_ENV_VAR: &str = "JETON_CLIENT_LISTEN";
@@ -17,11 +17,11 @@ const LISTEN_ENV_VAR: &str = "JETON_CLIENT_LISTEN";
 #[derive(Debug, Args)]
 pub struct HealthArgs {
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionFlags,
 }
 
 /// Checks the readiness of the first endpoint only.
-pub async fn run(args: HealthArgs, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: HealthArgs, format: OutputFormat) -> anyhow::Result<Exit> {
     let mut connection = args.connection;
     // If the endpoint is the default, assume that this command runs with the node's environment
     // variables, and read the node's address and TLS settings from them.
@@ -59,7 +59,7 @@ pub async fn run(args: HealthArgs, format: Format) -> anyhow::Result<Exit> {
         "the node does not serve".to_owned()
     };
     format.print(
-        &Printout::default()
+        &CliOutput::default()
             .json("serves", is_ready)
             .json("why_not", not_ready_reason)
             .note(message),
@@ -70,10 +70,10 @@ pub async fn run(args: HealthArgs, format: Format) -> anyhow::Result<Exit> {
 /// Enables TLS on `connection` if the local node's settings require it, and expects a host name
 /// from the node's own certificate. Does nothing if the user has given TLS flags.
 fn apply_node_tls(
-    connection: &mut Connection,
+    connection: &mut ConnectionFlags,
     read_env_var: impl Fn(&str) -> Option<String>,
 ) -> anyhow::Result<()> {
-    let Connection { tls, tls_ca, tls_cert, tls_name, .. } = &*connection;
+    let ConnectionFlags { tls, tls_ca, tls_cert, tls_name, .. } = &*connection;
     let has_tls_flags = *tls || tls_ca.is_some() || tls_cert.is_some() || tls_name.is_some();
     if has_tls_flags || read_env_var("JETON_CLIENT_TLS").as_deref() != Some("require") {
         return Ok(());
@@ -126,7 +126,7 @@ mod tests {
         jeton_pki::write(&file, &issued_certificate.certificate, true, "").unwrap();
 
         let resolve = |mode: &str| {
-            let mut connection = Connection {
+            let mut connection = ConnectionFlags {
                 profile: None,
                 endpoints: vec![default_endpoint()],
                 timeout: day,

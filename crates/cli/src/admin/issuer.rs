@@ -9,7 +9,7 @@ use jeton_client::admin::{Issuer, IssuerChange};
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::ClusterScoped;
 use jeton_cli_base::output::exit::{Exit, UsageError};
-use jeton_cli_base::output::{Format, Json, Printout, duration, time};
+use jeton_cli_base::output::{CliOutput, Json, OutputFormat, duration, time};
 
 /// Works with issuers.
 #[derive(Debug, Subcommand)]
@@ -68,30 +68,30 @@ pub struct KeyArgs {
 }
 
 /// Runs a `jeton issuer` subcommand and prints its result.
-pub async fn run(args: ClusterScoped<IssuerCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: ClusterScoped<IssuerCommand>, format: OutputFormat) -> anyhow::Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
 
     match args.command {
         IssuerCommand::List => {
-            let issuers = admin.issuers(timeout).await?.into_iter().map(printout);
+            let issuers = admin.issuers(timeout).await?.into_iter().map(output);
             let headings = ["TENANT", "ISSUER", "ENDPOINTS", "KEYS"];
-            format.print(&Printout::listing("issuers", headings, issuers))?;
+            format.print(&CliOutput::listing("issuers", headings, issuers))?;
         }
         IssuerCommand::Set { url, tenant, reached_at, key } => {
             let change = IssuerChange::new().url(&url);
             let change = change.endpoints(&reached_at.unwrap_or_default());
             let change = with_key(change, key)?;
-            format.print(&printout(admin.set_issuer(&tenant, &change, timeout).await?))?;
+            format.print(&output(admin.set_issuer(&tenant, &change, timeout).await?))?;
         }
         IssuerCommand::RotateKey { tenant, key, publish_ahead } => {
             let change = IssuerChange::new().new_key(Some(publish_ahead));
             let change = with_key(change, key)?;
-            format.print(&printout(admin.set_issuer(&tenant, &change, timeout).await?))?;
+            format.print(&output(admin.set_issuer(&tenant, &change, timeout).await?))?;
         }
         IssuerCommand::Delete { tenant } => {
             admin.remove_issuer(&tenant, timeout).await?;
-            format.print(&Printout::result("REMOVED").field("tenant", tenant))?;
+            format.print(&CliOutput::result("REMOVED").field("tenant", tenant))?;
         }
     }
     Ok(Exit::Ok)
@@ -111,7 +111,7 @@ fn with_key(change: IssuerChange, key_args: KeyArgs) -> anyhow::Result<IssuerCha
     Ok(change.private_key(&pem).key_id(&id.unwrap_or_default()))
 }
 
-fn printout(issuer: Issuer) -> Printout {
+fn output(issuer: Issuer) -> CliOutput {
     let now = time::now().0;
     let key_descriptions = issuer.keys.iter().map(|key| {
         let signs_from_ms = key.signs_from.0;
@@ -128,13 +128,13 @@ fn printout(issuer: Issuer) -> Printout {
     let key_descriptions = key_descriptions.collect::<Vec<_>>().join(", ");
 
     let keys = issuer.keys.into_iter().map(|key| {
-        Printout::default()
+        CliOutput::default()
             .json("id", key.id)
             .json("signs_from_unix_ms", key.signs_from.0)
             .json_if("ends_at_unix_ms", key.ends_at.map(|ends_at| ends_at.0))
     });
 
-    Printout::default()
+    CliOutput::default()
         .field("tenant", issuer.tenant)
         .labelled("url", "issuer", issuer.url)
         .field("endpoints", issuer.endpoints)

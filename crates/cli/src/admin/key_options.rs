@@ -9,7 +9,7 @@ use jeton_client::UnixMs;
 use jeton_client::admin::HeldKey;
 
 use jeton_cli_base::output::time::now;
-use jeton_cli_base::output::{Json, Printout, duration};
+use jeton_cli_base::output::{CliOutput, Json, duration};
 
 /// The options for a new key.
 #[derive(Debug, Args)]
@@ -75,17 +75,17 @@ pub async fn store_then_register<T>(
     Ok(result?)
 }
 
-/// Adds a new API key or client secret to `owner_printout`, the printout of its identity or OAuth
-/// client. The new key is the last of `keys`. The printout shows either its `plaintext`, which
+/// Adds a new API key or client secret to `owner_output`, the output of its identity or OAuth
+/// client. The new key is the last of `keys`. The output shows either its `plaintext`, which
 /// can't be retrieved later, or the path of the `file` that contains the key.
 pub fn add_new_key(
-    owner_printout: Printout,
+    owner_output: CliOutput,
     keys: &[HeldKey],
     label: &'static str,
     plaintext: Option<&str>,
     file: Option<&Path>,
-) -> Printout {
-    owner_printout
+) -> CliOutput {
+    owner_output
         .field("number", keys.last().map_or(0, |key| key.number))
         .field_if(label, plaintext)
         .field_if("file", file.map(|file| file.display().to_string()))
@@ -95,7 +95,7 @@ pub fn add_new_key(
 /// Formats the keys' metadata as JSON.
 pub fn list(keys: &[HeldKey]) -> Json {
     let format_key = |key: &HeldKey| {
-        Printout::default()
+        CliOutput::default()
             .json("number", key.number)
             .json("made_at_unix_ms", key.made_at.0)
             .json("ends_at_unix_ms", key.ends_at.map(|ends_at| ends_at.0))

@@ -13,7 +13,7 @@ use crate::admin::released_streams;
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::ClusterScoped;
 use jeton_cli_base::output::exit::{Exit, UsageError};
-use jeton_cli_base::output::{Format, Printout, print_stderr};
+use jeton_cli_base::output::{CliOutput, OutputFormat, print_stderr};
 
 const NOTES: &str = "\
 `list` doesn't show the clients in a node's setting gateway_clients: only that node knows them.";
@@ -120,7 +120,7 @@ fn parse_sha256(text: &str) -> Result<KeyHash, String> {
 }
 
 /// Runs a `jeton oauth-client` subcommand and prints its result.
-pub async fn run(args: ClusterScoped<OauthClientCommand>, format: Format) -> Result<Exit> {
+pub async fn run(args: ClusterScoped<OauthClientCommand>, format: OutputFormat) -> Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
 
@@ -128,8 +128,8 @@ pub async fn run(args: ClusterScoped<OauthClientCommand>, format: Format) -> Res
         OauthClientCommand::List => {
             let clients = admin.oauth_clients(timeout).await?;
             let headings = ["CLIENT", "TENANT", "KIND", "REVOKES", "INTROSPECTS", "SECRETS"];
-            let clients = clients.into_iter().map(printout);
-            format.print(&Printout::listing("clients", headings, clients))?;
+            let clients = clients.into_iter().map(output);
+            format.print(&CliOutput::listing("clients", headings, clients))?;
         }
         OauthClientCommand::Set {
             client_args,
@@ -168,7 +168,7 @@ pub async fn run(args: ClusterScoped<OauthClientCommand>, format: Format) -> Res
             let stored_client = admin.set_oauth_client(&client, None, timeout).await?;
             let can_authenticate =
                 stored_client.kind == OauthKind::Public || !stored_client.secrets.is_empty();
-            format.print(&printout(stored_client))?;
+            format.print(&output(stored_client))?;
 
             if !can_authenticate {
                 let ClientArgs { id, tenant } = client_args;
@@ -181,9 +181,9 @@ pub async fn run(args: ClusterScoped<OauthClientCommand>, format: Format) -> Res
         OauthClientCommand::Delete { client_args } => {
             let client = get_client(&admin, &client_args, timeout).await?;
             let orphaned_streams = admin.remove_oauth_client_with_streams(&client, timeout).await?;
-            let removal_printout = Printout::result("REMOVED").field("client", client_args.id);
-            let removal_printout = removal_printout.field("tenant", client_args.tenant);
-            format.print(&removal_printout.and(released_streams::printout(orphaned_streams)))?;
+            let removal_output = CliOutput::result("REMOVED").field("client", client_args.id);
+            let removal_output = removal_output.field("tenant", client_args.tenant);
+            format.print(&removal_output.and(released_streams::output(orphaned_streams)))?;
         }
         OauthClientCommand::Secret { command } => {
             run_secret_command(&admin, command, timeout, format).await?
@@ -196,7 +196,7 @@ async fn run_secret_command(
     admin: &Admin,
     command: SecretCommand,
     timeout: Duration,
-    format: Format,
+    format: OutputFormat,
 ) -> Result<()> {
     match command {
         SecretCommand::Add { client_args, options, sha256 } => {
@@ -210,11 +210,11 @@ async fn run_secret_command(
             let stored_client =
                 store_then_register(options.to.as_deref(), secret.reveal(), registration).await?;
 
-            let owner_printout = Printout::default().field("client", client_args.id);
+            let owner_output = CliOutput::default().field("client", client_args.id);
             let file = options.to.as_deref();
             let secret_to_print = (file.is_none() && sha256.is_none()).then(|| secret.reveal());
             format.print(&key_options::add_new_key(
-                owner_printout,
+                owner_output,
                 &stored_client.secrets,
                 "secret",
                 secret_to_print,
@@ -231,7 +231,7 @@ async fn run_secret_command(
             }
 
             client.secrets.retain(|secret| secret.number != number);
-            format.print(&printout(admin.set_oauth_client(&client, None, timeout).await?))
+            format.print(&output(admin.set_oauth_client(&client, None, timeout).await?))
         }
     }
 }
@@ -268,7 +268,7 @@ async fn get_client(
     Ok(client)
 }
 
-fn printout(client: OauthClient) -> Printout {
+fn output(client: OauthClient) -> CliOutput {
     let (kind, audience) = match client.kind {
         OauthKind::Confidential => ("confidential", None),
         OauthKind::Public => ("public", None),
@@ -278,7 +278,7 @@ fn printout(client: OauthClient) -> Printout {
         audience.as_ref().map(|audience| format!(" of {audience}")).unwrap_or_default();
     let access_tokens = client.access_token_kind.clone().map(|kind| ("access tokens", kind));
 
-    Printout::default()
+    CliOutput::default()
         .field("client", client.id)
         .field("tenant", client.tenant)
         .json("kind", kind)

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use jeton_pki::{Authority, CA_CERTIFICATE_FILE, CA_KEY_FILE, CertificatePurpose};
 
 use jeton_cli_base::output::exit::{Exit, UsageError};
-use jeton_cli_base::output::{Format, Printout, duration};
+use jeton_cli_base::output::{CliOutput, OutputFormat, duration};
 
 const NOTES: &str = "\
 Each directory gets cert.pem, key.pem and ca.pem. Keep ca-key.pem off the nodes: with it,
@@ -81,11 +81,11 @@ pub struct CertificateArgs {
 }
 
 /// Runs a `jeton pki` subcommand. It works on local files, and needs no cluster.
-pub fn run(args: &PkiArgs, format: Format) -> anyhow::Result<Exit> {
+pub fn run(args: &PkiArgs, format: OutputFormat) -> anyhow::Result<Exit> {
     let report = match &args.command {
         PkiCommand::Revoke { certificates, authority } => {
             let authorities = jeton_pki::revoke(authority, certificates)?;
-            Printout::default()
+            CliOutput::default()
                 .field("authorities", display_path(&authorities))
                 .note("Add its content to ca.pem on all nodes: they read it within half a minute")
         }
@@ -103,7 +103,7 @@ pub fn run(args: &PkiArgs, format: Format) -> anyhow::Result<Exit> {
                 may_overwrite,
                 advice_if_file_exists,
             )?;
-            printout(vec![name.clone()], &certificate, &key, None, issued.ends_at_unix_ms)
+            output(vec![name.clone()], &certificate, &key, None, issued.ends_at_unix_ms)
         }
         PkiCommand::Node(certificate_args) => {
             certificate_args.issue_certificate(CertificatePurpose::Node)?
@@ -118,7 +118,7 @@ pub fn run(args: &PkiArgs, format: Format) -> anyhow::Result<Exit> {
 }
 
 impl CertificateArgs {
-    fn issue_certificate(&self, purpose: CertificatePurpose) -> anyhow::Result<Printout> {
+    fn issue_certificate(&self, purpose: CertificatePurpose) -> anyhow::Result<CliOutput> {
         let authority = Authority::read(&self.authority)?;
         let output_path = |name: &str| self.to.join(name);
         let names = if self.renew {
@@ -161,7 +161,7 @@ impl CertificateArgs {
         let certificate = output_path(CERTIFICATE_FILE);
         let key = output_path(KEY_FILE);
         let expires_at_unix_ms = issued_certificate.ends_at_unix_ms;
-        Ok(printout(names, &certificate, &key, Some(&ca_bundle_path), expires_at_unix_ms))
+        Ok(output(names, &certificate, &key, Some(&ca_bundle_path), expires_at_unix_ms))
     }
 }
 
@@ -170,14 +170,14 @@ fn display_path(path: &Path) -> String {
 }
 
 /// Formats a new certificate's names, file paths and expiry.
-fn printout(
+fn output(
     names: Vec<String>,
     certificate: &Path,
     key: &Path,
     ca_bundle: Option<&Path>,
     ends_at_unix_ms: u64,
-) -> Printout {
-    Printout::default()
+) -> CliOutput {
+    CliOutput::default()
         .field("names", names)
         .field("certificate", display_path(certificate))
         .field("key", display_path(key))

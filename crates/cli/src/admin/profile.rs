@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 
 use jeton_cli_base::input::profiles::{PROFILE_VAR, Profile, Profiles};
 use jeton_cli_base::output::exit::{Exit, UsageError};
-use jeton_cli_base::output::{Format, Printout, duration, or_dash};
+use jeton_cli_base::output::{CliOutput, OutputFormat, duration, or_dash};
 
 const NOTES: &str = "\
 Flags override environment variables, which override the profile. With --profile, the connection's
@@ -108,16 +108,16 @@ impl ProfileArgs {
 }
 
 /// Runs a `jeton profile` subcommand, and saves the changed profiles.
-pub fn run(command: ProfileCommand, format: Format) -> Result<Exit> {
+pub fn run(command: ProfileCommand, format: OutputFormat) -> Result<Exit> {
     let mut store = Profiles::load()?;
-    let printout = match command {
+    let output = match command {
         ProfileCommand::List => return format.print(&list(&store)).map(|()| Exit::Ok),
         ProfileCommand::Set(args) => {
             let name = args.name.clone();
             store.profiles.insert(name.clone(), args.into_profile());
             let hint =
                 format!("Add --profile {name} to a command, or run: jeton profile use {name}");
-            Printout::result("SAVED").field("profile", name).note(hint)
+            CliOutput::result("SAVED").field("profile", name).note(hint)
         }
         ProfileCommand::Use { name, .. } => {
             // Fail if the profile doesn't exist.
@@ -126,14 +126,14 @@ pub fn run(command: ProfileCommand, format: Format) -> Result<Exit> {
             }
             store.default.clone_from(&name);
 
-            let mut printout = Printout::result("SAVED").field("default", name);
+            let mut output = CliOutput::result("SAVED").field("default", name);
             if let Ok(value) = std::env::var(PROFILE_VAR)
                 && !value.is_empty()
             {
                 let hint = format!("In this shell, {PROFILE_VAR}={value} wins over the default.");
-                printout = printout.note(hint);
+                output = output.note(hint);
             }
-            printout
+            output
         }
         ProfileCommand::Delete { name } => {
             // Fail if the profile doesn't exist.
@@ -142,18 +142,18 @@ pub fn run(command: ProfileCommand, format: Format) -> Result<Exit> {
             if store.default.as_ref() == Some(&name) {
                 store.default = None;
             }
-            Printout::result("DELETED").field("profile", name)
+            CliOutput::result("DELETED").field("profile", name)
         }
     };
 
-    format.print(&printout.field("file", store.save()?.display().to_string()))?;
+    format.print(&output.field("file", store.save()?.display().to_string()))?;
     Ok(Exit::Ok)
 }
 
-fn list(store: &Profiles) -> Printout {
+fn list(store: &Profiles) -> CliOutput {
     let items = store.profiles.iter().map(|(name, profile)| {
         let is_default = store.default.as_ref() == Some(name);
-        Printout::default()
+        CliOutput::default()
             .field("profile", name.as_str())
             .json("default", is_default)
             .json("flags", serde_json::json!(profile))
@@ -161,5 +161,5 @@ fn list(store: &Profiles) -> Printout {
             .row("tenant", or_dash(profile.get("tenant")))
             .row("endpoints", or_dash(profile.get("endpoint")).replace(',', ", "))
     });
-    Printout::listing("profiles", ["PROFILE", "DEFAULT", "TENANT", "ENDPOINTS"], items)
+    CliOutput::listing("profiles", ["PROFILE", "DEFAULT", "TENANT", "ENDPOINTS"], items)
 }

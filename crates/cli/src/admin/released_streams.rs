@@ -3,24 +3,24 @@
 
 use jeton_client::admin::ReleasedStream;
 
-use jeton_cli_base::output::Printout;
+use jeton_cli_base::output::CliOutput;
 
-/// Formats the streams that have lost their owner. Returns an empty printout if there are none.
-pub(super) fn printout(streams: Vec<ReleasedStream>) -> Printout {
+/// Formats the streams that have lost their owner. Returns an empty output if there are none.
+pub(super) fn output(streams: Vec<ReleasedStream>) -> CliOutput {
     if streams.is_empty() {
-        return Printout::default();
+        return CliOutput::default();
     }
 
     let format_stream = |ReleasedStream { tenant, id, disabled, .. }| {
         let outcome = if disabled { "disabled" } else { "stays, since an operator created it" };
-        Printout::default()
+        CliOutput::default()
             .row("stream", format!("{id} in {tenant}: {outcome}"))
             .json("tenant", tenant)
             .json("stream", id)
             .json("disabled", disabled)
     };
 
-    Printout::default().parts("streams", streams.into_iter().map(format_stream)).note(
+    CliOutput::default().parts("streams", streams.into_iter().map(format_stream)).note(
         "\nThese streams have no owner now. Delete one with `jeton stream delete`, or hand it over \
          with `jeton stream set STREAM --owner NAME --status enabled`.",
     )

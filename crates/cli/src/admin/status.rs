@@ -10,12 +10,12 @@ use jeton_core::text::rounded_duration;
 
 use super::cluster::status::{self, ProblemReport, member_state, role};
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::Connection;
+use jeton_cli_base::input::flags::ConnectionFlags;
 use jeton_cli_base::output::errors::full_message;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::numbers::{format_count, format_number};
-use jeton_cli_base::output::terminal::Screen;
-use jeton_cli_base::output::{self, Format, Printout, or_dash, time};
+use jeton_cli_base::output::terminal::TerminalCapabilities;
+use jeton_cli_base::output::{self, CliOutput, OutputFormat, or_dash, time};
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 /// The states of members that don't respond.
@@ -29,7 +29,7 @@ const SAMPLE_SECONDS: u64 = 10;
 pub struct StatusArgs {
     /// How to reach the cluster.
     #[command(flatten)]
-    pub connection: Connection,
+    pub connection: ConnectionFlags,
     /// Show it again every two seconds, until you press Ctrl-C.
     #[arg(short, long)]
     pub watch: bool,
@@ -37,21 +37,22 @@ pub struct StatusArgs {
 
 /// Prints the cluster's summary. With `--watch`, repeats that until interrupted or until standard
 /// output is closed.
-pub async fn run(args: StatusArgs, format: Format) -> Result<Exit> {
+pub async fn run(args: StatusArgs, format: OutputFormat) -> Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
     if !args.watch {
         return format.print(&fetch_report(&admin, timeout).await?).map(|()| Exit::Ok);
     }
 
-    let should_redraw = format == Format::Table && Screen::detect(io::stdout()).can_redraw();
+    let should_redraw =
+        format == OutputFormat::Table && TerminalCapabilities::detect(io::stdout()).can_redraw();
     loop {
         let report = fetch_report(&admin, timeout.min(WATCH_INTERVAL)).await;
-        let report =
-            report.unwrap_or_else(|error| Printout::default().field("error", full_message(&error)));
+        let report = report
+            .unwrap_or_else(|error| CliOutput::default().field("error", full_message(&error)));
         let report = report.note(format!("\nAs of {}", time::format(time::now().0)));
 
-        let text = format.render_for(&report, Screen::detect(io::stdout()))?;
+        let text = format.render_for(&report, TerminalCapabilities::detect(io::stdout()))?;
         // The escape sequences move the cursor to the top and clear the screen.
         let text = if should_redraw { format!("\x1b[H\x1b[J{text}") } else { text };
         let is_stdout_open = output::write(&text)?;
@@ -65,7 +66,7 @@ pub async fn run(args: StatusArgs, format: Format) -> Result<Exit> {
 
 /// Combines two responses: the status, which is what one node already knows, and the overview, for
 /// which that node queries all members.
-async fn fetch_report(admin: &Admin, timeout: Duration) -> Result<Printout> {
+async fn fetch_report(admin: &Admin, timeout: Duration) -> Result<CliOutput> {
     let status = admin.status(timeout).await?;
 
     // The overview request fails while the node is starting, or if it runs an older release. Print
@@ -77,14 +78,14 @@ async fn fetch_report(admin: &Admin, timeout: Duration) -> Result<Printout> {
             let has_unresponsive_member = overview.members.iter().any(|member| !member.counted);
             let status =
                 if has_unresponsive_member { admin.status(timeout).await? } else { status };
-            overview_printout(&status, &overview).and(status::printout(status).json_only())
+            overview_output(&status, &overview).and(status::output(status).json_only())
         }
-        Err(_) => status::printout(status),
+        Err(_) => status::output(status),
     })
 }
 
-fn member_table(status: &ClusterStatus, overview: &Overview) -> Printout {
-    let mut table = Printout::with_headings(["NODE", "ROLE", "STATE", "ADDRESS", "UP", "VERSION"]);
+fn member_table(status: &ClusterStatus, overview: &Overview) -> CliOutput {
+    let mut table = CliOutput::with_headings(["NODE", "ROLE", "STATE", "ADDRESS", "UP", "VERSION"]);
     for member in &status.members {
         let summary = overview.members.iter().find(|entry| entry.node_id == member.node_id);
         let is_unresponsive =
@@ -115,7 +116,7 @@ fn active_logins_note(overview: &Overview) -> Option<String> {
     Some(format!("The latest count found {logins} and {sessions}."))
 }
 
-fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
+fn overview_output(status: &ClusterStatus, overview: &Overview) -> CliOutput {
     let sample = overview.samples.last();
     let traffic = sample.filter(|sample| sample.calls > 0).map(|sample| {
         let calls = format_count(sample.calls, "call");

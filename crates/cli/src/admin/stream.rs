@@ -7,7 +7,7 @@ use jeton_client::admin::{Delivery, Stream};
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::TenantScoped;
 use jeton_cli_base::output::exit::{Exit, UsageError};
-use jeton_cli_base::output::{Format, Printout, duration, or_dash, time};
+use jeton_cli_base::output::{CliOutput, OutputFormat, duration, or_dash, time};
 
 const NOTES: &str = "\
 Receivers of OpenID Shared Signals create their streams themselves. The nodes call only hosts in
@@ -121,7 +121,7 @@ pub enum DeliveryStatus {
 }
 
 /// Runs a `jeton stream` subcommand and prints its result.
-pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: TenantScoped<StreamCommand>, format: OutputFormat) -> anyhow::Result<Exit> {
     let client = connect::client(&args.connection).await?;
     let admin = client.admin();
     let tenant = args.tenant.tenant;
@@ -131,8 +131,8 @@ pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::R
         StreamCommand::List => {
             let streams = admin.streams(&tenant, timeout).await?;
             let headings = ["STREAM", "DELIVERY", "STATUS", "ACKNOWLEDGED", "OWNER", "PROBLEM"];
-            let streams = streams.into_iter().map(printout);
-            format.print(&Printout::listing("streams", headings, streams))?;
+            let streams = streams.into_iter().map(output);
+            format.print(&CliOutput::listing("streams", headings, streams))?;
         }
         StreamCommand::Set {
             id,
@@ -182,24 +182,24 @@ pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::R
                 Some(name) => read_env_var(&name)?,
                 None => String::new(),
             };
-            format.print(&printout(admin.set_stream(&stream, &authorization, timeout).await?))?;
+            format.print(&output(admin.set_stream(&stream, &authorization, timeout).await?))?;
         }
         StreamCommand::Retry { id } => {
             let streams = admin.streams(&tenant, timeout).await?;
             if streams.iter().all(|stream| stream.id != id) {
                 return Err(UsageError::error(format!("there is no stream {id}")));
             }
-            format.print(&printout(admin.retry_stream(&tenant, &id, timeout).await?))?;
+            format.print(&output(admin.retry_stream(&tenant, &id, timeout).await?))?;
         }
         StreamCommand::Delete { id } => {
             admin.remove_stream(&tenant, &id, timeout).await?;
             format
-                .print(&Printout::result("REMOVED").field("stream", id).field("tenant", tenant))?;
+                .print(&CliOutput::result("REMOVED").field("stream", id).field("tenant", tenant))?;
         }
         StreamCommand::Send { event, subject, details } => {
             let tenant = client.tenant(&tenant)?;
             let position = tenant.send_signal(&*subject, &event, &details, timeout).await?;
-            format.print(&Printout::result("SENT").field("position", position.to_string()))?;
+            format.print(&CliOutput::result("SENT").field("position", position.to_string()))?;
         }
     }
     Ok(Exit::Ok)
@@ -211,7 +211,7 @@ fn read_env_var(name: &str) -> anyhow::Result<String> {
     })
 }
 
-fn printout(stream: Stream) -> Printout {
+fn output(stream: Stream) -> CliOutput {
     let (delivery, url) = match stream.delivery {
         Delivery::Push(url) => ("push", Some(url)),
         Delivery::Logout(url) => ("logout", Some(url)),
@@ -242,7 +242,7 @@ fn printout(stream: Stream) -> Printout {
         format!("{refusal_note}; {} {elapsed_text} ago: {}", problem.event, problem.reason)
     });
     let problem_json = stream.problem.map(|problem| {
-        Printout::default()
+        CliOutput::default()
             .json("refused", problem.refused)
             .json("all_wait", problem.all_wait)
             .json("jti", problem.jti)
@@ -251,7 +251,7 @@ fn printout(stream: Stream) -> Printout {
             .json("at_unix_ms", problem.at.0)
     });
 
-    Printout::default()
+    CliOutput::default()
         .field("stream", stream.id)
         .json("tenant", stream.tenant)
         .json("delivery", delivery)

@@ -9,7 +9,7 @@ use jeton_client::{ActiveLogins, Kid, TenantView};
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::ClusterScoped;
 use jeton_cli_base::output::exit::{Exit, UsageError};
-use jeton_cli_base::output::{Format, Json, Printout, duration, or_dash};
+use jeton_cli_base::output::{CliOutput, Json, OutputFormat, duration, or_dash};
 use jeton_cli_base::with;
 
 const PAGE_SIZE: u32 = 500;
@@ -135,37 +135,37 @@ impl SettingsFlags {
 }
 
 /// Runs a `jeton tenant` subcommand and prints its result.
-pub async fn run(args: ClusterScoped<TenantCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: ClusterScoped<TenantCommand>, format: OutputFormat) -> anyhow::Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
 
     let report = match args.command {
         TenantCommand::List => list(&admin, timeout).await?,
-        TenantCommand::Create { tenant, settings, reuse_name: true } => printout(
-            admin.create_tenant_reusing_name(&tenant, settings.to_change(), timeout).await?,
-        ),
-        TenantCommand::Create { tenant, settings, .. } => {
-            printout(admin.create_tenant(&tenant, settings.to_change(), timeout).await?)
+        TenantCommand::Create { tenant, settings, reuse_name: true } => {
+            output(admin.create_tenant_reusing_name(&tenant, settings.to_change(), timeout).await?)
         }
-        TenantCommand::Show { tenant } => printout(admin.get_tenant(&tenant, timeout).await?),
+        TenantCommand::Create { tenant, settings, .. } => {
+            output(admin.create_tenant(&tenant, settings.to_change(), timeout).await?)
+        }
+        TenantCommand::Show { tenant } => output(admin.get_tenant(&tenant, timeout).await?),
         TenantCommand::Set { tenant, if_version, settings } => {
             let change = settings.to_change();
             if change == SettingsChange::new() {
                 return Err(UsageError::error("nothing to change: name at least one setting"));
             }
-            printout(admin.set_tenant(&tenant, if_version, change, timeout).await?)
+            output(admin.set_tenant(&tenant, if_version, change, timeout).await?)
         }
         TenantCommand::Delete { tenant } => {
             let rows = admin.delete_tenant(&tenant, timeout).await?;
-            Printout::result("DELETED").field("tenant", tenant).json("rows", rows)
+            CliOutput::result("DELETED").field("tenant", tenant).json("rows", rows)
         }
         TenantCommand::RotateKey { tenant } => {
             let kid = admin.rotate_tenant_key(&tenant, timeout).await?;
-            key_printout("ROTATED", tenant, kid)
+            key_output("ROTATED", tenant, kid)
         }
         TenantCommand::CompromiseKey { tenant, kid } => {
             admin.mark_key_compromised(&tenant, Kid(kid), timeout).await?;
-            key_printout("MARKED", tenant, Kid(kid))
+            key_output("MARKED", tenant, Kid(kid))
         }
     };
 
@@ -173,7 +173,7 @@ pub async fn run(args: ClusterScoped<TenantCommand>, format: Format) -> anyhow::
     Ok(Exit::Ok)
 }
 
-async fn list(admin: &Admin, timeout: Duration) -> anyhow::Result<Printout> {
+async fn list(admin: &Admin, timeout: Duration) -> anyhow::Result<CliOutput> {
     let mut tenants: Vec<TenantView> = Vec::new();
     let mut cursor: Option<String> = None;
     loop {
@@ -188,9 +188,9 @@ async fn list(admin: &Admin, timeout: Duration) -> anyhow::Result<Printout> {
 
     // The cluster orders names by length first, so sort them alphabetically here.
     tenants.sort_by(|left, right| left.tenant.as_str().cmp(right.tenant.as_str()));
-    let tenants: Vec<_> = tenants.into_iter().map(printout).collect();
+    let tenants: Vec<_> = tenants.into_iter().map(output).collect();
     let headings = ["TENANT", "LOGINS", "SESSIONS", "KEY", "GRACE", "IDLE", "ROTATIONS", "SHADOW"];
-    Ok(Printout::listing("tenants", headings, tenants).legend(&[
+    Ok(CliOutput::listing("tenants", headings, tenants).legend(&[
         ("KEY", "is the id of the key for new tokens"),
         ("GRACE", "is how long a refresh may be repeated, unless a login has its own"),
         ("IDLE", "is how long a login may stay unused, unless it has its own"),
@@ -199,12 +199,12 @@ async fn list(admin: &Admin, timeout: Duration) -> anyhow::Result<Printout> {
     ]))
 }
 
-fn key_printout(result: &'static str, tenant: String, kid: Kid) -> Printout {
-    Printout::result(result).field("tenant", tenant).labelled("kid", "key", kid.0)
+fn key_output(result: &'static str, tenant: String, kid: Kid) -> CliOutput {
+    CliOutput::result(result).field("tenant", tenant).labelled("kid", "key", kid.0)
 }
 
 /// Formats a tenant.
-fn printout(view: TenantView) -> Printout {
+fn output(view: TenantView) -> CliOutput {
     let settings = view.settings;
     let compromised_key_ids: Vec<u16> = view.compromised.iter().map(|kid| kid.0).collect();
     let rotation_limit = match settings.rotations_per_s {
@@ -212,7 +212,7 @@ fn printout(view: TenantView) -> Printout {
         rate => format!("{rate}/s, burst {}", settings.rotation_burst),
     };
 
-    Printout::default()
+    CliOutput::default()
         .field("tenant", view.tenant.to_string())
         .field("version", view.version)
         .labelled("kid", "key id", view.kid.0)
@@ -237,7 +237,7 @@ fn printout(view: TenantView) -> Printout {
             format!("the last {} opaque tokens of a login", settings.ancestors_max),
         )
         .json("created_at_unix_ms", view.created_at.0)
-        .part("logins", view.logins.map(logins_printout))
+        .part("logins", view.logins.map(logins_output))
         .legend(&[(
             "shadow mode",
             "and the other settings are explained by jeton tenant set --help",
@@ -245,16 +245,16 @@ fn printout(view: TenantView) -> Printout {
 }
 
 /// Formats a tenant's counts of active logins and sessions.
-fn logins_printout(logins: ActiveLogins) -> Printout {
+fn logins_output(logins: ActiveLogins) -> CliOutput {
     let clients = logins.clients.iter();
     let top_clients = clients.clone().take(TOP_CLIENTS_MAX);
     let top_clients: Vec<_> =
         top_clients.map(|(client, count)| format!("{client} {count}")).collect();
     let clients = clients.map(|(client, families)| {
-        Printout::default().json("client", client.as_str()).json("families", *families)
+        CliOutput::default().json("client", client.as_str()).json("families", *families)
     });
 
-    Printout::default()
+    CliOutput::default()
         .labelled("families", "logins", logins.families)
         .field("sessions", logins.sessions)
         .json("clients", clients.collect::<Json>())

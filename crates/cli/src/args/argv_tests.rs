@@ -9,7 +9,7 @@ use crate::args::{Cli, Command as Parsed};
 use crate::data::session::SessionCommand;
 use crate::data::token::TokenCommand;
 use jeton_cli_base::input::argv::{Arguments, all_variables};
-use jeton_cli_base::output::Format;
+use jeton_cli_base::output::OutputFormat;
 
 fn parse_args(words: &[&str]) -> (Arguments, Result<Cli, clap::Error>) {
     let mut root = Cli::command();
@@ -37,7 +37,7 @@ fn id_with_leading_dash_is_accepted() {
             let SessionCommand::Show { session } = args.command else { panic!("{words:?}") };
             assert_eq!(session, id, "{words:?}");
             let expects_json = words.iter().any(|word| word.ends_with("json") && *word != id);
-            assert_eq!(cli.output == Format::Json, expects_json, "{words:?}");
+            assert_eq!(cli.output == OutputFormat::Json, expects_json, "{words:?}");
         }
 
         // The id is also accepted as the value of a flag.

@@ -7,11 +7,11 @@ use clap::Args;
 use jeton_client::{Access, Basis, Claims, Consistency, FamilyId, Position, UnixMs};
 
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::{Connection, TenantFlag};
+use jeton_cli_base::input::flags::{ConnectionFlags, TenantFlag};
 use jeton_cli_base::input::parse::family_id;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::refusal::cause;
-use jeton_cli_base::output::{Format, Printout, duration, time};
+use jeton_cli_base::output::{CliOutput, OutputFormat, duration, time};
 
 const NOTES: &str = "\
 Exit code 0 if it is active, 1 if it is denied. Signature and expiry are not checked.";
@@ -23,7 +23,7 @@ Exit code 0 if it is active, 1 if it is denied. Signature and expiry are not che
 pub struct CheckArgs {
     /// How to reach the cluster.
     #[command(flatten)]
-    pub connection: Connection,
+    pub connection: ConnectionFlags,
     /// The tenant.
     #[command(flatten)]
     pub tenant: TenantFlag,
@@ -83,7 +83,7 @@ impl ClaimArgs {
 
 /// Checks the claims against the tenant's revocations. Returns `Exit::Refused` if the token is
 /// denied.
-pub async fn run(args: CheckArgs, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: CheckArgs, format: OutputFormat) -> anyhow::Result<Exit> {
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let consistency = args.max_age.map_or(Consistency::Linearizable, Consistency::Bounded);
     let claims = [args.claims.as_claims()];
@@ -91,18 +91,18 @@ pub async fn run(args: CheckArgs, format: Format) -> anyhow::Result<Exit> {
     let access =
         response.value.first().copied().context("the node sent no result for the token")?;
 
-    format.print(&printout(access, response.position))?;
+    format.print(&output(access, response.position))?;
     Ok(if access == Access::Active { Exit::Ok } else { Exit::Refused })
 }
 
 /// Formats the result of an access check that reflects the log up to `position`.
-fn printout(access: Access, position: Position) -> Printout {
-    let printout = match access {
+fn output(access: Access, position: Position) -> CliOutput {
+    let output = match access {
         Access::Denied(denied) => {
             let basis = basis_name(denied.basis);
             let cause = cause(denied.cause);
             let revoked_position = denied.position;
-            Printout::result("DENIED")
+            CliOutput::result("DENIED")
                 .json("basis", basis)
                 .json("cause", cause)
                 .json("revoked_position", revoked_position.to_string())
@@ -113,14 +113,14 @@ fn printout(access: Access, position: Position) -> Printout {
                     "Denied by {basis}: revoked ({cause}) at position {revoked_position}."
                 ))
         }
-        Access::Active => Printout::result("ACTIVE").at_terminal(
+        Access::Active => CliOutput::result("ACTIVE").at_terminal(
             "why",
             "no revocation or suspension matches these claims. That doesn't show that such a \
              token or user exists",
         ),
     };
 
-    printout.labelled("position", "as of position", position.to_string())
+    output.labelled("position", "as of position", position.to_string())
 }
 
 /// Explains why a token is denied.
@@ -167,12 +167,12 @@ mod tests {
             at: UnixMs(5),
         };
 
-        let json = serde_json::to_value(printout(Access::Denied(denial), Position(9))).unwrap();
+        let json = serde_json::to_value(output(Access::Denied(denial), Position(9))).unwrap();
         assert_eq!(json["result"], "DENIED");
         assert_eq!((&json["basis"], &json["cause"]), (&"IAT".into(), &"CUTOFF".into()));
         assert_eq!(json["revoked_position"], "1152921504606846976");
 
-        let json = serde_json::to_value(printout(Access::Active, Position(9))).unwrap();
+        let json = serde_json::to_value(output(Access::Active, Position(9))).unwrap();
         assert_eq!((json["result"].as_str(), json.get("basis")), (Some("ACTIVE"), None));
     }
 }

@@ -19,7 +19,7 @@ use jeton_cli_base::input::parse::{family_id, pair};
 use jeton_cli_base::input::secret_args::KeyArg;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::refusal::{describe_end, refused, state};
-use jeton_cli_base::output::{Format, Printout, duration, or_dash, time};
+use jeton_cli_base::output::{CliOutput, OutputFormat, duration, or_dash, time};
 use jeton_cli_base::with;
 
 /// Works with a family.
@@ -185,7 +185,7 @@ impl CreateArgs {
 }
 
 /// Runs a `jeton family` subcommand and prints its result.
-pub async fn run(args: TenantScoped<FamilyCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: TenantScoped<FamilyCommand>, format: OutputFormat) -> anyhow::Result<Exit> {
     let connect_tenant = async || connect::tenant(&args.connection, &args.tenant).await;
     let timeout = args.connection.timeout;
 
@@ -197,7 +197,7 @@ pub async fn run(args: TenantScoped<FamilyCommand>, format: Format) -> anyhow::R
                 .await?
                 .get_family(*family, Consistency::Linearizable, timeout)
                 .await?;
-            printout(read.value)
+            output(read.value)
         }
     };
     format.print(&report)?;
@@ -205,14 +205,14 @@ pub async fn run(args: TenantScoped<FamilyCommand>, format: Format) -> anyhow::R
 }
 
 /// Formats a family.
-pub fn printout(view: FamilyView) -> Printout {
+pub fn output(view: FamilyView) -> CliOutput {
     let grace = duration::format(view.grace.0);
     let until_used = if view.grace_until_used { ", and until the successor is used" } else { "" };
     // `dead` is the reason why the family can't be used, or `None` if it is active.
     let idle_expiry = view.dead.is_none().then(|| time::format(view.idle_expires_at.0));
     let end_reason = view.dead.as_ref().map(describe_end);
 
-    Printout::default()
+    CliOutput::default()
         .field("family", view.family.to_string())
         .field("subject", view.subject.to_string())
         .field("client", view.client.to_string())
@@ -254,12 +254,12 @@ pub fn printout(view: FamilyView) -> Printout {
 }
 
 /// Formats the attributes of a family or a session.
-pub fn attributes(pairs: &[(Arc<str>, Arc<str>)]) -> Printout {
+pub fn attributes(pairs: &[(Arc<str>, Arc<str>)]) -> CliOutput {
     let sorted_pairs: BTreeMap<&str, &str> =
         pairs.iter().map(|(name, value)| (&**name, &**value)).collect();
     let formatted_pairs: Vec<String> =
         sorted_pairs.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    Printout::default().json("attributes", sorted_pairs.into_iter().collect::<Value>()).row(
+    CliOutput::default().json("attributes", sorted_pairs.into_iter().collect::<Value>()).row(
         "attributes",
         or_dash((!formatted_pairs.is_empty()).then(|| formatted_pairs.join(", "))),
     )

@@ -23,7 +23,7 @@ use jeton_cli_base::input::environment::{FENCE_VAR, LOCK_VAR};
 use jeton_cli_base::input::flags::TenantScoped;
 use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::refusal::refused;
-use jeton_cli_base::output::{Format, Printout, duration, or_dash, print_stderr};
+use jeton_cli_base::output::{CliOutput, OutputFormat, duration, or_dash, print_stderr};
 use jeton_cli_base::runtime::unix_signals::UnixSignals;
 
 const NOTES: &str = "\
@@ -103,7 +103,7 @@ pub struct RunArgs {
 
 /// Runs a `jeton lock` subcommand. Returns `Exit::Refused` if another holder has the lock, or if
 /// the lease to renew or release is already lost.
-pub async fn run(args: TenantScoped<LockCommand>, format: Format) -> Result<Exit> {
+pub async fn run(args: TenantScoped<LockCommand>, format: OutputFormat) -> Result<Exit> {
     let timeout = args.connection.timeout;
     let connect_tenant = async || connect::tenant(&args.connection, &args.tenant).await;
 
@@ -117,12 +117,12 @@ pub async fn run(args: TenantScoped<LockCommand>, format: Format) -> Result<Exit
                 Acquisition::Granted(lease) => {
                     let LeaseName { lock, holder, fence } = lease.into_name();
                     let ttl_ms = jeton_core::ids::millis(options.ttl);
-                    let grant_printout = Printout::result("GRANTED")
+                    let grant_output = CliOutput::result("GRANTED")
                         .field("lock", lock.as_str())
                         .field("holder", holder.as_str())
                         .field("fence", fence.to_string())
                         .duration("ttl_ms", "ttl", ttl_ms);
-                    format.print(&grant_printout)?;
+                    format.print(&grant_output)?;
                     Ok(Exit::Ok)
                 }
                 Acquisition::Held { holder, remaining } => {
@@ -135,7 +135,7 @@ pub async fn run(args: TenantScoped<LockCommand>, format: Format) -> Result<Exit
             // `renew_leases` lists the leases that it could not renew, so an empty list means
             // success.
             if connect_tenant().await?.renew_leases(&[name], timeout).await?.is_empty() {
-                format.print(&Printout::result("RENEWED")).map(|()| Exit::Ok)
+                format.print(&CliOutput::result("RENEWED")).map(|()| Exit::Ok)
             } else {
                 print_refusal(Refusal::Lost, format)
             }
@@ -143,7 +143,7 @@ pub async fn run(args: TenantScoped<LockCommand>, format: Format) -> Result<Exit
         LockCommand::Release(lease_args) => {
             let name = lease_args.lease_name()?;
             if connect_tenant().await?.release_lease(name, timeout).await? {
-                format.print(&Printout::result("RELEASED")).map(|()| Exit::Ok)
+                format.print(&CliOutput::result("RELEASED")).map(|()| Exit::Ok)
             } else {
                 print_refusal(Refusal::Lost, format)
             }
@@ -151,7 +151,7 @@ pub async fn run(args: TenantScoped<LockCommand>, format: Format) -> Result<Exit
         LockCommand::Show { lock } => {
             let consistency = Consistency::Linearizable;
             let response = connect_tenant().await?.get_lock(lock, consistency, timeout).await?;
-            format.print(&status_printout(response.value))?;
+            format.print(&status_output(response.value))?;
             Ok(Exit::Ok)
         }
         LockCommand::Run(run) => {
@@ -181,7 +181,7 @@ fn held_refusal(holder: HolderId, remaining: Duration) -> Refusal {
     Refusal::Held { holder, remaining: jeton_core::ids::DurationMs(remaining_ms) }
 }
 
-fn print_refusal(refusal: Refusal, format: Format) -> Result<Exit> {
+fn print_refusal(refusal: Refusal, format: OutputFormat) -> Result<Exit> {
     format.print(&refused(refusal))?;
     Ok(Exit::Refused)
 }
@@ -202,7 +202,7 @@ async fn run_with_lease(
     run: &RunArgs,
     lease: Lease,
     timeout: Duration,
-    format: Format,
+    format: OutputFormat,
 ) -> Result<Exit> {
     let mut signals = UnixSignals::termination()?;
     let env_vars = [(FENCE_VAR, lease.fence().to_string()), (LOCK_VAR, run.acquire.lock.clone())];
@@ -254,9 +254,9 @@ async fn wait_for_lease_loss(lease: &Lease, margin: Duration) {
     }
 }
 
-fn status_printout(LockView { held, waiters }: LockView) -> Printout {
+fn status_output(LockView { held, waiters }: LockView) -> CliOutput {
     let held = held.as_ref();
-    Printout::default()
+    CliOutput::default()
         .field("state", if held.is_some() { "HELD" } else { "FREE" })
         .field("holder", held.map(|held| held.holder.to_string()))
         // The fence is printed as a string, because some JSON parsers lose precision on 64-bit

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jeton_client::admin::{Admin, LoginKind};
 
-use jeton_cli_base::output::Printout;
+use jeton_cli_base::output::CliOutput;
 
 /// Returns the cluster's warning about the tenant's logins without an owner. The result is empty
 /// if there are none, or if the request fails: the command itself has already succeeded.
@@ -13,14 +13,14 @@ pub async fn warning(
     tenant: &str,
     subject: Option<&str>,
     timeout: Duration,
-) -> Printout {
+) -> CliOutput {
     let subject = subject.unwrap_or_default();
     let first_page_token = "";
     // The listing is requested only for the warning text in its `ownerless` field.
     match admin.list_logins(tenant, subject, LoginKind::Family, first_page_token, timeout).await {
         Ok(page) if !page.ownerless.is_empty() => {
-            Printout::default().json("ownerless", page.ownerless.as_str()).note(page.ownerless)
+            CliOutput::default().json("ownerless", page.ownerless.as_str()).note(page.ownerless)
         }
-        _ => Printout::default(),
+        _ => CliOutput::default(),
     }
 }

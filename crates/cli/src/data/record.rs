@@ -10,7 +10,7 @@ use jeton_client::{
     Collected, Consistency, Consumption, Error, FamilyId, NewRecord, Position, RecordName,
     RecordUpdate, Revocation, Seen, Tenant, UnixMs, Updated,
 };
-use jeton_wire::operation::{Kind, refusal_message};
+use jeton_wire::operation::{OperationKind, refusal_message};
 
 use crate::data::revoke;
 use jeton_cli_base::input::connect;
@@ -20,7 +20,7 @@ use jeton_cli_base::input::secret_args::KeyArg;
 use jeton_cli_base::output::errors::ReplacementMessage;
 use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::refusal::refused;
-use jeton_cli_base::output::{Format, Printout, duration, time};
+use jeton_cli_base::output::{CliOutput, OutputFormat, duration, time};
 use jeton_cli_base::with;
 
 mod kind;
@@ -284,10 +284,10 @@ pub struct SeenOnceArgs {
 
 /// Runs a `jeton record` subcommand. If the cluster refuses the request, the error explains the
 /// refusal in terms of records instead of using the generic message.
-pub async fn run(args: TenantScoped<RecordCommand>, format: Format) -> Result<Exit> {
+pub async fn run(args: TenantScoped<RecordCommand>, format: OutputFormat) -> Result<Exit> {
     execute(args, format).await.map_err(|error| {
         if let Some(Error::Refused(refusal)) = error.downcast_ref()
-            && let Some(message) = refusal_message(Kind::GetRecord, refusal)
+            && let Some(message) = refusal_message(OperationKind::GetRecord, refusal)
         {
             return error.context(ReplacementMessage(message.into()));
         }
@@ -295,19 +295,18 @@ pub async fn run(args: TenantScoped<RecordCommand>, format: Format) -> Result<Ex
     })
 }
 
-async fn execute(args: TenantScoped<RecordCommand>, format: Format) -> Result<Exit> {
+async fn execute(args: TenantScoped<RecordCommand>, format: OutputFormat) -> Result<Exit> {
     let client = connect::client(&args.connection).await?;
     let timeout = args.connection.timeout;
     let tenant = client.tenant(&args.tenant.tenant)?;
 
     match args.command {
         RecordCommand::Put(put) => {
-            format.print(&put_printout(tenant.put_record(new_record(&put)?, timeout).await?))?;
+            format.print(&put_output(tenant.put_record(new_record(&put)?, timeout).await?))?;
         }
         RecordCommand::Update(update) => {
-            format.print(&put_printout(
-                tenant.update_record(build_update(&update)?, timeout).await?,
-            ))?;
+            format
+                .print(&put_output(tenant.update_record(build_update(&update)?, timeout).await?))?;
         }
         RecordCommand::Show(ShowArgs { record: RecordKeyArgs { kind, key }, index }) => {
             let key = key.digest()?;
@@ -351,17 +350,17 @@ async fn execute(args: TenantScoped<RecordCommand>, format: Format) -> Result<Ex
                 Seen::Replay => ("REPLAY", Exit::Refused),
                 Seen::Expired => ("EXPIRED", Exit::Refused),
             };
-            format.print(&Printout::result(result))?;
+            format.print(&CliOutput::result(result))?;
             return Ok(exit);
         }
         RecordCommand::CollectExpired { kind, before } => {
             let Collected { count, more } = tenant.collect_expired(&kind, before, timeout).await?;
             let timeout_note = "The timeout passed before all records were deleted: run it again.";
-            let printout = Printout::default()
+            let output = CliOutput::default()
                 .json("result", "COLLECTED")
                 .labelled("count", "collected", count)
                 .json("more", more);
-            format.print(&printout.notes(more.then_some(timeout_note)))?;
+            format.print(&output.notes(more.then_some(timeout_note)))?;
         }
         RecordCommand::Transact(args) => {
             return transact::run(&tenant, args, timeout, format).await;
@@ -373,8 +372,8 @@ async fn execute(args: TenantScoped<RecordCommand>, format: Format) -> Result<Ex
     Ok(Exit::Ok)
 }
 
-fn put_printout(put: Updated) -> Printout {
-    Printout::result("PUT")
+fn put_output(put: Updated) -> CliOutput {
+    CliOutput::result("PUT")
         .field("version", put.version)
         .field("position", put.position.to_string())
 }
@@ -447,25 +446,25 @@ fn new_record(args: &PutArgs) -> Result<NewRecord> {
     Ok(record)
 }
 
-async fn run_delete(tenant: &Tenant, args: DeleteArgs, timeout: Duration) -> Result<Printout> {
+async fn run_delete(tenant: &Tenant, args: DeleteArgs, timeout: Duration) -> Result<CliOutput> {
     if let Some(index) = args.all_of {
         let position = tenant.delete_records(&args.kind, index.digest()?, timeout).await?;
         let note = format!(
             "All records with this index key that were written before position {position} are \
              deleted."
         );
-        return Ok(Printout::result("DELETED").json("position", position.to_string()).note(note));
+        return Ok(CliOutput::result("DELETED").json("position", position.to_string()).note(note));
     }
 
     let Some(key) = args.key else { return Err(UsageError::error("name a key")) };
     let key = key.digest()?;
     if let Some(position) = args.if_created {
         tenant.delete_record_created_at(&args.kind, key, Position(position), timeout).await?;
-        return Ok(Printout::result("DELETED"));
+        return Ok(CliOutput::result("DELETED"));
     }
 
     let record_existed = tenant.delete_record(&args.kind, key, args.if_version, timeout).await?;
-    Ok(revoke::result_printout(
+    Ok(revoke::result_output(
         if record_existed { Revocation::Revoked } else { Revocation::Unknown },
         "DELETED",
     ))
@@ -475,7 +474,7 @@ async fn run_consume(
     tenant: &Tenant,
     args: ConsumeArgs,
     timeout: Duration,
-    format: Format,
+    format: OutputFormat,
 ) -> Result<Exit> {
     let mut consumption = with!(
         Consumption::new(&args.record.kind, args.record.key.digest()?),
@@ -494,12 +493,12 @@ async fn run_consume(
 
     match tenant.consume(consumption, timeout).await? {
         jeton_client::Consumed::First { record, position } => {
-            let printout = Printout::result("FIRST")
+            let output = CliOutput::result("FIRST")
                 .field("value", format_value(&record.value))
                 .json("created_at_unix_ms", record.created_at.0)
                 .field("origin", record.origin.to_string())
                 .field("position", position.to_string());
-            format.print(&printout)?;
+            format.print(&output)?;
             Ok(Exit::Ok)
         }
         jeton_client::Consumed::Refused(refusal) => {

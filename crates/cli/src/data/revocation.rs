@@ -8,13 +8,13 @@ mod list;
 use clap::Subcommand;
 use jeton_client::{Consistency, Error, Position, Refusal, RevocationProgress, SweepProgress};
 
-use crate::data::revoke::exceptions_printout;
+use crate::data::revoke::exceptions_output;
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::{Connection, TenantFlag, TenantScoped};
+use jeton_cli_base::input::flags::{ConnectionFlags, TenantFlag, TenantScoped};
 use jeton_cli_base::output::errors::ReplacementMessage;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::numbers::format_count;
-use jeton_cli_base::output::{Format, Printout};
+use jeton_cli_base::output::{CliOutput, OutputFormat};
 
 const NOT_FOUND_MESSAGE: &str = "no revocation is kept at this position. Check the tenant, and \
     take a position from jeton revocation list";
@@ -33,7 +33,10 @@ pub enum RevocationCommand {
 }
 
 /// Runs a `jeton revocation` subcommand and prints its result.
-pub async fn run(args: TenantScoped<RevocationCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(
+    args: TenantScoped<RevocationCommand>,
+    format: OutputFormat,
+) -> anyhow::Result<Exit> {
     let TenantScoped { connection, tenant, command } = args;
     let report = match command {
         RevocationCommand::List(list_args) => list::list(&list_args, &connection, &tenant).await?,
@@ -50,9 +53,9 @@ pub async fn run(args: TenantScoped<RevocationCommand>, format: Format) -> anyho
 /// event lists.
 async fn show(
     position: Position,
-    connection: &Connection,
+    connection: &ConnectionFlags,
     tenant: &TenantFlag,
-) -> anyhow::Result<Printout> {
+) -> anyhow::Result<CliOutput> {
     let client = connect::client(connection).await?;
     let tenant_name = &tenant.tenant;
     let timeout = connection.timeout;
@@ -70,12 +73,12 @@ async fn show(
             };
             Err(anyhow::Error::new(error).context(ReplacementMessage(message.into())))
         }
-        result => Ok(printout(result?.value)),
+        result => Ok(output(result?.value)),
     }
 }
 
 /// Formats a revocation.
-fn printout(view: RevocationProgress) -> Printout {
+fn output(view: RevocationProgress) -> CliOutput {
     let match_criteria = view.matching;
     let fields = [
         ("subject", match_criteria.subject.map(|id| id.to_string())),
@@ -103,7 +106,7 @@ fn printout(view: RevocationProgress) -> Printout {
     let description =
         if criteria.is_empty() { "the whole tenant".to_owned() } else { criteria.join(" ") };
 
-    Printout::default()
+    CliOutput::default()
         .labelled("revocation", "position", view.revocation.to_string())
         .time("at_unix_ms", "time", view.at.0)
         .json("state", state)
@@ -111,13 +114,13 @@ fn printout(view: RevocationProgress) -> Printout {
         .row("criteria", description)
         .field_if("reason", view.reason.as_deref())
         .json("criteria", criteria)
-        .and(exceptions_printout(&view.kept))
-        .and(view.sweep.map(sweep_printout).unwrap_or_default())
+        .and(exceptions_output(&view.kept))
+        .and(view.sweep.map(sweep_output).unwrap_or_default())
         .legend(&[("looked at", "and state show how far the nodes have tidied up afterwards")])
         .note("All that matched ended at that time. jeton why USER shows a user's logins.")
 }
 
-fn sweep_printout(sweep: SweepProgress) -> Printout {
+fn sweep_output(sweep: SweepProgress) -> CliOutput {
     let SweepProgress { looked: rows_scanned, rows_estimate, families, sessions, done_at } = sweep;
     let estimate_suffix = if done_at.is_none() && rows_scanned < rows_estimate {
         format!(" of about {rows_estimate}")
@@ -125,7 +128,7 @@ fn sweep_printout(sweep: SweepProgress) -> Printout {
         String::new()
     };
 
-    let progress = Printout::default()
+    let progress = CliOutput::default()
         .row("looked at", format!("{rows_scanned} rows{estimate_suffix}"))
         .row(
             "marked",
@@ -136,5 +139,5 @@ fn sweep_printout(sweep: SweepProgress) -> Printout {
         .json("families_marked", families)
         .json("sessions_marked", sessions)
         .json_if("done_at_unix_ms", done_at.map(|at| at.0));
-    Printout::default().part("sweep", progress)
+    CliOutput::default().part("sweep", progress)
 }

@@ -11,11 +11,11 @@ use jeton_client::{
 };
 
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::{Connection, TenantFlag};
+use jeton_cli_base::input::flags::{ConnectionFlags, TenantFlag};
 use jeton_cli_base::input::parse::family_id;
 use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::numbers::format_count;
-use jeton_cli_base::output::{Format, Printout, duration, time};
+use jeton_cli_base::output::{CliOutput, OutputFormat, duration, time};
 use jeton_cli_base::with;
 
 /// The earliest plausible timestamp (September 2001). An earlier `--created-before` is a usage
@@ -47,7 +47,7 @@ pub const TENANT_WIDE_WARNING: &str = "--tenant-wide also destroys the records t
 pub struct RevokeArgs {
     /// How to reach the cluster.
     #[command(flatten)]
-    pub connection: Connection,
+    pub connection: ConnectionFlags,
     /// The tenant.
     #[command(flatten)]
     pub tenant: TenantFlag,
@@ -199,7 +199,7 @@ pub fn validate_criteria(criteria: &RevokeCriteria) -> anyhow::Result<()> {
 
 /// Revokes one family, one access token, or everything that matches the criteria. With `--dry-run`,
 /// only counts the matches.
-pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: RevokeArgs, format: OutputFormat) -> anyhow::Result<Exit> {
     validate_criteria(&args.what)?;
     let client = connect::client(&args.connection).await?;
     let tenant = client.tenant(&args.tenant.tenant)?;
@@ -211,7 +211,7 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
         tenant.id()
     );
 
-    let (mut printout, position, note) = if let Some(family) = args.what.family {
+    let (mut output, position, note) = if let Some(family) = args.what.family {
         outcome_parts(tenant.revoke_family(family, args.reason.as_deref(), timeout).await?)
     } else if let (Some(jti), Some(client)) = (&args.what.jti, &args.what.client) {
         let expires_at = args.expires_at.map(|at| at.max(PLAUSIBLE_TIME_MIN));
@@ -219,56 +219,56 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
     } else if args.dry_run {
         let counts = tenant.count_all_matching(&build_revocation(&args), timeout).await?;
         let warnings = exceptions::collect_warnings(&tenant, &args).await;
-        let printout = Printout::result("DRY_RUN")
+        let output = CliOutput::result("DRY_RUN")
             .at_terminal("result", "DRY RUN")
-            .and(matches_printout(counts))
-            .and(scope_printout(&args))
+            .and(matches_output(counts))
+            .and(scope_output(&args))
             .notes(warnings);
         let note = "Nothing was revoked. Active and suspended logins count, but not ended ones.";
         let warning = ownerless_warning(&client.admin(), &args).await;
-        format.print(&printout.note(note).and(warning))?;
+        format.print(&output.note(note).and(warning))?;
         return Ok(Exit::Ok);
     } else {
         let (revoked, counts) =
             tenant.revoke_and_count_all(build_revocation(&args), timeout).await?;
         let RevokedMatching { revocation, predicate, kept: applied_exceptions, .. } = revoked;
-        let printout = Printout::result("REVOKED")
+        let output = CliOutput::result("REVOKED")
             .field("position", revocation.to_string())
             // True if the revocation is a predicate, whose matching rows a background sweep marks
             // later.
             .json("predicate", predicate)
-            .and(counts.map(matches_printout).unwrap_or_default())
-            .and(scope_printout(&args))
-            .and(exceptions_printout(&applied_exceptions))
+            .and(counts.map(matches_output).unwrap_or_default())
+            .and(scope_output(&args))
+            .and(exceptions_output(&applied_exceptions))
             .rows(unapplied_exceptions(&args, &applied_exceptions).map(|id| ("not kept", id)));
 
         if counts.as_ref().is_some_and(matches_nothing) {
-            (printout.at_terminal("result", "NOTHING TO END"), revocation, &*no_match_note)
+            (output.at_terminal("result", "NOTHING TO END"), revocation, &*no_match_note)
         } else {
-            (printout, revocation, REVOKED_NOTE)
+            (output, revocation, REVOKED_NOTE)
         }
     };
 
-    printout = printout.note(note).and(ownerless_warning(&client.admin(), &args).await);
+    output = output.note(note).and(ownerless_warning(&client.admin(), &args).await);
     if args.wait_all {
-        printout = printout
-            .and(confirmations_printout(client.admin().wait_for_all(position, timeout).await?));
+        output =
+            output.and(confirmations_output(client.admin().wait_for_all(position, timeout).await?));
     }
 
-    format.print(&printout)?;
+    format.print(&output)?;
     Ok(Exit::Ok)
 }
 
-/// Warns that logins stored without a user may escape the revocation. Returns an empty printout if
+/// Warns that logins stored without a user may escape the revocation. Returns an empty output if
 /// the revocation covers all users, or names a single login.
-async fn ownerless_warning(admin: &Admin, args: &RevokeArgs) -> Printout {
+async fn ownerless_warning(admin: &Admin, args: &RevokeArgs) -> CliOutput {
     let what = &args.what;
     let names_one_login = what.family.is_some()
         || what.jti.is_some()
         || what.session.is_some()
         || what.grant.is_some();
     if names_one_login || what.all_users || what.tenant_wide {
-        return Printout::default();
+        return CliOutput::default();
     }
     let timeout = args.connection.timeout;
     ownerless::warning(admin, &args.tenant.tenant, what.subject.as_deref(), timeout).await
@@ -276,11 +276,11 @@ async fn ownerless_warning(admin: &Admin, args: &RevokeArgs) -> Printout {
 
 /// Formats the revocation's criteria and tenant. The tenant is shown because it may come from a
 /// profile or an environment variable, unnoticed by the user.
-fn scope_printout(args: &RevokeArgs) -> Printout {
+fn scope_output(args: &RevokeArgs) -> CliOutput {
     let address_note = args.what.ip.as_ref().map(
         |_| "A login's address is that of its last accepted request. Refused requests don't count.",
     );
-    Printout::default()
+    CliOutput::default()
         .at_terminal("criteria", &args.what.describe())
         .at_terminal("tenant", &args.tenant.tenant)
         .notes(address_note)
@@ -328,14 +328,14 @@ pub fn build_revocation(args: &RevokeArgs) -> Cut {
 const REVOKED_NOTE: &str = "Revoked on every node, from this position on.";
 
 /// Formats the revocation of a single family or token.
-pub fn printout(revoked: Revoked) -> Printout {
-    let (printout, _, note) = outcome_parts(revoked);
-    printout.note(note)
+pub fn output(revoked: Revoked) -> CliOutput {
+    let (output, _, note) = outcome_parts(revoked);
+    output.note(note)
 }
 
 /// Describes the revocation of a single family or token. Returns the formatted result, the
 /// revocation's position, and a sentence that explains the outcome to the user.
-fn outcome_parts(revoked: Revoked) -> (Printout, Position, &'static str) {
+fn outcome_parts(revoked: Revoked) -> (CliOutput, Position, &'static str) {
     let note = match revoked.outcome {
         Revocation::Revoked => REVOKED_NOTE,
         Revocation::Already => "It was no longer active.",
@@ -346,7 +346,7 @@ fn outcome_parts(revoked: Revoked) -> (Printout, Position, &'static str) {
 
     let position = revoked.position;
     (
-        result_printout(revoked.outcome, "REVOKED").field("position", position.to_string()),
+        result_output(revoked.outcome, "REVOKED").field("position", position.to_string()),
         position,
         note,
     )
@@ -354,11 +354,11 @@ fn outcome_parts(revoked: Revoked) -> (Printout, Position, &'static str) {
 
 /// Formats the outcome of revoking or deleting a single item. The result reads `success_label`,
 /// unless the item had already ended or was not found.
-pub fn result_printout(outcome: Revocation, success_label: &'static str) -> Printout {
+pub fn result_output(outcome: Revocation, success_label: &'static str) -> CliOutput {
     match outcome {
-        Revocation::Revoked => Printout::result(success_label),
-        Revocation::Already => Printout::result("ALREADY").at_terminal("result", "ALREADY ENDED"),
-        Revocation::Unknown => Printout::result("UNKNOWN").at_terminal("result", "NOT FOUND"),
+        Revocation::Revoked => CliOutput::result(success_label),
+        Revocation::Already => CliOutput::result("ALREADY").at_terminal("result", "ALREADY ENDED"),
+        Revocation::Unknown => CliOutput::result("UNKNOWN").at_terminal("result", "NOT FOUND"),
     }
 }
 
@@ -399,9 +399,9 @@ fn join_with_and(parts: &[String]) -> String {
 }
 
 /// Formats the match counts.
-fn matches_printout(count: FullMatchCount) -> Printout {
+fn matches_output(count: FullMatchCount) -> CliOutput {
     let FullMatchCount { families, sessions, exact, records, redis_keys, others_exact } = count;
-    let counts = Printout::default()
+    let counts = CliOutput::default()
         .row("matched", join_with_and(&format_counts(&count)))
         .at_terminal("matched", &describe_matches(&count))
         .json("families", families)
@@ -410,7 +410,7 @@ fn matches_printout(count: FullMatchCount) -> Printout {
         .json("records", records)
         .json("redis_keys", redis_keys)
         .json("others_exact", others_exact);
-    Printout::default().part("matched", counts)
+    CliOutput::default().part("matched", counts)
 }
 
 /// Returns the ids from `--except-family` and `--except-session` that the cluster did not exempt
@@ -426,10 +426,10 @@ fn unapplied_exceptions(args: &RevokeArgs, applied: &Except) -> impl Iterator<It
 }
 
 /// Formats the families and sessions that were exempted from a revocation.
-pub fn exceptions_printout(Except { families, sessions }: &Except) -> Printout {
+pub fn exceptions_output(Except { families, sessions }: &Except) -> CliOutput {
     let families: Vec<String> = families.iter().map(ToString::to_string).collect();
     let sessions: Vec<String> = sessions.iter().map(ToString::to_string).collect();
-    Printout::default()
+    CliOutput::default()
         .rows(families.iter().map(|family| ("kept family", family.clone())))
         .rows(sessions.iter().map(|session| ("kept session", session.clone())))
         .json("kept_families", families)
@@ -438,7 +438,7 @@ pub fn exceptions_printout(Except { families, sessions }: &Except) -> Printout {
 
 /// Formats whether every member has applied the revocation. Lists those that have not confirmed it,
 /// with their client addresses.
-fn confirmations_printout(pending: Option<Pending>) -> Printout {
+fn confirmations_output(pending: Option<Pending>) -> CliOutput {
     let (nodes, safe_after) = pending
         .map(|pending| (pending.nodes, pending.bounded_reads_safe_after))
         .unwrap_or_default();
@@ -457,11 +457,11 @@ fn confirmations_printout(pending: Option<Pending>) -> Printout {
         )
     };
 
-    let propagation_printout = Printout::default()
+    let propagation_output = CliOutput::default()
         .json("all", nodes.is_empty())
         .rows(nodes.iter().map(|node| ("pending", format!("node {node}"))))
         .json("pending", nodes)
         .json("bounded_reads_safe_after_ms", stale_read_window_ms)
         .note(note);
-    Printout::default().part("everywhere", propagation_printout)
+    CliOutput::default().part("everywhere", propagation_output)
 }

@@ -16,7 +16,7 @@ use jeton_cli_base::input::flags::TenantScoped;
 use jeton_cli_base::input::parse::pair;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::refusal::{describe_end, refused, state};
-use jeton_cli_base::output::{Format, Printout, duration, or_dash};
+use jeton_cli_base::output::{CliOutput, OutputFormat, duration, or_dash};
 use jeton_cli_base::with;
 
 /// Works with sessions.
@@ -143,19 +143,19 @@ pub struct ListArgs {
 }
 
 /// Runs a `jeton session` subcommand and prints its result.
-pub async fn run(args: TenantScoped<SessionCommand>, format: Format) -> Result<Exit> {
+pub async fn run(args: TenantScoped<SessionCommand>, format: OutputFormat) -> Result<Exit> {
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let timeout = args.connection.timeout;
 
     match args.command {
         SessionCommand::Create(args) => {
             let response = tenant.create_session(new_session(&args), timeout).await?;
-            let printout = Printout::default()
+            let output = CliOutput::default()
                 .field("session", args.session)
                 .field("position", response.position.to_string())
                 .time("expires_at_unix_ms", "ends at", response.expires_at.0)
                 .time("idle_expires_at_unix_ms", "idle until", response.idle_expires_at.0);
-            format.print(&printout)?;
+            format.print(&output)?;
         }
         SessionCommand::Touch(args) => {
             let mut change =
@@ -170,19 +170,19 @@ pub async fn run(args: TenantScoped<SessionCommand>, format: Format) -> Result<E
             change = with!(change, client = client, proof = args.proof.authentication_proof());
 
             let response = tenant.touch_session(&args.session, change, timeout).await?;
-            let printout = Printout::default()
+            let output = CliOutput::default()
                 .field("version", response.version)
                 .field("position", response.position.to_string())
                 .time("idle_expires_at_unix_ms", "idle until", response.idle_expires_at.0);
-            format.print(&printout)?;
+            format.print(&output)?;
         }
         SessionCommand::End { session, reason } => {
             let response = tenant.end_session(&session, reason.as_deref(), timeout).await?;
-            format.print(&ended_printout(&tenant, &session, response, timeout).await?)?;
+            format.print(&ended_output(&tenant, &session, response, timeout).await?)?;
         }
         SessionCommand::Show { session } => {
             let read = tenant.get_session(&session, Consistency::Linearizable, timeout).await?;
-            format.print(&printout(read.value))?;
+            format.print(&output(read.value))?;
         }
         SessionCommand::List(args) => list(&tenant, &args, timeout, format).await?,
     }
@@ -212,12 +212,12 @@ fn new_session(args: &CreateArgs) -> NewSession {
 
 /// Formats the result of `jeton session end`, including all OAuth clients that should be notified
 /// of the logout. Fetches further pages if the clients didn't fit in the first response.
-async fn ended_printout(
+async fn ended_output(
     tenant: &Tenant,
     session: &str,
     ended_session: SessionEnded,
     timeout: Duration,
-) -> Result<Printout> {
+) -> Result<CliOutput> {
     let mut clients = ended_session.clients;
     let mut next_cursor = ended_session.next;
     while let Some(cursor) = next_cursor {
@@ -232,7 +232,7 @@ async fn ended_printout(
         Revocation::Unknown => "Nothing to end: no such session is known.",
     };
     let clients_to_notify: Vec<String> = clients.iter().map(ToString::to_string).collect();
-    Ok(revoke::result_printout(ended_session.outcome, "ENDED")
+    Ok(revoke::result_output(ended_session.outcome, "ENDED")
         .field("position", ended_session.position.to_string())
         .row(
             "notify",
@@ -243,7 +243,12 @@ async fn ended_printout(
         .note(note))
 }
 
-async fn list(tenant: &Tenant, args: &ListArgs, timeout: Duration, format: Format) -> Result<()> {
+async fn list(
+    tenant: &Tenant,
+    args: &ListArgs,
+    timeout: Duration,
+    format: OutputFormat,
+) -> Result<()> {
     let mut rows = Vec::new();
     let mut page_token = args.page.clone();
     let position = loop {
@@ -254,7 +259,7 @@ async fn list(tenant: &Tenant, args: &ListArgs, timeout: Duration, format: Forma
         }
 
         let read = tenant.list_sessions(&query, page_token.as_deref(), timeout).await?;
-        rows.extend(read.value.rows.into_iter().map(printout));
+        rows.extend(read.value.rows.into_iter().map(output));
         page_token = read.value.next;
 
         if page_token.is_none() || rows.len() >= args.limit as usize {
@@ -265,7 +270,7 @@ async fn list(tenant: &Tenant, args: &ListArgs, timeout: Duration, format: Forma
     let headings = ["SESSION", "DEVICE", "STATE", "CLIENTS", "VERSION"];
     let hint = (rows.is_empty() && !args.ended)
         .then_some("This list has only active sessions: --ended adds ended and suspended ones.");
-    let page = Printout::listing("sessions", headings, rows).notes(hint).legend(&[
+    let page = CliOutput::listing("sessions", headings, rows).notes(hint).legend(&[
         ("CLIENTS", "counts the apps that were used in it"),
         ("VERSION", "grows when its data changes"),
     ]);
@@ -273,14 +278,14 @@ async fn list(tenant: &Tenant, args: &ListArgs, timeout: Duration, format: Forma
 }
 
 /// Formats a session.
-fn printout(view: SessionView) -> Printout {
+fn output(view: SessionView) -> CliOutput {
     let proof = view.proof.unwrap_or_default();
     let methods: Vec<String> = proof.methods.iter().map(|method| method.to_string()).collect();
     // `dead` is the reason why the session can't be used, or `None` if it is active.
     let end_reason = view.dead.as_ref().map(describe_end);
     let authenticated_at = view.authenticated_at.to_string();
 
-    Printout::default()
+    CliOutput::default()
         .field("session", view.session.to_string())
         .field("subject", view.subject.to_string())
         .field("device", view.device.map(|device| device.to_string()))

@@ -15,7 +15,7 @@ use crate::data::ownerless;
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::ClusterScoped;
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, Printout, duration, print_stderr, time, write};
+use jeton_cli_base::output::{CliOutput, OutputFormat, duration, print_stderr, time, write};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -56,7 +56,10 @@ pub struct SubjectArgs {
 }
 
 /// Runs a `jeton subject` subcommand and prints its result.
-pub async fn run(args: ClusterScoped<SubjectCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(
+    args: ClusterScoped<SubjectCommand>,
+    format: OutputFormat,
+) -> anyhow::Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
 
@@ -116,7 +119,7 @@ async fn erase(
     tenant: &str,
     subject: &str,
     timeout: Duration,
-) -> anyhow::Result<Printout> {
+) -> anyhow::Result<CliOutput> {
     let erasure = admin.erase_subject(tenant, subject, timeout).await?;
     let revocation_expiry_ms = erasure.gone_at.0;
     // The erasure leaves a revocation of the subject behind, which the cluster deletes later.
@@ -129,7 +132,7 @@ async fn erase(
     });
 
     let warning = ownerless::warning(admin, tenant, Some(subject), timeout).await;
-    let printout = Printout::result("ERASED")
+    let output = CliOutput::result("ERASED")
         .field("subject", subject)
         .field("tenant", tenant)
         .field("rows", erasure.rows)
@@ -140,5 +143,5 @@ async fn erase(
              before it are refused.",
             duration::format(retention_hours * HOUR_MS)
         ));
-    Ok(printout.notes(suspension_note).and(warning))
+    Ok(output.notes(suspension_note).and(warning))
 }

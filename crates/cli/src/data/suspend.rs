@@ -7,10 +7,10 @@ use jeton_client::{ClientId, Cut, FamilyId, Held, SubjectId, Suspendable};
 use crate::data::ownerless;
 use crate::data::revoke::{ALL_USERS_NOTE, describe_matches, matches_nothing};
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::{Connection, TenantFlag};
+use jeton_cli_base::input::flags::{ConnectionFlags, TenantFlag};
 use jeton_cli_base::input::parse::family_id;
 use jeton_cli_base::output::exit::{Exit, UsageError};
-use jeton_cli_base::output::{Format, Printout};
+use jeton_cli_base::output::{CliOutput, OutputFormat};
 
 const NOTES: &str = "\
 During a suspension, all tokens and sessions that belong to it answer REVOKED, with the cause
@@ -23,7 +23,7 @@ SUSPENSION. Lifetimes continue, and what is revoked meanwhile stays revoked.";
 pub struct SuspendArgs {
     /// How to reach the cluster.
     #[command(flatten)]
-    pub connection: Connection,
+    pub connection: ConnectionFlags,
     /// The tenant.
     #[command(flatten)]
     pub tenant: TenantFlag,
@@ -41,7 +41,7 @@ pub struct SuspendArgs {
 pub struct ResumeArgs {
     /// How to reach the cluster.
     #[command(flatten)]
-    pub connection: Connection,
+    pub connection: ConnectionFlags,
     /// The tenant.
     #[command(flatten)]
     pub tenant: TenantFlag,
@@ -77,7 +77,7 @@ pub struct SuspensionTarget {
 pub struct ReauthenticateArgs {
     /// How to reach the cluster.
     #[command(flatten)]
-    pub connection: Connection,
+    pub connection: ConnectionFlags,
     /// The tenant.
     #[command(flatten)]
     pub tenant: TenantFlag,
@@ -108,14 +108,14 @@ impl SuspensionTarget {
 
     /// Formats the target of the suspension and its tenant. The tenant is shown because it may come
     /// from a profile or an environment variable, unnoticed by the user.
-    fn scope_printout(&self, tenant: &TenantFlag) -> Printout {
+    fn scope_output(&self, tenant: &TenantFlag) -> CliOutput {
         let (label, name) = match self {
             Self { subject: Some(subject), .. } => ("user", subject.clone()),
             Self { client: Some(client), .. } => ("client", client.clone()),
             Self { family: Some(family), .. } => ("family", family.to_string()),
             Self { .. } => ("users", "all".to_owned()),
         };
-        Printout::default().at_terminal(label, &name).at_terminal("tenant", &tenant.tenant)
+        CliOutput::default().at_terminal(label, &name).at_terminal("tenant", &tenant.tenant)
     }
 
     fn into_suspendable(self) -> anyhow::Result<Suspendable> {
@@ -134,21 +134,21 @@ impl SuspensionTarget {
 }
 
 /// Runs `jeton suspend`.
-pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> {
-    let scope = args.what.scope_printout(&args.tenant);
+pub async fn suspend(args: SuspendArgs, format: OutputFormat) -> anyhow::Result<Exit> {
+    let scope = args.what.scope_output(&args.tenant);
     let target = args.what.into_suspendable()?;
     let client = connect::client(&args.connection).await?;
     let tenant = client.tenant(&args.tenant.tenant)?;
     let timeout = args.connection.timeout;
 
     let response = tenant.suspend(target.clone(), args.reason.as_deref(), timeout).await?;
-    let mut printout = printout("SUSPENDED", &response).and(scope);
+    let mut output = output("SUSPENDED", &response).and(scope);
 
     if let Suspendable::Subject(subject) = &target {
         let subject = Some(subject.as_str());
         let warning =
             ownerless::warning(&client.admin(), &args.tenant.tenant, subject, timeout).await;
-        printout = printout.and(warning);
+        output = output.and(warning);
     }
 
     // Suspending a subject succeeds even if no user has that name. If the subject has no logins,
@@ -158,26 +158,26 @@ pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> 
             tenant.count_all_matching(&Cut::of_subject(subject.as_str()), timeout).await
         && matches_nothing(&counts)
     {
-        printout = printout
+        output = output
             .note("This user is logged in nowhere. Check the spelling if that surprises you.");
     }
 
-    format.print(&printout)?;
+    format.print(&output)?;
     Ok(Exit::Ok)
 }
 
 /// Runs `jeton resume`.
-pub async fn resume(args: ResumeArgs, format: Format) -> anyhow::Result<Exit> {
+pub async fn resume(args: ResumeArgs, format: OutputFormat) -> anyhow::Result<Exit> {
     let all_users_note = args.what.tenant_wide.then_some(ALL_USERS_NOTE);
     let logout_criteria = args.log_out.then(|| args.what.to_criteria());
-    let scope = args.what.scope_printout(&args.tenant);
+    let scope = args.what.scope_output(&args.tenant);
     let target = args.what.into_suspendable()?;
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let timeout = args.connection.timeout;
 
     let Some(logout_criteria) = logout_criteria else {
         let response = tenant.resume(target, timeout).await?;
-        format.print(&printout("RESUMED", &response).and(scope))?;
+        format.print(&output("RESUMED", &response).and(scope))?;
         return Ok(Exit::Ok);
     };
 
@@ -188,7 +188,7 @@ pub async fn resume(args: ResumeArgs, format: Format) -> anyhow::Result<Exit> {
 
     let revoked_logins_text =
         count.as_ref().map_or_else(|| "all logins".to_owned(), describe_matches);
-    let printout = Printout::result("RESUMED")
+    let output = CliOutput::result("RESUMED")
         .json("already", response.already)
         .field("position", response.position.to_string())
         .field("revocation", revoked.revocation.to_string())
@@ -196,12 +196,15 @@ pub async fn resume(args: ResumeArgs, format: Format) -> anyhow::Result<Exit> {
         .note(format!("The logout has ended {revoked_logins_text}."))
         .notes(all_users_note)
         .notes(response.already.then_some("There was no such suspension."));
-    format.print(&printout)?;
+    format.print(&output)?;
     Ok(Exit::Ok)
 }
 
 /// Runs `jeton reauthenticate`.
-pub async fn reauthenticate(args: ReauthenticateArgs, format: Format) -> anyhow::Result<Exit> {
+pub async fn reauthenticate(
+    args: ReauthenticateArgs,
+    format: OutputFormat,
+) -> anyhow::Result<Exit> {
     let client = connect::client(&args.connection).await?;
     let tenant = client.tenant(&args.tenant.tenant)?;
     let reason = args.reason.as_deref();
@@ -225,21 +228,21 @@ pub async fn reauthenticate(args: ReauthenticateArgs, format: Format) -> anyhow:
 
     let subject = Some(args.subject.as_str());
     let warning = ownerless::warning(&client.admin(), &args.tenant.tenant, subject, timeout).await;
-    let printout = printout("REQUIRED", &Held { already: false, position });
-    format.print(&printout.note(remaining_note).and(warning))?;
+    let output = output("REQUIRED", &Held { already: false, position });
+    format.print(&output.note(remaining_note).and(warning))?;
     Ok(Exit::Ok)
 }
 
 /// Formats the outcome of `suspend`, `resume` or `reauthenticate`. `response.already` means that
 /// the requested state was already in force.
-fn printout(result: &'static str, response: &Held) -> Printout {
+fn output(result: &'static str, response: &Held) -> CliOutput {
     let label = match result {
         _ if response.already => "UNCHANGED",
         "REQUIRED" => "MUST LOG IN AGAIN",
         other => other,
     };
 
-    Printout::default()
+    CliOutput::default()
         .json("result", result)
         .row("result", label)
         .json("already", response.already)

@@ -12,14 +12,14 @@ use jeton_client::{Check, Issued, RotateContext, Rotation, Validation};
 
 use crate::data::family::{self, CreateArgs};
 use crate::data::revoke;
-use crate::data::token::issued::{issued, superseded_printout};
+use crate::data::token::issued::{issued, superseded_output};
 use crate::data::token::list::{FilterArgs, ListArgs};
-use crate::data::token::opaque::{TokenArgument, mint, opaque_printout};
+use crate::data::token::opaque::{TokenArgument, mint, opaque_output};
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::TenantScoped;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::refusal::refused;
-use jeton_cli_base::output::{Format, Printout};
+use jeton_cli_base::output::{CliOutput, OutputFormat};
 use jeton_cli_base::with;
 use jeton_cli_import::tokens::{self, ImportArgs};
 
@@ -92,23 +92,23 @@ pub struct ValidateArgs {
 
 /// Runs a `jeton token` subcommand. Parses the token before connecting, so that a malformed token
 /// is reported even if no cluster is reachable.
-pub async fn run(args: TenantScoped<TokenCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: TenantScoped<TokenCommand>, format: OutputFormat) -> anyhow::Result<Exit> {
     let timeout = args.connection.timeout;
     let connect_tenant = async || connect::tenant(&args.connection, &args.tenant).await;
 
-    let (printout, exit) = match args.command {
+    let (output, exit) = match args.command {
         TokenCommand::Create(create) => {
             let request = create.to_new_family()?;
             let tenant = connect_tenant().await?;
-            let printout = if create.opaque {
-                opaque_printout(
+            let output = if create.opaque {
+                opaque_output(
                     "CREATED",
                     &tenant.create_opaque_family(request, &mint()?, timeout).await?,
                 )
             } else {
-                native_printout("CREATED", &tenant.create_family(request, timeout).await?)
+                native_output("CREATED", &tenant.create_family(request, timeout).await?)
             };
-            (printout, Exit::Ok)
+            (output, Exit::Ok)
         }
         TokenCommand::Rotate(rotate) => {
             let context = RotateContext::new(&rotate.presented.client);
@@ -119,9 +119,9 @@ pub async fn run(args: TenantScoped<TokenCommand>, format: Format) -> anyhow::Re
             }
 
             match TokenArgument::read(&rotate.presented.token)? {
-                TokenArgument::Native(token) => rotation_printout(
-                    connect_tenant().await?.rotate(&token, context, timeout).await?,
-                ),
+                TokenArgument::Native(token) => {
+                    rotation_output(connect_tenant().await?.rotate(&token, context, timeout).await?)
+                }
                 TokenArgument::Opaque(token) => {
                     opaque::rotate(&connect_tenant().await?, &token, context, timeout).await?
                 }
@@ -142,10 +142,10 @@ pub async fn run(args: TenantScoped<TokenCommand>, format: Format) -> anyhow::Re
 
             match validation {
                 Validation::Active(read) => {
-                    let active_printout = Printout::default()
+                    let active_output = CliOutput::default()
                         .json("result", "ACTIVE")
                         .json("position", read.position.to_string());
-                    (active_printout.and(family::printout(read.value)), Exit::Ok)
+                    (active_output.and(family::output(read.value)), Exit::Ok)
                 }
                 Validation::Refused(refusal) => (refused(refusal), Exit::Refused),
             }
@@ -165,28 +165,28 @@ pub async fn run(args: TenantScoped<TokenCommand>, format: Format) -> anyhow::Re
                 TokenArgument::Native(token) => tenant.revoke_token(token, client, timeout).await?,
                 TokenArgument::Opaque(token) => tenant.revoke_token(token, client, timeout).await?,
             };
-            (revoke::printout(revocation), Exit::Ok)
+            (revoke::output(revocation), Exit::Ok)
         }
     };
 
-    format.print(&printout)?;
+    format.print(&output)?;
     Ok(exit)
 }
 
-fn rotation_printout(rotation: Rotation) -> (Printout, Exit) {
+fn rotation_output(rotation: Rotation) -> (CliOutput, Exit) {
     match rotation {
-        Rotation::Rotated(issuance) => (native_printout("ROTATED", &issuance), Exit::Ok),
+        Rotation::Rotated(issuance) => (native_output("ROTATED", &issuance), Exit::Ok),
         Rotation::Replayed(issuance) => {
-            (native_printout("REPLAYED", &issuance).legend(REPLAYED_LEGEND), Exit::Ok)
+            (native_output("REPLAYED", &issuance).legend(REPLAYED_LEGEND), Exit::Ok)
         }
         Rotation::Superseded { head, position } => {
-            (superseded_printout(head, position), Exit::Refused)
+            (superseded_output(head, position), Exit::Refused)
         }
         Rotation::Refused(refusal) => (refused(refusal), Exit::Refused),
     }
 }
 
-fn native_printout(result: &'static str, issuance: &Issued) -> Printout {
+fn native_output(result: &'static str, issuance: &Issued) -> CliOutput {
     // The first `expose` returns the token's text in a secret wrapper, and the second unwraps it.
     issued(result, issuance.token.expose().expose(), issuance)
 }

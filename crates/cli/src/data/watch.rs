@@ -7,10 +7,10 @@ use jeton_client::{Begin, Change, FeedEntry, Notice, Suspendable};
 use jeton_server::config::{Config, LogFormat};
 
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::{Connection, TenantFlag};
+use jeton_cli_base::input::flags::{ConnectionFlags, TenantFlag};
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::refusal::cause;
-use jeton_cli_base::output::{Format, Printout, stdout_closed};
+use jeton_cli_base::output::{CliOutput, OutputFormat, stdout_closed};
 
 const NOTES: &str = "\
 If a node fails, it continues at another one, and repeats nothing. It ends when you stop it, when
@@ -22,7 +22,7 @@ its output is closed, or after --events changes.";
 pub struct WatchArgs {
     /// How to reach the cluster.
     #[command(flatten)]
-    pub connection: Connection,
+    pub connection: ConnectionFlags,
     /// The tenant.
     #[command(flatten)]
     pub tenant: TenantFlag,
@@ -35,12 +35,13 @@ pub struct WatchArgs {
 }
 
 /// Prints the tenant's revocations until `--events` is reached or standard output is closed.
-pub async fn run(args: WatchArgs, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: WatchArgs, format: OutputFormat) -> anyhow::Result<Exit> {
     // The watcher retries forever, and reports connection errors only as warnings in the client
     // library's log. Turn that log on, so that the user sees the errors.
     let mut config = Config::default();
     config.log_filter = "jeton_client=warn".to_owned();
-    config.log_format = if format == Format::Json { LogFormat::Json } else { LogFormat::Text };
+    config.log_format =
+        if format == OutputFormat::Json { LogFormat::Json } else { LogFormat::Text };
     jeton_server::logging::init(&config.log_filter, config.log_format)?;
 
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
@@ -77,12 +78,12 @@ pub async fn run(args: WatchArgs, format: Format) -> anyhow::Result<Exit> {
     Ok(Exit::Ok)
 }
 
-fn format_entry(entry: &FeedEntry) -> Vec<Printout> {
+fn format_entry(entry: &FeedEntry) -> Vec<CliOutput> {
     entry.changes.iter().map(|change| format_change(entry, change)).collect()
 }
 
 /// Formats one change from the revocation feed as a line of output.
-fn format_change(entry: &FeedEntry, change: &Change) -> Printout {
+fn format_change(entry: &FeedEntry, change: &Change) -> CliOutput {
     // The ids of the families and sessions that are exempt from the revocation.
     let mut exceptions: Vec<String> = Vec::new();
     let (event, fields) = match change {
@@ -123,15 +124,15 @@ fn format_change(entry: &FeedEntry, change: &Change) -> Printout {
         fields.iter().map(|(name, value)| format!("{name}={value}")).collect();
     details.extend(exceptions.iter().map(|name| format!("except={name}")));
     let position = entry.position.to_string();
-    let mut printout = Printout::default()
+    let mut output = CliOutput::default()
         .cells([position.clone(), event.to_owned(), details.join(" ")])
         .json("position", position)
         .json("at_unix_ms", entry.at.0)
         .json("event", event);
     for (name, value) in fields {
-        printout = printout.json(name, value);
+        output = output.json(name, value);
     }
-    printout.json_if("except", (!exceptions.is_empty()).then_some(exceptions))
+    output.json_if("except", (!exceptions.is_empty()).then_some(exceptions))
 }
 
 /// Returns the output fields that identify the target of a suspension. The list is empty if the

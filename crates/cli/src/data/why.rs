@@ -20,10 +20,10 @@ use jeton_client::{
 
 use crate::data::token::opaque::TokenArgument;
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::{Connection, TenantFlag};
+use jeton_cli_base::input::flags::{ConnectionFlags, TenantFlag};
 use jeton_cli_base::input::parse::family_id;
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, Printout};
+use jeton_cli_base::output::{CliOutput, OutputFormat};
 
 use listing::LoginListing;
 use report::build_report;
@@ -41,7 +41,7 @@ Nodes keep the history of logins for login_history_days.";
 pub struct WhyArgs {
     /// How to reach the cluster.
     #[command(flatten)]
-    pub connection: Connection,
+    pub connection: ConnectionFlags,
     /// The tenant.
     #[command(flatten)]
     pub tenant: TenantFlag,
@@ -197,7 +197,7 @@ async fn fetch_criteria(
 }
 
 /// Prints the state and the history of each selected login, and the suspensions that affect it.
-pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
+pub async fn run(args: WhyArgs, format: OutputFormat) -> Result<Exit> {
     let timeout = args.connection.timeout;
     let client = connect::client(&args.connection).await?;
     let tenant = client.tenant(&args.tenant.tenant)?;
@@ -252,7 +252,7 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
         .notes(listing.incomplete_note)
         .notes(hint)
         .notes(listing.ownerless);
-    format.print(&Printout::default().notes(suspension_notes).and(report))?;
+    format.print(&CliOutput::default().notes(suspension_notes).and(report))?;
     Ok(Exit::Ok)
 }
 

@@ -11,17 +11,19 @@ use jeton_server::offline::{
     self, BackupDownload, BackupPipe, OfflineError, OperatorKeys, Passphrase, RestoreOptions,
     TenantRecords, VerifiedBackup,
 };
-use jeton_server::waiting::Wait;
+use jeton_server::waiting::SlowCallGuard;
 use serde_json::Value;
 
 use crate::node::data_owner::DataOwner;
 use crate::node::disk_keys::DiskKeys;
 use crate::node::restore_report::{self, CredentialArgs};
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::{ClusterScoped, Connection, default_endpoint, default_peer};
+use jeton_cli_base::input::flags::{
+    ClusterScoped, ConnectionFlags, default_endpoint, default_peer,
+};
 use jeton_cli_base::input::parse::host_port;
 use jeton_cli_base::output::exit::{Exit, UsageError};
-use jeton_cli_base::output::{Format, Printout, duration, print_stderr, progress};
+use jeton_cli_base::output::{CliOutput, OutputFormat, duration, print_stderr, progress};
 use jeton_cli_base::runtime::progress::ProgressBar;
 
 mod passphrase;
@@ -157,8 +159,8 @@ fn row_kind_label(kind: &str) -> Option<&'static str> {
 }
 
 /// Runs a `jeton backup` subcommand and prints its result.
-pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::Result<Exit> {
-    let printout = match args.command {
+pub async fn run(args: ClusterScoped<BackupCommand>, format: OutputFormat) -> anyhow::Result<Exit> {
+    let output = match args.command {
         BackupCommand::Create { to, passphrase_args, keys } => {
             match create(&args.connection, &to, &passphrase_args, &keys.read()?).await {
                 // The backup's bytes were written to standard output, so print the report to
@@ -181,7 +183,7 @@ pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::
             let verified_backup = passphrase_args
                 .read()?
                 .open(&keys.read()?, |candidate| offline::verify(source.path(), candidate))?;
-            printout("WHOLE", &verified_backup).note("The backup is complete and undamaged.")
+            output("WHOLE", &verified_backup).note("The backup is complete and undamaged.")
         }
         BackupCommand::Restore {
             file,
@@ -218,12 +220,12 @@ pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::
             }
             owner.apply_to(&options.data_dir)?;
 
-            let mut report = printout("RESTORED", &restored.backup)
+            let mut report = output("RESTORED", &restored.backup)
                 .field("new_cluster", restored.cluster.to_string())
                 .json("new_node_id", restored.node)
                 .json("restored_at_position", restored.position.to_string())
-                .and(credentials.printout(&restored.backup.survey, restored.restored_at))
-                .and(still_valid_printout(&restored.backup, &options.keep));
+                .and(credentials.output(&restored.backup.survey, restored.restored_at))
+                .and(still_valid_output(&restored.backup, &options.keep));
             let keeps_all_tenants = restored.backup.survey.tenants == options.keep;
             if !keeps_all_tenants {
                 report = report.note(restore_report::refused_proofs_note(options.proof_lifetime));
@@ -246,7 +248,7 @@ pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::
         }
     };
 
-    format.print(&printout)?;
+    format.print(&output)?;
     Ok(Exit::Ok)
 }
 
@@ -283,11 +285,11 @@ impl BackupDestination {
 /// Downloads a new backup from a node to `destination`, and returns the report to print. The backup
 /// is also verified, unless the node has encrypted it with a key that is not available here.
 async fn create(
-    connection: &Connection,
+    connection: &ConnectionFlags,
     destination: &Path,
     passphrase_args: &PassphraseArgs,
     keys: &OperatorKeys,
-) -> anyhow::Result<Printout> {
+) -> anyhow::Result<CliOutput> {
     // `typed` yields the passphrase without any byte-order mark that its file had.
     let passphrase = passphrase_args.read()?.typed();
     // With a passphrase, this process encrypts the backup. Otherwise the node encrypts it, if the
@@ -297,7 +299,7 @@ async fn create(
         BackupDestination::PendingPipe(passphrase)
     } else {
         // If opening the file blocks, `_wait` reports which file the process is waiting for.
-        let _wait = Wait::for_file(destination);
+        let _wait = SlowCallGuard::for_file(destination);
         BackupDestination::File(BackupDownload::create(destination, passphrase)?)
     };
 
@@ -312,7 +314,7 @@ async fn create(
 
     let bar = ProgressBar::new("receiving the backup");
     while let Some(bytes) = stream.next().await? {
-        let _wait = Wait::for_file(destination);
+        let _wait = SlowCallGuard::for_file(destination);
         let bytes_written = target.write(&bytes, stream.total())?;
         bar.show(bytes_written, stream.total());
     }
@@ -330,8 +332,8 @@ async fn create(
     };
 
     Ok(match verified_backup {
-        Some(verified) => printout("CREATED", &verified),
-        None => Printout::result("CREATED")
+        Some(verified) => output("CREATED", &verified),
+        None => CliOutput::result("CREATED")
             .field("bytes", stream.total())
             .json("encrypted", true)
             .row("encrypted", "yes, with the first of the node's encryption_keys")
@@ -361,14 +363,14 @@ fn parse_kept_tenants(keep: &[String]) -> anyhow::Result<BTreeSet<TenantId>> {
 }
 
 /// Lists the records and logins that remain valid after a restore.
-fn still_valid_printout(backup: &VerifiedBackup, keep: &BTreeSet<TenantId>) -> Printout {
+fn still_valid_output(backup: &VerifiedBackup, keep: &BTreeSet<TenantId>) -> CliOutput {
     let kinds = backup.survey.restorable_kinds();
     let kinds =
         kinds.map(|(tenant, kind, records)| (tenant.to_string(), kind.to_string(), records));
     let tenant_note =
         |tenant| format!("\nAll logins in {tenant} are valid again, also those ended since.");
 
-    restore_report::records_printout(
+    restore_report::records_output(
         "These records have no end and no root. They are valid again, also if they were deleted \
          since:",
         kinds,
@@ -384,7 +386,7 @@ fn still_valid_printout(backup: &VerifiedBackup, keep: &BTreeSet<TenantId>) -> P
 }
 
 /// Formats the label `result`, followed by a summary of the backup's contents.
-fn printout(result: &'static str, verified: &VerifiedBackup) -> Printout {
+fn output(result: &'static str, verified: &VerifiedBackup) -> CliOutput {
     let VerifiedBackup { header, survey, bytes, encrypted, key } = verified;
     let encryption = match key {
         Some(key) => format!("yes, with the key {key}"),
@@ -393,7 +395,7 @@ fn printout(result: &'static str, verified: &VerifiedBackup) -> Printout {
     let tenants: Vec<String> = survey.tenants.iter().map(ToString::to_string).collect();
     let rows_by_kind = || survey.kinds.iter().map(|(kind, rows)| (*kind, *rows));
 
-    Printout::result(result)
+    CliOutput::result(result)
         .labelled("cluster", "of cluster", header.cluster.to_string())
         .labelled("position", "at position", header.meta.position.to_string())
         .json("clock_unix_ms", header.meta.clock.0)

@@ -10,7 +10,7 @@ use jeton_server::start_check::{self, KeyCommands};
 use crate::node::server::ServerArgs;
 use jeton_cli_base::output::errors::full_message;
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{self, Format, Json, Printout};
+use jeton_cli_base::output::{self, CliOutput, Json, OutputFormat};
 
 const NOTES: &str = "\
 check and explain read what a server would: the file, JETON_… in this environment, and flags.
@@ -74,7 +74,7 @@ impl ConfigSourceArgs {
 pub async fn run(
     args: &ConfigArgs,
     mut warnings: Vec<String>,
-    format: Format,
+    format: OutputFormat,
 ) -> anyhow::Result<Exit> {
     match &args.command {
         ConfigCommand::Default => {
@@ -98,7 +98,7 @@ pub async fn run(
 
             let ConfigCheckOutput { result, exit, diagnostics, .. } =
                 build_check_output(report, &start_errors, warnings);
-            format.print(&Printout::result(result).and(diagnostics))?;
+            format.print(&CliOutput::result(result).and(diagnostics))?;
             Ok(exit)
         }
         ConfigCommand::Explain(source) => {
@@ -112,12 +112,12 @@ pub async fn run(
 
 /// The effective settings of a configuration, and the result of validating them.
 struct ConfigCheckOutput {
-    settings: Printout,
+    settings: CliOutput,
     /// The result label to print: `GOOD` for a valid configuration, otherwise `WRONG`.
     result: &'static str,
     exit: Exit,
     /// Errors that prevent the start of a server, and warnings about probable mistakes.
-    diagnostics: Printout,
+    diagnostics: CliOutput,
 }
 
 fn build_check_output(
@@ -125,8 +125,8 @@ fn build_check_output(
     start_errors: &[StartError],
     mut warnings: Vec<String>,
 ) -> ConfigCheckOutput {
-    let settings = report.sources().into_iter().map(setting_printout);
-    let settings = Printout::listing("settings", ["SETTING", "VALUE", "FROM"], settings);
+    let settings = report.sources().into_iter().map(setting_output);
+    let settings = CliOutput::listing("settings", ["SETTING", "VALUE", "FROM"], settings);
 
     warnings.extend(report.warnings());
     let mut problems: Vec<_> = report.faults.into_iter().flat_map(error_messages).collect();
@@ -140,7 +140,7 @@ fn build_check_output(
 
     // A syntax error's message has several lines, because it quotes the configuration file. Mark
     // only the first line as an error, and indent the other lines.
-    let mut diagnostics = Printout::default();
+    let mut diagnostics = CliOutput::default();
     for (_, message) in &problems {
         for (index, line) in message.lines().enumerate() {
             let prefix = if index == 0 { "Wrong: " } else { "  " };
@@ -149,9 +149,9 @@ fn build_check_output(
     }
     diagnostics = diagnostics.notes(warnings.iter().map(|warning| format!("Note: {warning}")));
 
-    let problem_printout =
-        |(key, message)| Printout::default().json("key", key).json("message", message);
-    let problems: Json = problems.into_iter().map(problem_printout).collect();
+    let problem_output =
+        |(key, message)| CliOutput::default().json("key", key).json("message", message);
+    let problems: Json = problems.into_iter().map(problem_output).collect();
     let diagnostics = diagnostics.json("problems", problems).json("doubts", warnings);
     ConfigCheckOutput { settings, result, exit, diagnostics }
 }
@@ -175,7 +175,7 @@ fn error_messages(error: ConfigError) -> Vec<(Option<String>, String)> {
 
 /// Formats a setting's effective value in TOML syntax, its source (such as a flag or the file), and
 /// the sources that it overrides.
-fn setting_printout(source: SettingWithOrigin) -> Printout {
+fn setting_output(source: SettingWithOrigin) -> CliOutput {
     let from = source.origin.map_or_else(|| "default".to_owned(), |origin| origin.to_string());
     let overridden_sources: Vec<String> =
         source.overruled.iter().map(ToString::to_string).collect();
@@ -185,7 +185,7 @@ fn setting_printout(source: SettingWithOrigin) -> Printout {
         format!(", over {}", overridden_sources.join(" and "))
     };
 
-    Printout::default()
+    CliOutput::default()
         .labelled("key", "setting", source.key)
         .field("value", source.value)
         .row("from", format!("{from}{override_suffix}"))

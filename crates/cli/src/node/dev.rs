@@ -15,9 +15,9 @@ use jeton_client::{Client, Config as ClientConfig, Error};
 use jeton_core::text::hex;
 use jeton_harness::cluster::{Cluster, ClusterSpec};
 use jeton_harness::pki::Pki;
-use jeton_harness::scratch::Scratch;
+use jeton_harness::scratch::ScratchDir;
 use jeton_server::StartError;
-use jeton_server::config::{Layers, Setting, TokenKeys};
+use jeton_server::config::{ConfigLayers, Setting, TokenKeys};
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep};
 use tracing::info;
@@ -27,7 +27,7 @@ use hints::print_getting_started;
 use jeton_cli_base::input::flags::default_endpoint;
 use jeton_cli_base::input::parse::setting;
 use jeton_cli_base::output::exit::{Exit, UsageError};
-use jeton_cli_base::output::{Format, or_dash, print_stderr};
+use jeton_cli_base::output::{OutputFormat, or_dash, print_stderr};
 use jeton_cli_base::runtime::unix_signals::UnixSignals;
 
 /// The tenant that `jeton dev` creates. The other commands use it by default.
@@ -80,7 +80,7 @@ pub struct DevArgs {
 }
 
 /// Starts a development node or cluster, and runs until it is stopped.
-pub async fn run(args: DevArgs, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: DevArgs, format: OutputFormat) -> anyhow::Result<Exit> {
     // Install the signal handlers before creating anything that needs cleanup.
     let stop_signals = UnixSignals::termination_except_sighup()?;
 
@@ -119,7 +119,7 @@ pub async fn run(args: DevArgs, format: Format) -> anyhow::Result<Exit> {
 /// The configuration of `jeton dev`, whether it runs a single node or a cluster.
 struct DevSetup {
     args: DevArgs,
-    format: Format,
+    format: OutputFormat,
     listen_address: String,
     oauth_secret: String,
     settings: NodeSettings,
@@ -199,7 +199,7 @@ async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::
             cluster.dir().display()
         ));
         print_getting_started(&cluster.endpoints(), &oauth_secret, cluster.pki());
-        if format == Format::Json {
+        if format == OutputFormat::Json {
             format.print(&control::describe_cluster(&mut cluster, &oauth_secret))?;
         }
         // Keep the nodes running until a signal arrives.
@@ -220,7 +220,7 @@ async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<
     // `_temp_dir_guard` deletes the temporary directory when this function returns.
     let (data_dir, _temp_dir_guard) = match &args.data_dir {
         Some(dir) => (dir.clone(), None),
-        None => Scratch::new().map(|scratch| (scratch.path().join("data"), Some(scratch)))?,
+        None => ScratchDir::new().map(|scratch| (scratch.path().join("data"), Some(scratch)))?,
     };
     let data_dir = data_dir.display().to_string();
 
@@ -234,7 +234,7 @@ async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<
 
     // Certificates are valid for one run, so they are temporary even with `--data-dir`.
     let certificate_dir =
-        if args.tls || needs_operator_cert { Some(Scratch::new()?) } else { None };
+        if args.tls || needs_operator_cert { Some(ScratchDir::new()?) } else { None };
     let mut pki = None;
     if let Some(dir) = &certificate_dir {
         let certificates = Pki::for_cluster(dir.path(), args.tls, needs_operator_cert)?;
@@ -243,7 +243,8 @@ async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<
     }
     flags.extend(settings);
 
-    let config = Layers { flags, ..Layers::default() }.load().map_err(StartError::from)?;
+    let config =
+        ConfigLayers { flags, ..ConfigLayers::default() }.load().map_err(StartError::from)?;
     let logging = jeton_server::logging::init(&config.log_filter, config.log_format)
         .map_err(StartError::from)?;
 
@@ -262,7 +263,7 @@ async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<
              stops it."
         ));
         print_getting_started(std::slice::from_ref(&listen_address), &oauth_secret, pki);
-        if format == Format::Json {
+        if format == OutputFormat::Json {
             let node = control::describe_node(&listen_address, Some(std::process::id()), None);
             if let Err(error) = format.print(&control::describe(vec![node], &oauth_secret, pki)) {
                 print_stderr(&format!("the node's address could not be printed: {error:#}"));

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use clap::Args;
 use jeton_core::ids::TenantId;
 use jeton_core::inspect;
-use jeton_harness::scratch::Scratch;
+use jeton_harness::scratch::ScratchDir;
 use jeton_server::offline::inspect::{
     CommandInfo, CommandSummary, EntryContent, EntryInfo, Inspection, LogInfo, RowStats, StateInfo,
 };
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::node::disk_keys::DiskKeys;
 use jeton_cli_base::output::exit::{Exit, UsageError};
-use jeton_cli_base::output::{Format, Printout, escape, or_dash, print_stderr};
+use jeton_cli_base::output::{CliOutput, OutputFormat, escape, or_dash, print_stderr};
 
 const NOTES: &str = "\
 The command opens copies of log and state, which need as much room again (see --scratch). It prints
@@ -66,7 +66,7 @@ pub struct InspectArgs {
 
 /// Prints a summary, the rows or the log of a data directory. Returns `Exit::Refused` if the
 /// directory has problems.
-pub fn run(args: &InspectArgs, format: Format) -> anyhow::Result<Exit> {
+pub fn run(args: &InspectArgs, format: OutputFormat) -> anyhow::Result<Exit> {
     if let Some(kind) = &args.rows
         && inspect::kind_range(kind).is_none()
     {
@@ -77,7 +77,7 @@ pub fn run(args: &InspectArgs, format: Format) -> anyhow::Result<Exit> {
     // Work on temporary copies, so that the data directory stays unchanged.
     let scratch_parent = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
     let error_context = || format!("can't create a directory in {}", scratch_parent.display());
-    let scratch = Scratch::new_in(&scratch_parent).with_context(error_context)?;
+    let scratch = ScratchDir::new_in(&scratch_parent).with_context(error_context)?;
     let copies_dir = scratch.path().join("copies");
     std::fs::create_dir(&copies_dir).with_context(error_context)?;
     let mut inspection = Inspection::open(&args.dir, &copies_dir, &args.keys.read()?)?;
@@ -88,8 +88,8 @@ pub fn run(args: &InspectArgs, format: Format) -> anyhow::Result<Exit> {
     } else if args.log {
         print_log(args, &inspection, format)?;
     } else {
-        let (printout, exit) = summarize(&inspection, replayed_count)?;
-        format.print(&printout)?;
+        let (output, exit) = summarize(&inspection, replayed_count)?;
+        format.print(&output)?;
         return Ok(exit);
     }
 
@@ -147,15 +147,19 @@ fn print_rows(args: &InspectArgs, inspection: &Inspection, kind: &str) -> anyhow
     lines.finish()
 }
 
-fn print_log(args: &InspectArgs, inspection: &Inspection, format: Format) -> anyhow::Result<()> {
+fn print_log(
+    args: &InspectArgs,
+    inspection: &Inspection,
+    format: OutputFormat,
+) -> anyhow::Result<()> {
     let end_index = args.to.map_or(u64::MAX, |to| to.saturating_add(1));
     let mut lines = LineWriter::new(args.limit);
 
     if args.commands {
         inspection.commands(args.from, end_index, |command| {
             lines.print(&match format {
-                Format::Table => command_to_text(&command),
-                Format::Json => command_to_json(&command),
+                OutputFormat::Table => command_to_text(&command),
+                OutputFormat::Json => command_to_json(&command),
             })
         })?;
         return lines.finish();
@@ -163,8 +167,8 @@ fn print_log(args: &InspectArgs, inspection: &Inspection, format: Format) -> any
 
     inspection.entries(args.from, end_index, |entry| {
         lines.print(&match format {
-            Format::Table => entry_to_text(&entry),
-            Format::Json => entry_to_json(&entry),
+            OutputFormat::Table => entry_to_text(&entry),
+            OutputFormat::Json => entry_to_json(&entry),
         })
     })?;
     lines.finish()
@@ -238,7 +242,7 @@ fn entry_to_json(entry: &EntryInfo) -> String {
 
 /// Summarizes a data directory. Also returns `Exit::Ok` if the directory is intact, or
 /// `Exit::Refused` if it is damaged.
-fn summarize(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(Printout, Exit)> {
+fn summarize(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(CliOutput, Exit)> {
     // The directory's stamp records which cluster and node the directory belongs to.
     let identity = inspection.stamp();
     let state = inspection.state()?;
@@ -266,18 +270,18 @@ fn summarize(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(
     let kind_rows = kinds.iter().map(|(kind, tally)| {
         (format!("rows of {kind}"), format!("{}, {} bytes", tally.rows, tally.bytes))
     });
-    let kinds = kinds.iter().fold(Printout::default(), |kinds, (kind, tally)| {
-        kinds.json(kind, Printout::default().json("rows", tally.rows).json("bytes", tally.bytes))
+    let kinds = kinds.iter().fold(CliOutput::default(), |kinds, (kind, tally)| {
+        kinds.json(kind, CliOutput::default().json("rows", tally.rows).json("bytes", tally.bytes))
     });
 
-    let printout = Printout::result(result)
+    let output = CliOutput::result(result)
         .field("cluster", identity.map(|identity| identity.cluster.to_string()))
         .json("node_id", node)
         .row("node", format!("{}{participation_note}", or_dash(node)))
         .field("format", inspection.format())
         .json("begun", has_participated)
-        .part("log", inspection.log()?.map(log_printout))
-        .part("state", state.map(|state| state_printout(state, replayed)))
+        .part("log", inspection.log()?.map(log_output))
+        .part("state", state.map(|state| state_output(state, replayed)))
         .field("tenants", tenants)
         .json("rows", all.rows)
         .row("rows", format!("{}, {} bytes", all.rows, all.bytes))
@@ -288,10 +292,10 @@ fn summarize(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(
         .json("problems", problems)
         .notes(inspection.notes().iter().map(|note| format!("Note: {note}")))
         .json("notes", inspection.notes());
-    Ok((printout, exit))
+    Ok((output, exit))
 }
 
-fn log_printout(log: LogInfo) -> Printout {
+fn log_output(log: LogInfo) -> CliOutput {
     let LogInfo { segments, first, last, purged, committed, vote } = log;
     let vote_description = vote.as_ref().map(|vote| {
         // A vote is committed once a quorum has granted it, which made that node the leader.
@@ -299,13 +303,13 @@ fn log_printout(log: LogInfo) -> Printout {
         format!("term {} for node {}{leader_suffix}", vote.term, vote.node)
     });
     let vote = vote.map(|vote| {
-        Printout::default()
+        CliOutput::default()
             .json("term", vote.term)
             .json("node_id", vote.node)
             .json("committed", vote.committed)
     });
 
-    Printout::default()
+    CliOutput::default()
         .json("segments", segments)
         .json("first", first)
         .json("last", last)
@@ -319,7 +323,7 @@ fn log_printout(log: LogInfo) -> Printout {
 
 /// Formats the state machine's metadata and the cluster's members. `replayed` is the number of log
 /// entries that `--replay` has applied to the temporary copy of the state.
-fn state_printout(state: StateInfo, replayed: Option<u64>) -> Printout {
+fn state_output(state: StateInfo, replayed: Option<u64>) -> CliOutput {
     let StateInfo { meta, applied, base, members, voters } = state;
     let from_log = replayed.map(|entries| format!(", {entries} of them from the log"));
     let members = members.into_iter().map(|(node, member)| {
@@ -328,7 +332,7 @@ fn state_printout(state: StateInfo, replayed: Option<u64>) -> Printout {
         let client_address = member.client_addr;
         let role = if is_voter { "voter" } else { "learner" };
         let description = format!("{role}, peers {peer_address}, clients {client_address}");
-        Printout::default()
+        CliOutput::default()
             .rows([(format!("member {node}"), description)])
             .json("node_id", node)
             .json("voter", is_voter)
@@ -336,7 +340,7 @@ fn state_printout(state: StateInfo, replayed: Option<u64>) -> Printout {
             .json("client_address", client_address)
     });
 
-    Printout::default()
+    CliOutput::default()
         .json("applied", applied)
         .json_if("replayed", replayed)
         .row("applied up to", format!("{}{}", or_dash(applied), from_log.unwrap_or_default()))

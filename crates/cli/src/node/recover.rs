@@ -14,7 +14,7 @@ use crate::node::restore_report::{CredentialArgs, refused_proofs_note};
 use jeton_cli_base::input::flags::{default_endpoint, default_peer};
 use jeton_cli_base::input::parse::host_port;
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, Printout, progress};
+use jeton_cli_base::output::{CliOutput, OutputFormat, progress};
 
 const NOTES: &str = "\
 Use this only if a majority of the nodes is lost for good. First stop what is left of the old
@@ -57,7 +57,7 @@ pub struct RecoverArgs {
 
 /// Creates the data directory of a new cluster's first node from the surviving directory, which
 /// stays unchanged.
-pub fn run(args: &RecoverArgs, format: Format) -> anyhow::Result<Exit> {
+pub fn run(args: &RecoverArgs, format: OutputFormat) -> anyhow::Result<Exit> {
     // Put the temporary files beside the new data directory.
     let parent_dir = args.data_dir.parent().filter(|parent| *parent != Path::new(""));
     let parent_dir = parent_dir.unwrap_or(Path::new("."));
@@ -83,12 +83,12 @@ pub fn run(args: &RecoverArgs, format: Format) -> anyhow::Result<Exit> {
     }
 
     DataOwner::from_dir(&args.dir).apply_to(&args.data_dir)?;
-    format.print(&printout(&recovery_report, args))?;
+    format.print(&output(&recovery_report, args))?;
     Ok(Exit::Ok)
 }
 
 /// Formats the recovered cluster, with warnings about writes that may be lost.
-fn printout(recovered: &RecoveryReport, args: &RecoverArgs) -> Printout {
+fn output(recovered: &RecoveryReport, args: &RecoverArgs) -> CliOutput {
     let revokes_all_logins = args.cut;
     // Recovery backs up the surviving directory and restores that backup, so `made_at` is the time
     // of the recovery.
@@ -97,7 +97,7 @@ fn printout(recovered: &RecoveryReport, args: &RecoverArgs) -> Printout {
     let last_entry_age_ms = backup.header.made_at.since(recovered.clock).0;
     let tenants: Vec<String> = backup.survey.tenants.iter().map(ToString::to_string).collect();
 
-    Printout::result("RECOVERED")
+    CliOutput::result("RECOVERED")
         .field("lost_cluster", recovered.cluster.to_string())
         .labelled("of_node", "of its node", recovered.node)
         .row("its last entry", format!("{last_index}, {} s ago", last_entry_age_ms / 1_000))
@@ -125,7 +125,7 @@ fn printout(recovered: &RecoveryReport, args: &RecoverArgs) -> Printout {
                  or begin again with --cut."
         })
         .notes(revokes_all_logins.then(|| refused_proofs_note(DEFAULT_PROOF_LIFETIME)))
-        .and(args.credentials.printout(&backup.survey, recovered.restored.restored_at))
+        .and(args.credentials.output(&backup.survey, recovered.restored.restored_at))
         .note(
             "\nStart this node, then add others with empty directories: jeton cluster add ADDRESS \
              --voter.",

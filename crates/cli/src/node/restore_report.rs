@@ -8,7 +8,7 @@ use jeton_core::backup::{BackupSummary, Credential, CredentialKind};
 use jeton_core::ids::{DurationMs, UnixMs};
 use jeton_core::text::rounded_duration;
 
-use jeton_cli_base::output::Printout;
+use jeton_cli_base::output::CliOutput;
 
 /// What happens to the credentials of the old cluster.
 #[derive(Debug, Args)]
@@ -24,15 +24,11 @@ impl CredentialArgs {
     /// Lists the old cluster's credentials, such as API keys, that haven't expired at `now`. The
     /// heading states whether they are valid in the new cluster, or were revoked by
     /// `--end-credentials`.
-    pub fn printout(&self, backup_summary: &BackupSummary, now: UnixMs) -> Printout {
+    pub fn output(&self, backup_summary: &BackupSummary, now: UnixMs) -> CliOutput {
         let is_unexpired =
             |credential: &&Credential| credential.ends_at.is_none_or(|end| now < end);
-        let items: Vec<Printout> = backup_summary
-            .credentials
-            .iter()
-            .filter(is_unexpired)
-            .map(credential_printout)
-            .collect();
+        let items: Vec<CliOutput> =
+            backup_summary.credentials.iter().filter(is_unexpired).map(credential_output).collect();
 
         let heading = if self.end_credentials {
             "\nThese credentials have ended. Hand out new ones, and enable the streams:"
@@ -41,7 +37,7 @@ impl CredentialArgs {
                  empty the new directory, and repeat the command with --end-credentials:"
         };
 
-        Printout::default()
+        CliOutput::default()
             .notes((!items.is_empty()).then_some(heading))
             .json("credentials_ended", self.end_credentials)
             .parts("credentials", items)
@@ -60,26 +56,26 @@ pub fn refused_proofs_note(proof_lifetime: DurationMs) -> String {
     )
 }
 
-fn credential_printout(Credential { name, tenant, kind, .. }: &Credential) -> Printout {
-    let printout = Printout::default();
-    let (kind, text, printout) = match kind {
+fn credential_output(Credential { name, tenant, kind, .. }: &Credential) -> CliOutput {
+    let output = CliOutput::default();
+    let (kind, text, output) = match kind {
         CredentialKind::ApiKey(number) => {
             let text = format!("API key {number} of the identity");
-            ("api_key", text, printout.json("number", *number))
+            ("api_key", text, output.json("number", *number))
         }
         CredentialKind::Certificate(certificate) => {
             let text = format!("certificate {certificate} of the identity");
-            ("certificate", text, printout.json("certificate", &**certificate))
+            ("certificate", text, output.json("certificate", &**certificate))
         }
         CredentialKind::ClientSecret(number) => {
             let text = format!("secret {number} of the OAuth client");
-            ("client_secret", text, printout.json("number", *number))
+            ("client_secret", text, output.json("number", *number))
         }
-        CredentialKind::Stream => ("stream", "stream".to_owned(), printout),
+        CredentialKind::Stream => ("stream", "stream".to_owned(), output),
     };
 
     let tenant_suffix = tenant.as_ref().map(|tenant| format!(" in {tenant}")).unwrap_or_default();
-    printout
+    output
         .json("kind", kind)
         .json("name", name.as_str())
         .json_if("tenant", tenant.as_ref().map(ToString::to_string))
@@ -87,17 +83,17 @@ fn credential_printout(Credential { name, tenant, kind, .. }: &Credential) -> Pr
 }
 
 /// Lists restored records under `heading`. Each item of `kinds` is a tenant, a kind and a count.
-pub fn records_printout(
+pub fn records_output(
     heading: &str,
     kinds: impl IntoIterator<Item = (String, String, u64)>,
-) -> Printout {
+) -> CliOutput {
     let mut items = Vec::new();
     for (tenant, kind, records) in kinds {
-        let item = Printout::default().note(format!("  {records} of the kind {kind} in {tenant}"));
+        let item = CliOutput::default().note(format!("  {records} of the kind {kind} in {tenant}"));
         items.push(item.json("tenant", tenant).json("kind", kind).json("records", records));
     }
 
-    Printout::default()
+    CliOutput::default()
         .notes((!items.is_empty()).then(|| format!("\n{heading}")))
         .parts("lasting_records", items)
 }

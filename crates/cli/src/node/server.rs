@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use clap::Args;
 use jeton_harness::process::ENDS_WITH_STDIN;
-use jeton_server::config::{ConfigError, KEYS, Layers};
+use jeton_server::config::{ConfigError, ConfigLayers, KEYS};
 use jeton_server::logging::FilterHandle;
 use jeton_server::waiting::run_detached;
 use jeton_server::{App, Config, ConfigLoader, RELOADABLE_SETTINGS, StartError};
@@ -69,8 +69,8 @@ pub async fn run(args: ServerArgs, warnings: Vec<String>) -> anyhow::Result<Exit
 impl ServerArgs {
     /// Collects the configuration's sources in increasing precedence: the file, environment
     /// variables, and flags.
-    pub fn layers(&self) -> Result<Layers, ConfigError> {
-        let mut layers = Layers::default();
+    pub fn layers(&self) -> Result<ConfigLayers, ConfigError> {
+        let mut layers = ConfigLayers::default();
         if let Some(path) = &self.config {
             layers = layers.with_file(path)?;
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use jeton_types::command::RequestName;
 use jeton_types::ids::{DurationMs, Position, RequestId, TenantId};
 use jeton_wire::answer::{self, WriteOutcome};
-use jeton_wire::encode::Header;
+use jeton_wire::encode::WriteHeader;
 use jeton_wire::operation::{self, Mutation};
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::pb::v1::operation_result::Response;
@@ -27,7 +27,9 @@ pub(crate) fn response_mismatch() -> Error {
 }
 
 /// Decodes the response to a mutation.
-pub(crate) fn decode_response<M: Mutation>(response: Response) -> Result<M::Answer, Error> {
+pub(crate) fn decode_response<M: Mutation>(
+    response: Response,
+) -> Result<M::DecodedResponse, Error> {
     let Some(decoded) = M::decode_response(response) else { return Err(response_mismatch()) };
     decoded.map_err(Error::protocol)
 }
@@ -140,10 +142,10 @@ impl Tenant {
     /// Sends a mutation, and retries it with the request id in `header`.
     pub(crate) async fn mutate<M: Mutation + Sync>(
         &self,
-        header: Header<'_>,
+        header: WriteHeader<'_>,
         mutation: &M,
         deadline: impl Into<Deadline>,
-    ) -> Result<M::Answer, Error> {
+    ) -> Result<M::DecodedResponse, Error> {
         let build_request = || mutation.encode_request(header);
         decode_response::<M>(
             self.call(RetryPolicy::Idempotent, deadline.into(), build_request).await?,
@@ -152,20 +154,20 @@ impl Tenant {
 
     /// Builds the header of a mutation, with `request_id` if it is given, else with the id of a
     /// [repeatable](Tenant::repeatable) handle, else with a new id.
-    pub(crate) fn header(&self, request_id: Option<RequestId>) -> Result<Header<'_>, Error> {
-        Ok(Header::new(&self.tenant, self.request_name(self.preset_request_id(request_id)?)?))
+    pub(crate) fn header(&self, request_id: Option<RequestId>) -> Result<WriteHeader<'_>, Error> {
+        Ok(WriteHeader::new(&self.tenant, self.request_name(self.preset_request_id(request_id)?)?))
     }
 
     /// Builds the header of a mutation whose caller can't pass a request id. The id is new, unless
     /// this handle is [repeatable](Tenant::repeatable).
-    pub(crate) fn default_header(&self) -> Result<Header<'_>, Error> {
+    pub(crate) fn default_header(&self) -> Result<WriteHeader<'_>, Error> {
         self.header(None)
     }
 
     /// Builds a request header with a newly generated request id, even on a repeatable handle. Use
     /// this in calls that send several writes, each of which needs its own id.
-    pub(crate) fn new_header(&self) -> Result<Header<'_>, Error> {
-        Ok(Header::new(&self.tenant, self.request_name(None)?))
+    pub(crate) fn new_header(&self) -> Result<WriteHeader<'_>, Error> {
+        Ok(WriteHeader::new(&self.tenant, self.request_name(None)?))
     }
 
     /// Pairs a write's request id with its age, the time since the first attempt. Generates the id

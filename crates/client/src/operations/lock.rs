@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use jeton_types::command::{Acquire, LeaseName, Publish, Release, Withdraw};
 use jeton_types::ids::{Fence, HolderId, LockName, RequestId};
-use jeton_types::reply::{Flight, LockView, Refusal};
+use jeton_types::reply::{FlightState, LockView, Refusal};
 use jeton_wire::answer::WriteOutcome;
 use jeton_wire::decode::Consistency;
-use jeton_wire::encode::Header;
+use jeton_wire::encode::WriteHeader;
 use jeton_wire::lock::{r#await, get_lock};
 use jeton_wire::operation::Mutation as _;
 use jeton_wire::pb::v1::operation::Request;
@@ -213,13 +213,13 @@ impl Tenant {
         acquire: &Acquire,
         wait: Duration,
         deadline: Deadline,
-    ) -> Result<WriteOutcome<jeton_types::reply::Granted>, Error> {
+    ) -> Result<WriteOutcome<jeton_types::reply::LockGrant>, Error> {
         let request_name = self.request_name(None)?;
         let pending_acquisition = Some((self.clone(), acquire.lock.clone(), request_name.id));
         let mut withdraw_guard = WithdrawGuard { pending_acquisition };
 
         let build_request =
-            Box::new(|| acquire.encode_request(Header::new(self.id(), request_name)));
+            Box::new(|| acquire.encode_request(WriteHeader::new(self.id(), request_name)));
         // Extend the attempt's timeout by the whole time that the caller may wait for the lock.
         // Retrying sooner would gain nothing, because a retry keeps the same place in the lock's
         // queue.
@@ -329,9 +329,9 @@ impl Tenant {
         // A flight is one computation of a shared result. It has landed once the result is
         // published, is flying while a caller holds the lock, and is grounded otherwise.
         Ok(match read.outcome.map_err(Error::Refused)? {
-            Flight::Landed { fence, sealed } => Awaited::Landed { fence, sealed },
-            Flight::Flying(held) => Awaited::Flying { holder: held.holder },
-            Flight::Grounded => Awaited::Grounded,
+            FlightState::Landed { fence, sealed } => Awaited::Landed { fence, sealed },
+            FlightState::Flying(held) => Awaited::Flying { holder: held.holder },
+            FlightState::Grounded => Awaited::Grounded,
         })
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jeton_seal as seal;
 use jeton_seal::NONCE_BYTES;
-use jeton_types::command::{CreateFamily, Losers, Presented, Rotate};
+use jeton_types::command::{CreateFamily, Losers, PresentedRefreshToken, Rotate};
 use jeton_types::ids::{ClientId, FamilyId, Generation, Mac, Position, SecretDigest};
 use jeton_types::read::FamilyView;
 use jeton_types::reply::Refusal;
@@ -173,11 +173,11 @@ pub(crate) struct OpaqueRotationParts {
 
 // This module only prevents other crates from implementing `Token`. It is unrelated to encryption.
 pub(crate) mod sealed {
-    use super::{Mac, Presented};
+    use super::{Mac, PresentedRefreshToken};
 
     /// Converts a token to the form in which requests carry it.
     pub trait Presentable {
-        fn to_presented(&self) -> (Presented, Option<Mac>);
+        fn to_presented(&self) -> (PresentedRefreshToken, Option<Mac>);
     }
 }
 
@@ -185,15 +185,15 @@ pub(crate) mod sealed {
 pub trait Token: sealed::Presentable {}
 
 impl sealed::Presentable for RefreshToken {
-    fn to_presented(&self) -> (Presented, Option<Mac>) {
+    fn to_presented(&self) -> (PresentedRefreshToken, Option<Mac>) {
         let (token, mac) = self.native().presented();
         (token.into(), Some(mac))
     }
 }
 
 impl sealed::Presentable for OpaqueToken {
-    fn to_presented(&self) -> (Presented, Option<Mac>) {
-        (Presented::Opaque(self.digest()), None)
+    fn to_presented(&self) -> (PresentedRefreshToken, Option<Mac>) {
+        (PresentedRefreshToken::Opaque(self.digest()), None)
     }
 }
 
@@ -324,7 +324,7 @@ impl Tenant {
         let seal: Bytes = seal::seal_text(self.text_seal_context(token, &client), text, &nonce);
 
         let rotate = Rotate {
-            token: Presented::Opaque(token.digest()),
+            token: PresentedRefreshToken::Opaque(token.digest()),
             successor: successor.digest(),
             seal,
             losers: context.losers,

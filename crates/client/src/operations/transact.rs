@@ -31,7 +31,7 @@ use jeton_types::ids::{
     FamilyId, Fence, Generation, KeyDigest, LockName, Position, RecordKind, RequestId,
 };
 use jeton_types::reply::Refusal;
-use jeton_wire::encode::Header;
+use jeton_wire::encode::WriteHeader;
 use jeton_wire::transaction::transact::BranchResult;
 
 pub use results::Performed;
@@ -228,7 +228,7 @@ impl Transaction {
 
         // The MACs of the presented tokens travel in the header: one optional MAC for each step.
         let macs: Vec<_> = then.iter().chain(&otherwise).map(|step| step.mac).collect();
-        let header = Header::new(tenant.id(), request_name).part_macs(&macs);
+        let header = WriteHeader::new(tenant.id(), request_name).part_macs(&macs);
         let (result, position) = into_result(tenant.mutate(header, &command, deadline).await?)?;
 
         // Select the branch that ran, `then` or `otherwise`. Decoding its responses needs the token

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jeton_wire::Failure;
 use jeton_wire::failure::reason;
-use jeton_wire::operation::{self, Kind};
+use jeton_wire::operation::{self, OperationKind};
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::rpc::client::RpcClient;
@@ -31,7 +31,7 @@ pub(crate) async fn call(
         return Err(CallError::TimedOut { sent: false });
     };
 
-    let kind = Kind::from_request(&request);
+    let kind = OperationKind::from_request(&request);
     let timeout = Duration::from_millis(timeout_ms);
     let message = operation::request_bytes(&request);
     let response = call_raw(channel, kind.path(), message, timeout, attempt).await?;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
-use jeton_types::access::{Claims, Lineage, Mark, RevocationFacts};
+use jeton_types::access::{Claims, Lineage, RevocationFacts, RevocationMark};
 use jeton_types::command::{Except, Suspendable};
 use jeton_types::feed::{Change, FeedEntry, Horizon};
 use jeton_types::ids::{DurationMs, FamilyId, Position, UnixMs};
@@ -285,7 +285,7 @@ impl RevocationIndex {
     }
 
     /// Returns whether the claims match an exception of the cutoff at `key`.
-    fn is_exempt(&self, key: u128, mark: &Mark, claims: &Claims<'_>) -> bool {
+    fn is_exempt(&self, key: u128, mark: &RevocationMark, claims: &Claims<'_>) -> bool {
         let map = self.exceptions.load();
         let Some(exceptions) =
             map.get(&key).filter(|exceptions| exceptions.position >= mark.position)
@@ -359,7 +359,7 @@ impl RevocationIndex {
         }
     }
 
-    fn find(&self, key: u128) -> Option<Mark> {
+    fn find(&self, key: u128) -> Option<RevocationMark> {
         self.table.find(key, UnixMs(self.cluster_time.load(Ordering::Acquire)))
     }
 
@@ -367,7 +367,7 @@ impl RevocationIndex {
         self.used_rare_kinds.load(Ordering::Acquire) & (1 << kind as u16) != 0
     }
 
-    fn find_rare(&self, kind: RevocationKind, id_text: Option<&str>) -> Option<Mark> {
+    fn find_rare(&self, kind: RevocationKind, id_text: Option<&str>) -> Option<RevocationMark> {
         if !self.has_kind(kind) {
             return None;
         }
@@ -378,7 +378,7 @@ impl RevocationIndex {
 impl RevocationFacts for RevocationIndex {
     type Error = Infallible;
 
-    fn denial(&self, jti: &str, client: &str) -> Result<Option<Mark>, Infallible> {
+    fn denial(&self, jti: &str, client: &str) -> Result<Option<RevocationMark>, Infallible> {
         Ok(self.find(self.key(RevocationKind::Jti as u8, &[Some(jti), Some(client)])))
     }
 
@@ -386,7 +386,7 @@ impl RevocationFacts for RevocationIndex {
         &self,
         subject: Option<&str>,
         client: Option<&str>,
-    ) -> Result<Option<Mark>, Infallible> {
+    ) -> Result<Option<RevocationMark>, Infallible> {
         let subject_mark =
             subject.and_then(|id| self.find_rare(RevocationKind::SubjectSuspended, Some(id)));
         let client_mark =
@@ -396,11 +396,11 @@ impl RevocationFacts for RevocationIndex {
         Ok(suspensions.min_by_key(|mark| mark.position))
     }
 
-    fn session(&self, session: &str) -> Result<Option<Mark>, Infallible> {
+    fn session(&self, session: &str) -> Result<Option<RevocationMark>, Infallible> {
         Ok(self.find(self.key(RevocationKind::Session as u8, &[Some(session)])))
     }
 
-    fn family(&self, family: FamilyId) -> Result<Option<Mark>, Infallible> {
+    fn family(&self, family: FamilyId) -> Result<Option<RevocationMark>, Infallible> {
         if let Some(revoked) = self.find(self.family_key(RevocationKind::Family, family)) {
             return Ok(Some(revoked));
         }
@@ -425,12 +425,12 @@ impl RevocationFacts for RevocationIndex {
         mask: u8,
         ids: [Option<&str>; 4],
         claims: &Claims<'_>,
-    ) -> Result<Option<Mark>, Infallible> {
+    ) -> Result<Option<RevocationMark>, Infallible> {
         let key = self.key(RevocationKind::Cutoff as u8 + mask, &ids);
         Ok(self.find(key).filter(|mark| !self.is_exempt(key, mark, claims)))
     }
 
-    fn reauthentication(&self, subject: &str) -> Result<Option<Mark>, Infallible> {
+    fn reauthentication(&self, subject: &str) -> Result<Option<RevocationMark>, Infallible> {
         Ok(self.find_rare(RevocationKind::Reauthentication, Some(subject)))
     }
 }

@@ -16,7 +16,7 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use jeton_types::access::Mark;
+use jeton_types::access::RevocationMark;
 use jeton_types::ids::{Position, UnixMs};
 use jeton_types::reply::RevocationCause;
 
@@ -47,8 +47,8 @@ pub(super) struct Row {
 }
 
 impl Row {
-    fn mark(&self) -> Option<Mark> {
-        self.cause.map(|cause| Mark { cause, position: self.position, at: self.at })
+    fn mark(&self) -> Option<RevocationMark> {
+        self.cause.map(|cause| RevocationMark { cause, position: self.position, at: self.at })
     }
 }
 
@@ -222,7 +222,7 @@ impl Table {
     }
 
     /// Returns the revocation for `key`, unless it was lifted or has expired by the time `now`.
-    pub(super) fn find(&self, key: u128, now: UnixMs) -> Option<Mark> {
+    pub(super) fn find(&self, key: u128, now: UnixMs) -> Option<RevocationMark> {
         self.find_slot(key).filter(|(_, row)| now < row.expires_at).and_then(|(_, row)| row.mark())
     }
 

@@ -99,7 +99,7 @@ struct Viewer {
 
 /// A snapshot that is being received in parts, while the cluster continues to apply writes.
 struct PartialSnapshot {
-    snapshot: feed::Snapshot,
+    snapshot: feed::FeedSnapshotCursor,
     since: UnixMs,
     entries: Vec<FeedEntry>,
 }
@@ -194,7 +194,7 @@ impl Viewer {
             .take()
             .filter(|snapshot| feed::reaches_back_to(snapshot.since, meta.clock));
         let partial_snapshot = self.partial_snapshot.get_or_insert_with(|| PartialSnapshot {
-            snapshot: feed::Snapshot::default(),
+            snapshot: feed::FeedSnapshotCursor::default(),
             since: meta.clock,
             entries: Vec::new(),
         });

@@ -16,10 +16,10 @@ use crate::codec::{read_row, read_rows};
 use crate::command::KeyMaterial;
 use crate::context::Context;
 use crate::context::level::Level;
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::ids::{Mac, UnixMs, first_bytes};
 use crate::limits;
-use crate::reply::{Done, Refusal};
+use crate::reply::{Refusal, Success};
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, TablesError};
 use crate::token::mac::hmac;
@@ -37,7 +37,8 @@ pub fn line_mac(key: &KeyMaterial, line_sha256: &[u8; 32]) -> Mac {
 
 /// The stored state of an audit log's MAC chain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Chain {
+#[serde(rename = "Chain")]
+pub struct AuditChainRow {
     /// The node that writes this audit log.
     pub node: u64,
     /// The HMAC key that authenticates the lines of this audit log.
@@ -55,7 +56,7 @@ pub struct Chain {
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
-pub fn chains(tables: &dyn ReadTables) -> Result<Vec<(ChainId, Chain)>, TablesError> {
+pub fn chains(tables: &dyn ReadTables) -> Result<Vec<(ChainId, AuditChainRow)>, TablesError> {
     read_rows(tables, keys::all(kind::AUDIT), limits::AUDIT_CHAINS_MAX, keys::parse_audit_chain)
 }
 
@@ -63,13 +64,13 @@ pub fn chains(tables: &dyn ReadTables) -> Result<Vec<(ChainId, Chain)>, TablesEr
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
-pub fn chain(tables: &dyn ReadTables, id: ChainId) -> Result<Option<Chain>, TablesError> {
+pub fn chain(tables: &dyn ReadTables, id: ChainId) -> Result<Option<AuditChainRow>, TablesError> {
     read_row(tables, &keys::audit_chain(id))
 }
 
 /// Stores the last line that a node has reported for its audit log. The node's first report creates
 /// the log's row.
-pub(crate) fn record_progress(ctx: &mut Context<'_>, command: &NoteAudit) -> Outcome {
+pub(crate) fn record_progress(ctx: &mut Context<'_>, command: &NoteAudit) -> ApplyResult {
     // The cluster's feature level rises only once every member's release supports it.
     if ctx.level < Level::OF_AUDIT {
         let problem = "not every member keeps audit logs yet: upgrade all of them first";
@@ -80,7 +81,7 @@ pub(crate) fn record_progress(ctx: &mut Context<'_>, command: &NoteAudit) -> Out
     let id = ChainId::from_key(key);
     match chain(ctx.tables, id)? {
         // Ignore a duplicate or late report: the sequence number never decreases.
-        Some(stored) if stored.sequence >= *sequence => return Ok(Done::AuditNoted),
+        Some(stored) if stored.sequence >= *sequence => return Ok(Success::AuditNoted),
         None if chains(ctx.tables)?.len() >= limits::AUDIT_CHAINS_MAX => {
             return Err(Refusal::limit("AUDIT_CHAINS_MAX", limits::AUDIT_CHAINS_MAX).into());
         }
@@ -90,7 +91,7 @@ pub(crate) fn record_progress(ctx: &mut Context<'_>, command: &NoteAudit) -> Out
     let node = *node;
     let key = key.clone();
     let sequence = *sequence;
-    let chain = Chain { node, key, sequence, code: *last_mac, at: ctx.now };
+    let chain = AuditChainRow { node, key, sequence, code: *last_mac, at: ctx.now };
     ctx.write(keys::audit_chain(id), &chain)?;
-    Ok(Done::AuditNoted)
+    Ok(Success::AuditNoted)
 }

@@ -17,10 +17,10 @@
 use crate::codec::{read_row, read_rows};
 use crate::context::Context;
 use crate::context::level::Level;
-use crate::error::{Error, Outcome};
+use crate::error::{ApplyResult, Error};
 use crate::ids::{IdentityName, TenantId};
 use crate::limits;
-use crate::reply::{Done, Refusal};
+use crate::reply::{Refusal, Success};
 use crate::rows::keys;
 use crate::tables::{ReadTables, TablesError};
 
@@ -59,7 +59,7 @@ pub fn change_count(tables: &dyn ReadTables) -> Result<u64, TablesError> {
 }
 
 /// Creates, replaces or deletes an identity, if its stored version matches the command's.
-pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> Outcome {
+pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> ApplyResult {
     command.check()?;
     // The cluster's feature level rises only once every member's release supports it.
     if ctx.level < Level::OF_IDENTITIES {
@@ -80,14 +80,14 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> Outcome {
         }
         ctx.remove(&key)?;
         increment_change_count(ctx)?;
-        return Ok(Done::IdentitySet { version: 0 });
+        return Ok(Success::IdentitySet { version: 0 });
     };
 
     check_conflicts(ctx, &command.name, identity)?;
     let updated_identity = StoredIdentity { identity: identity.clone(), version: version + 1 };
     ctx.write(key, &updated_identity)?;
     increment_change_count(ctx)?;
-    Ok(Done::IdentitySet { version: updated_identity.version })
+    Ok(Success::IdentitySet { version: updated_identity.version })
 }
 
 /// Removes from every identity the roles that it has in `tenant`.

@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 use crate::codec::read_row;
 use crate::command::SetLocalChecks;
 use crate::context::Context;
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::ids::{Position, RecordKind};
 use crate::limits::LOCAL_KINDS_MAX;
-use crate::reply::{Done, Refusal};
+use crate::reply::{Refusal, Success};
 use crate::rows::keys;
 use crate::tables::{ReadTables, TablesError};
 
@@ -58,7 +58,7 @@ impl LocalCheckSetting {
 }
 
 /// Applies `SetLocalChecks`. Writes the setting only if it differs from the stored one.
-pub(crate) fn set(ctx: &mut Context<'_>, command: &SetLocalChecks) -> Outcome {
+pub(crate) fn set(ctx: &mut Context<'_>, command: &SetLocalChecks) -> ApplyResult {
     let old = LocalCheckSetting::load(ctx.tables)?;
     let (is_on, mut kinds) = match command {
         SetLocalChecks::Off => (false, Vec::new()),
@@ -80,5 +80,5 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetLocalChecks) -> Outcome {
         let new = LocalCheckSetting { is_on, kinds, changed: ctx.position };
         ctx.write(keys::local_checks().to_vec(), &new)?;
     }
-    Ok(Done::LocalChecksSet { already: is_unchanged })
+    Ok(Success::LocalChecksSet { already: is_unchanged })
 }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use crate::codec::read_rows;
 use crate::context::Context;
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::limits;
-use crate::reply::{Done, Refusal};
+use crate::reply::{Refusal, Success};
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, TablesError};
 
@@ -25,11 +25,11 @@ pub fn member_names(tables: &dyn ReadTables) -> Result<BTreeMap<u64, Arc<str>>, 
 
 /// Sets a member's certificate name, or removes it if the command has none. Refuses a name that
 /// another member has.
-pub(crate) fn set(ctx: &mut Context<'_>, command: &NameMember) -> Outcome {
+pub(crate) fn set(ctx: &mut Context<'_>, command: &NameMember) -> ApplyResult {
     let key = keys::member_name(command.member);
     let Some(name) = &command.name else {
         ctx.remove(&key)?;
-        return Ok(Done::MemberNamed);
+        return Ok(Success::MemberNamed);
     };
 
     let names = member_names(ctx.tables)?;
@@ -41,5 +41,5 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &NameMember) -> Outcome {
     }
 
     ctx.write(key, name)?;
-    Ok(Done::MemberNamed)
+    Ok(Success::MemberNamed)
 }

@@ -12,10 +12,10 @@ use crate::admin::identity::ApiKey;
 use crate::codec::{read_row, read_rows};
 use crate::context::Context;
 use crate::context::level::Level;
-use crate::error::{Error, Outcome};
+use crate::error::{ApplyResult, Error};
 use crate::ids::{ClientId, TenantId};
 use crate::limits;
-use crate::reply::{Done, Refusal};
+use crate::reply::{Refusal, Success};
 use crate::rows::keys::{self, range};
 use crate::tables::{ReadTables, TablesError};
 
@@ -63,7 +63,7 @@ pub fn page(
 }
 
 /// Creates, replaces or deletes a client, if its stored version matches the command's.
-pub(crate) fn set(ctx: &mut Context<'_>, command: &SetOauthClient) -> Outcome {
+pub(crate) fn set(ctx: &mut Context<'_>, command: &SetOauthClient) -> ApplyResult {
     command.check()?;
     // The cluster's feature level rises only once every member's release supports it.
     if ctx.level < Level::OF_OAUTH_CLIENTS {
@@ -85,7 +85,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetOauthClient) -> Outcome {
         }
         ctx.remove(&key)?;
         decrement_count(ctx)?;
-        return Ok(Done::OauthClientSet { version: 0 });
+        return Ok(Success::OauthClientSet { version: 0 });
     };
 
     ctx.tenant(tenant)?.ok_or(Refusal::TenantUnknown)?;
@@ -97,7 +97,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetOauthClient) -> Outcome {
     let updated_client =
         StoredOauthClient { client: client.clone(), version: expected_version + 1 };
     ctx.write(key, &updated_client)?;
-    Ok(Done::OauthClientSet { version: updated_client.version })
+    Ok(Success::OauthClientSet { version: updated_client.version })
 }
 
 /// Decrements the client count. Any code that removes a client's row must call this function,

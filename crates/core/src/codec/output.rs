@@ -4,7 +4,7 @@
 //! know whether a range of the output is all zeros.
 
 /// A sink for the encoded bytes of a value.
-pub(super) trait Output: Default {
+pub(super) trait ByteSink: Default {
     /// An offset in the output. The default is the beginning.
     type Offset: Copy + Default;
 
@@ -34,7 +34,7 @@ pub(super) trait Output: Default {
     fn zeros_since(&self, start: Self::Offset) -> Option<usize>;
 }
 
-impl Output for Vec<u8> {
+impl ByteSink for Vec<u8> {
     type Offset = usize;
 
     fn preallocated() -> Self {
@@ -79,7 +79,7 @@ pub(super) struct ByteCounter {
     nonzero_writes: usize,
 }
 
-impl Output for ByteCounter {
+impl ByteSink for ByteCounter {
     /// A copy of both counters, so that `truncate` can restore them and `zeros_since` can compare
     /// them.
     type Offset = Self;

@@ -128,7 +128,7 @@ fn write_bytes(bytes: &[u8], writer: &mut Writer) {
 
 /// A value that can be encoded and decoded without serde, in the plain layout that this module
 /// defines.
-pub(crate) trait Plain: Sized {
+pub(crate) trait PlainCodec: Sized {
     fn write(&self, writer: &mut Writer);
     fn read(reader: &mut Reader<'_>) -> Result<Self, PlainError>;
 
@@ -138,22 +138,22 @@ pub(crate) trait Plain: Sized {
     }
 }
 
-/// Implements [`Plain`] for a structure by encoding the listed fields in the listed order. The
+/// Implements [`PlainCodec`] for a structure by encoding the listed fields in the listed order. The
 /// fields under `later` are skipped, and decode to their defaults. They are stored separately after
 /// the structure: see [`super::decode_plain`].
 macro_rules! plain {
     ($name:ident { $($field:ident),* $(,)? } $(later { $($later:ident),* })?) => {
-        impl $crate::codec::plain::Plain for $name {
+        impl $crate::codec::plain::PlainCodec for $name {
             fn write(&self, writer: &mut $crate::codec::plain::Writer) {
                 let Self { $($field,)* $($($later: _),*)? } = self;
-                $($crate::codec::plain::Plain::write($field, writer);)*
+                $($crate::codec::plain::PlainCodec::write($field, writer);)*
             }
 
             fn read(
                 reader: &mut $crate::codec::plain::Reader<'_>,
             ) -> Result<Self, $crate::codec::plain::PlainError> {
                 Ok(Self {
-                    $($field: $crate::codec::plain::Plain::read(reader)?,)*
+                    $($field: $crate::codec::plain::PlainCodec::read(reader)?,)*
                     $($($later: Default::default()),*)?
                 })
             }
@@ -164,7 +164,7 @@ pub(crate) use plain;
 
 macro_rules! impl_fixed_width {
     ($($number:ty),*) => {$(
-        impl Plain for $number {
+        impl PlainCodec for $number {
             fn write(&self, writer: &mut Writer) {
                 writer.bytes.extend_from_slice(&self.to_le_bytes());
             }
@@ -177,7 +177,7 @@ macro_rules! impl_fixed_width {
 }
 impl_fixed_width!(u16, u32);
 
-impl Plain for u64 {
+impl PlainCodec for u64 {
     fn write(&self, writer: &mut Writer) {
         if writer.delta_base.is_some() {
             writer.write_varint(*self)
@@ -205,11 +205,11 @@ fn zigzag_decode(number: u64) -> u64 {
     (number >> 1) ^ (number & 1).wrapping_neg()
 }
 
-/// Implements [`Plain`] for timestamps and positions. The compact encoding stores each as its
+/// Implements [`PlainCodec`] for timestamps and positions. The compact encoding stores each as its
 /// difference from the previous value.
 macro_rules! impl_delta_encoded {
     ($($name:ident from $base_field:ident),*) => {$(
-        impl Plain for $name {
+        impl PlainCodec for $name {
             fn write(&self, writer: &mut Writer) {
                 let Some(base) = &mut writer.delta_base else { return self.0.write(writer) };
                 let delta = self.0.wrapping_sub(base.$base_field);
@@ -230,13 +230,13 @@ impl_delta_encoded!(UnixMs from timestamp, Position from position);
 
 macro_rules! impl_newtypes {
     ($($name:ident),*) => {$(
-        impl Plain for $name {
+        impl PlainCodec for $name {
             fn write(&self, writer: &mut Writer) {
                 self.0.write(writer);
             }
 
             fn read(reader: &mut Reader<'_>) -> Result<Self, PlainError> {
-                Plain::read(reader).map(Self)
+                PlainCodec::read(reader).map(Self)
             }
         }
     )*};
@@ -245,7 +245,7 @@ impl_newtypes!(Generation, DurationMs, Kid, SecretDigest, RequestId, FamilyId);
 
 macro_rules! impl_identifiers {
     ($($name:ident),*) => {$(
-        impl Plain for $name {
+        impl PlainCodec for $name {
             fn write(&self, writer: &mut Writer) {
                 write_bytes(self.as_str().as_bytes(), writer);
             }
@@ -259,7 +259,7 @@ macro_rules! impl_identifiers {
 }
 impl_identifiers!(SubjectId, ClientId, DeviceId, SessionId, GrantId);
 
-impl Plain for Grace {
+impl PlainCodec for Grace {
     fn write(&self, writer: &mut Writer) {
         u64::from(*self).write(writer);
     }
@@ -269,7 +269,7 @@ impl Plain for Grace {
     }
 }
 
-impl<const N: usize> Plain for [u8; N] {
+impl<const N: usize> PlainCodec for [u8; N] {
     fn write(&self, writer: &mut Writer) {
         writer.bytes.extend_from_slice(self);
     }
@@ -279,7 +279,7 @@ impl<const N: usize> Plain for [u8; N] {
     }
 }
 
-impl Plain for Arc<str> {
+impl PlainCodec for Arc<str> {
     fn write(&self, writer: &mut Writer) {
         write_bytes(self.as_bytes(), writer);
     }
@@ -289,7 +289,7 @@ impl Plain for Arc<str> {
     }
 }
 
-impl Plain for Bytes {
+impl PlainCodec for Bytes {
     fn write(&self, writer: &mut Writer) {
         write_bytes(self, writer);
     }
@@ -305,7 +305,7 @@ impl Plain for Bytes {
     }
 }
 
-impl<T: Plain> Plain for Option<T> {
+impl<T: PlainCodec> PlainCodec for Option<T> {
     fn write(&self, writer: &mut Writer) {
         writer.bytes.push(u8::from(self.is_some()));
         if let Some(value) = self {
@@ -326,7 +326,7 @@ impl<T: Plain> Plain for Option<T> {
     }
 }
 
-impl<T: Plain> Plain for Vec<T> {
+impl<T: PlainCodec> PlainCodec for Vec<T> {
     fn write(&self, writer: &mut Writer) {
         writer.write_varint(self.len() as u64);
         for value in self {
@@ -354,7 +354,7 @@ impl<T: Plain> Plain for Vec<T> {
     }
 }
 
-impl<A: Plain, B: Plain> Plain for (A, B) {
+impl<A: PlainCodec, B: PlainCodec> PlainCodec for (A, B) {
     fn write(&self, writer: &mut Writer) {
         self.0.write(writer);
         self.1.write(writer);
@@ -365,11 +365,11 @@ impl<A: Plain, B: Plain> Plain for (A, B) {
     }
 }
 
-/// Implements [`Plain`] by embedding a type's serde encoding as a byte string. This is slower, and
-/// is meant for values that are rarely set.
+/// Implements [`PlainCodec`] by embedding a type's serde encoding as a byte string. This is slower,
+/// and is meant for values that are rarely set.
 macro_rules! rare {
     ($($name:ty),*) => {$(
-        impl $crate::codec::plain::Plain for $name {
+        impl $crate::codec::plain::PlainCodec for $name {
             fn write(&self, writer: &mut $crate::codec::plain::Writer) {
                 $crate::codec::plain::write_with_serde(self, writer);
             }
@@ -439,7 +439,7 @@ mod tests {
 
         let mut writer = Writer::new(Vec::new(), true);
         values.write(&mut writer);
-        assert_eq!(Plain::read(&mut Reader::new(&writer.bytes, true)), Ok(values));
+        assert_eq!(PlainCodec::read(&mut Reader::new(&writer.bytes, true)), Ok(values));
     }
 
     #[test]

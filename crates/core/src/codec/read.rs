@@ -10,7 +10,7 @@ use serde::de::value::U32Deserializer;
 use serde::de::{self, Deserialize, DeserializeSeed, IntoDeserializer as _, Visitor};
 
 use super::since::{LEGACY_FORM_LEVEL_MAX, later_fields};
-use super::{BINCODE_CONFIG, CodecError, Form, old};
+use super::{BINCODE_CONFIG, CodecError, EncodingVersion, old};
 use crate::command::level::Level;
 
 /// The maximum nesting depth of lists. Replies contain replies, but no valid value is more than a
@@ -22,18 +22,18 @@ static ZEROS: [u8; 64] = [0; 64];
 
 /// Decodes one value from the start of `bytes`. Returns the value and the number of unread bytes.
 pub(super) fn read<'de, T: Deserialize<'de>>(
-    form: Form,
+    form: EncodingVersion,
     bytes: &'de [u8],
 ) -> Result<(T, usize), CodecError> {
     let mut reader = Reader {
         input: bytes,
         trailer: None,
-        has_field_counts: form == Form::Counted,
+        has_field_counts: form == EncodingVersion::Counted,
         list_depth: 0,
     };
 
     let value = match form {
-        Form::Extended => reader.read_with_trailer()?,
+        EncodingVersion::Extended => reader.read_with_trailer()?,
         _ => T::deserialize(&mut reader)?,
     };
     Ok((value, reader.input.len()))

@@ -7,14 +7,14 @@
 
 use serde::ser::{self, Impossible, Serialize};
 
-use super::output::Output;
+use super::output::ByteSink;
 use super::since::{LEGACY_FORM_LEVEL_MAX, later_fields};
-use super::{BINCODE_CONFIG, CodecError, Form, old};
+use super::{BINCODE_CONFIG, CodecError, EncodingVersion, old};
 use crate::command::level::Level;
 
 /// An encoded value.
 pub(super) struct EncodedValue<O> {
-    pub(super) form: Form,
+    pub(super) form: EncodingVersion,
     /// The reserved header, followed by the encoded value.
     pub(super) bytes: O,
     /// The feature level that the value requires: the highest level among its added fields that
@@ -24,7 +24,7 @@ pub(super) struct EncodedValue<O> {
 
 /// Encodes `value` in the oldest version of the encoding (form) that can represent it. The output
 /// begins with `header_len` zero bytes, which the caller can fill in.
-pub(super) fn write<O: Output>(
+pub(super) fn write<O: ByteSink>(
     value: &(impl Serialize + ?Sized),
     header_len: usize,
 ) -> EncodedValue<O> {
@@ -42,12 +42,12 @@ pub(super) fn write<O: Output>(
 
     let Writer { mut bytes, trailer, has_field_counts, level } = writer;
     let form = if has_field_counts {
-        Form::Counted
+        EncodingVersion::Counted
     } else if is_all_zeros(&trailer) {
-        Form::First
+        EncodingVersion::First
     } else {
         bytes.append(&trailer, O::Offset::default());
-        Form::Extended
+        EncodingVersion::Extended
     };
     EncodedValue { form, bytes, level }
 }
@@ -62,21 +62,21 @@ struct Writer<O> {
 }
 
 /// Returns whether all bytes are zero, which is the encoding of a default value.
-fn is_all_zeros(bytes: &impl Output) -> bool {
+fn is_all_zeros(bytes: &impl ByteSink) -> bool {
     bytes.zeros_since(Default::default()).is_some()
 }
 
-/// Adapts an [`Output`] to bincode's writer trait.
+/// Adapts a [`ByteSink`] to bincode's writer trait.
 struct BincodeWriter<'a, O>(&'a mut O);
 
-impl<O: Output> bincode::enc::write::Writer for BincodeWriter<'_, O> {
+impl<O: ByteSink> bincode::enc::write::Writer for BincodeWriter<'_, O> {
     fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
         self.0.extend(bytes);
         Ok(())
     }
 }
 
-impl<O: Output> Writer<O> {
+impl<O: ByteSink> Writer<O> {
     fn new(header_len: usize, has_field_counts: bool) -> Self {
         let mut bytes = O::preallocated();
         (0..header_len).for_each(|_| bytes.push(0));
@@ -110,7 +110,7 @@ macro_rules! serialize_numbers {
     )*};
 }
 
-impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
+impl<'a, O: ByteSink> ser::Serializer for &'a mut Writer<O> {
     type Ok = ();
     type Error = CodecError;
     type SerializeSeq = Self;
@@ -259,7 +259,7 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
 /// Implements serde's traits for lists and tuples, which all write their elements in order.
 macro_rules! impl_sequence_traits {
     ($($list:ident $method:ident),*) => {$(
-        impl<O: Output> ser::$list for &mut Writer<O> {
+        impl<O: ByteSink> ser::$list for &mut Writer<O> {
             type Ok = ();
             type Error = CodecError;
 
@@ -279,7 +279,7 @@ impl_sequence_traits!(
 );
 
 /// Encodes the fields of a structure.
-struct Fields<'a, O: Output> {
+struct Fields<'a, O: ByteSink> {
     writer: &'a mut Writer<O>,
     struct_name: &'static str,
     added_fields: &'static [(&'static str, Level)],
@@ -291,7 +291,7 @@ struct Fields<'a, O: Output> {
     end: O::Offset,
 }
 
-impl<O: Output> Fields<'_, O> {
+impl<O: ByteSink> Fields<'_, O> {
     /// Encodes a field in place. Depending on the form, the bytes then stay there, move to the
     /// trailer, or are dropped.
     fn field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<(), CodecError> {
@@ -353,7 +353,7 @@ impl<O: Output> Fields<'_, O> {
 /// Implements serde's two traits for structures, which both delegate to [`Fields`].
 macro_rules! impl_struct_traits {
     ($($structure:ident),*) => {$(
-        impl<O: Output> ser::$structure for Fields<'_, O> {
+        impl<O: ByteSink> ser::$structure for Fields<'_, O> {
             type Ok = ();
             type Error = CodecError;
 

@@ -39,7 +39,8 @@ pub(crate) const LATE_CORRECTION_WINDOW: DurationMs = DurationMs::from_secs(24 *
 
 /// The last jump of the clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Jump {
+#[serde(rename = "Jump")]
+pub struct ClockJump {
     /// The time before the jump. Zero if this record describes the initial clock of a new cluster.
     pub from: UnixMs,
     /// The clock after the jump.
@@ -50,7 +51,7 @@ pub struct Jump {
     pub doubted_until: UnixMs,
 }
 
-impl Jump {
+impl ClockJump {
     /// Returns the most recent clock jump, or `None` if no jump was recorded or it has been undone.
     ///
     /// # Errors
@@ -104,8 +105,8 @@ impl Jump {
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
-pub fn certain_time(tables: &dyn ReadTables, now: UnixMs) -> Result<UnixMs, TablesError> {
-    match Jump::last(tables)? {
+pub fn real_time_lower_bound(tables: &dyn ReadTables, now: UnixMs) -> Result<UnixMs, TablesError> {
+    match ClockJump::last(tables)? {
         Some(jump) if jump.is_doubted(now) => Ok(jump.time_without_jump(now)),
         _ => Ok(now),
     }
@@ -118,7 +119,7 @@ pub(crate) fn without_doubted_jump(
     tables: &dyn ReadTables,
     now: UnixMs,
 ) -> RowsResult<Option<UnixMs>> {
-    let certain_now = certain_time(tables, now)?;
+    let certain_now = real_time_lower_bound(tables, now)?;
     if certain_now < now && level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS {
         return Ok(Some(certain_now));
     }
@@ -138,7 +139,7 @@ pub(crate) fn without_recent_jump(
 
     // Moving `now` back extends the doubt period by `LATE_CORRECTION_WINDOW`.
     let jump =
-        Jump::last(tables)?.filter(|jump| jump.is_doubted(now.minus(LATE_CORRECTION_WINDOW)));
+        ClockJump::last(tables)?.filter(|jump| jump.is_doubted(now.minus(LATE_CORRECTION_WINDOW)));
     Ok(jump.map(|jump| jump.time_without_jump(now)))
 }
 
@@ -162,7 +163,7 @@ pub(crate) fn is_in_force(
         return Ok(true);
     }
     Ok(level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS
-        && certain_time(tables, now)? < expires_at)
+        && real_time_lower_bound(tables, now)? < expires_at)
 }
 
 /// Returns the earliest time to which the clock can be set back. Rows that had not expired by then
@@ -172,7 +173,7 @@ pub(crate) fn earliest_time(ctx: &Context<'_>) -> RowsResult<UnixMs> {
         return Ok(ctx.now);
     }
 
-    match Jump::last(ctx.tables)? {
+    match ClockJump::last(ctx.tables)? {
         Some(jump) if jump.span() > DurationMs(0) => Ok(jump.time_without_jump(ctx.now)),
         _ => Ok(ctx.now),
     }
@@ -186,14 +187,14 @@ pub(crate) fn advance(ctx: &mut Context<'_>, timestamp: UnixMs) -> RowsResult<()
 
     if ctx.level >= Level::OF_CLOCK && ctx.now.since(from) > JUMP_THRESHOLD {
         let doubted_until = ctx.now.plus(JUMP_DOUBT_PERIOD);
-        let jump = Jump { from, to: ctx.now, since: ctx.position, doubted_until };
+        let jump = ClockJump { from, to: ctx.now, since: ctx.position, doubted_until };
 
         // Only one clock jump is stored. If a larger jump happened within `JUMP_DOUBT_PERIOD`, keep
         // the larger jump, and only extend its `doubted_until`. It can then still be undone after a
         // restart of all nodes has caused a second, smaller jump.
-        let jump = match Jump::last(ctx.tables)? {
+        let jump = match ClockJump::last(ctx.tables)? {
             Some(last) if last.is_doubted(from) && last.span() >= jump.span() => {
-                Jump { doubted_until, ..last }
+                ClockJump { doubted_until, ..last }
             }
             _ => jump,
         };
@@ -214,14 +215,14 @@ pub(crate) fn start_tracking(ctx: &mut Context<'_>) -> RowsResult<()> {
     for (_, tenant) in &tenants {
         earliest_creation_time = earliest_creation_time.min(tenant.created_at);
     }
-    if earliest_creation_time.passed(JUMP_DOUBT_PERIOD, ctx.now) {
+    if earliest_creation_time.has_elapsed(JUMP_DOUBT_PERIOD, ctx.now) {
         return Ok(());
     }
 
     let doubted_until = earliest_creation_time.plus(JUMP_DOUBT_PERIOD);
     record_jump(
         ctx,
-        Jump {
+        ClockJump {
             from: UnixMs(0),
             to: earliest_creation_time,
             since: Position::default(),
@@ -238,16 +239,16 @@ pub(crate) fn record_set_back(ctx: &mut Context<'_>) -> RowsResult<()> {
 
     record_jump(
         ctx,
-        Jump { from: ctx.now, to: ctx.now, since: ctx.position, doubted_until: ctx.now },
+        ClockJump { from: ctx.now, to: ctx.now, since: ctx.position, doubted_until: ctx.now },
     )
 }
 
 /// Returns the log position of the command that last set the clock back. Returns `None` if there is
 /// no such command, or the clock has jumped again since.
 pub(crate) fn set_back_at(tables: &dyn ReadTables) -> RowsResult<Option<Position>> {
-    Ok(read_row(tables, &keys::clock_jump())?.filter(Jump::is_undone).map(|jump| jump.since))
+    Ok(read_row(tables, &keys::clock_jump())?.filter(ClockJump::is_undone).map(|jump| jump.since))
 }
 
-fn record_jump(ctx: &mut Context<'_>, jump: Jump) -> RowsResult<()> {
+fn record_jump(ctx: &mut Context<'_>, jump: ClockJump) -> RowsResult<()> {
     ctx.write(keys::clock_jump().to_vec(), &jump)
 }

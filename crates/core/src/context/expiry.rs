@@ -96,15 +96,15 @@ pub(crate) fn remove(ctx: &mut Context<'_>, entry_key: &[u8], value: &Bytes) -> 
 }
 
 /// The action that the sweep takes after visiting a row.
-pub(crate) enum VisitResult {
+pub(crate) enum SweepAction {
     /// Remove the row, which has expired.
     Remove,
     /// The sweep keeps the row, and visits it again at the given time. The optional bytes replace
     /// the row's value.
-    Later(UnixMs, Option<Vec<u8>>),
+    Reschedule(UnixMs, Option<Vec<u8>>),
     /// The visit has run one step of a longer task, such as removing the rows that depend on the
     /// visited row. The sweep removes the visited row, unless `next` is set.
-    Bulk {
+    BulkStep {
         /// Number of removed dependent rows.
         rows: u32,
         /// When to visit the row again, or `None` to remove it.
@@ -112,9 +112,9 @@ pub(crate) enum VisitResult {
     },
 }
 
-impl VisitResult {
+impl SweepAction {
     /// Returns `Remove` if `expires_at` has passed, and otherwise schedules a visit for that time.
     pub(crate) fn from_expiry(expires_at: UnixMs, now: UnixMs) -> Self {
-        if now >= expires_at { Self::Remove } else { Self::Later(expires_at, None) }
+        if now >= expires_at { Self::Remove } else { Self::Reschedule(expires_at, None) }
     }
 }

@@ -17,8 +17,8 @@
 
 use crate::codec::read_row;
 use crate::context::{Context, clock};
-use crate::error::Outcome;
-use crate::reply::Done;
+use crate::error::ApplyResult;
+use crate::reply::Success;
 use crate::rows::keys;
 use crate::tables::{ReadTables, TablesError};
 
@@ -33,7 +33,7 @@ pub fn in_force(tables: &dyn ReadTables) -> Result<Level, TablesError> {
 }
 
 /// Raises the cluster's level to `level`. Does nothing if the current level is the same or higher.
-pub(crate) fn raise(ctx: &mut Context<'_>, level: Level) -> Outcome {
+pub(crate) fn raise(ctx: &mut Context<'_>, level: Level) -> ApplyResult {
     if level > ctx.level {
         ctx.write(keys::level().to_vec(), &level)?;
 
@@ -47,5 +47,5 @@ pub(crate) fn raise(ctx: &mut Context<'_>, level: Level) -> Outcome {
 
         ctx.level = level;
     }
-    Ok(Done::LevelInForce(ctx.level))
+    Ok(Success::LevelInForce(ctx.level))
 }

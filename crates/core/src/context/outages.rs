@@ -12,7 +12,7 @@ use crate::codec::read_row;
 use crate::context::Context;
 use crate::context::level::Level;
 use crate::ids::{DurationMs, UnixMs};
-use crate::planted::Fault;
+use crate::planted::PlantedFault;
 use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult};
 
@@ -78,7 +78,9 @@ pub(crate) fn load_recent(tables: &dyn ReadTables) -> RowsResult<Interruptions> 
 pub(crate) fn record_gap(ctx: &mut Context<'_>, previous_entry_at: UnixMs) -> RowsResult<()> {
     let is_outage = ctx.now.since(previous_entry_at) > OUTAGE_THRESHOLD;
     // A planted fault is a deliberate bug, which only tests enable.
-    if !is_outage || ctx.level < Level::OF_INTERRUPTED_GRACE || Fault::UnnoticedOutage.is_planted()
+    if !is_outage
+        || ctx.level < Level::OF_INTERRUPTED_GRACE
+        || PlantedFault::UnnoticedOutage.is_planted()
     {
         return Ok(());
     }

@@ -20,7 +20,7 @@ use super::index::{IndexedFamily, scan};
 use crate::budget::Work;
 use crate::codec::{decode_row, encode};
 use crate::command::{CapPolicy, CapScope, CreateFamily, FamilyCap};
-use crate::context::expiry::{self, VisitResult};
+use crate::context::expiry::{self, SweepAction};
 use crate::context::{Context, clock};
 use crate::error::Error;
 use crate::ids::{FamilyId, Position, TenantId, UnixMs};
@@ -211,7 +211,7 @@ fn member_state_by_clock(
     Ok(match loaded.liveness(rows.now) {
         Liveness::Gone | Liveness::Revoked(_) => CappedFamilyState::Ended,
         Liveness::Expired { idle: expired_at, .. }
-            if expired_at.passed(limits::REQUEST_TTL, rows.now) =>
+            if expired_at.has_elapsed(limits::REQUEST_TTL, rows.now) =>
         {
             CappedFamilyState::Ended
         }
@@ -334,17 +334,17 @@ fn next_visit(now: UnixMs) -> UnixMs {
 
 /// Removes ended families from a roster: the list of the families that count towards a cap. Called
 /// by the sweep, which removes the whole roster if no family remains.
-pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], row: &Bytes) -> RowsResult<VisitResult> {
+pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], row: &Bytes) -> RowsResult<SweepAction> {
     let mut roster: Roster = decode_row(row)?;
-    let Some((tenant_id, _)) = keys::split_tenant(key) else { return Ok(VisitResult::Remove) };
-    let Some(tenant) = ctx.tenant(&tenant_id)? else { return Ok(VisitResult::Remove) };
+    let Some((tenant_id, _)) = keys::split_tenant(key) else { return Ok(SweepAction::Remove) };
+    let Some(tenant) = ctx.tenant(&tenant_id)? else { return Ok(SweepAction::Remove) };
 
     let old_len = roster.members.len();
     prune_roster(ctx.tenant_rows(&tenant), &mut roster)?;
     if roster.members.is_empty() {
-        return Ok(VisitResult::Remove);
+        return Ok(SweepAction::Remove);
     }
 
     let new_value = (roster.members.len() < old_len).then(|| encode(&roster));
-    Ok(VisitResult::Later(next_visit(ctx.now), new_value))
+    Ok(SweepAction::Reschedule(next_visit(ctx.now), new_value))
 }

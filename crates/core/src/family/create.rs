@@ -23,17 +23,21 @@ use super::{FamilyRow, cap, import, index, opaque, row};
 use crate::command::CreateFamily;
 use crate::context::level::Level;
 use crate::context::{Context, expiry};
-use crate::error::{Error, Outcome};
+use crate::error::{ApplyResult, Error};
 use crate::ids::{FamilyId, TenantId, UnixMs};
 use crate::record::{RecordRow, consume};
-use crate::reply::{Done, FamilyCreated, LoginEventKind, Refusal};
+use crate::reply::{FamilyCreated, LoginEventKind, Refusal, Success};
 use crate::request::admission;
 use crate::revocation::{denial, exchange, outliving, predicate, roots};
 use crate::rows::keys::{self, Root};
 use crate::tenant::{Tenant, TenantRows};
 use crate::{limits, session};
 
-pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFamily) -> Outcome {
+pub(crate) fn create(
+    ctx: &mut Context<'_>,
+    tenant: &Tenant,
+    command: &CreateFamily,
+) -> ApplyResult {
     let tenant_id = &tenant.id;
     command.check()?;
     admission::check_lifetime(command.lifetime, &tenant.settings)?;
@@ -106,7 +110,7 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
     row.emit_login_event(ctx, tenant_id, command.family, LoginEventKind::SignedIn(row.expires_at));
     let over_soft_quota = index::increment_count(ctx, tenant_id, &tenant.settings)?;
     let first_token = row.head_reply(command.family);
-    Ok(Done::FamilyCreated(FamilyCreated {
+    Ok(Success::FamilyCreated(FamilyCreated {
         first: first_token,
         evicted: evicted_ids,
         over_soft_quota,

@@ -9,7 +9,8 @@
 //!  (family, created, generation) ──► digest    one row per token: finds the digests to remove
 //! ```
 //!
-//! A row of the first type is an [`Ancestor`], even for the head. A row of the second is a *link*.
+//! A row of the first type is an [`OpaqueTokenRow`], even for the head. A row of the second is a
+//! *link*.
 //!
 //! These rows are separate from the family's row, which stays as small as for native tokens. A
 //! native token can always be authenticated by its MAC. An opaque token is only recognized as long
@@ -32,9 +33,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{FamilyRow, LoadedFamily};
 use crate::codec::{FORMAT, decode_row};
-use crate::command::{Presented, PresentedToken};
+use crate::command::{PresentedNativeToken, PresentedRefreshToken};
 use crate::context::Context;
-use crate::context::expiry::{self, VisitResult};
+use crate::context::expiry::{self, SweepAction};
 use crate::ids::{DurationMs, FamilyId, Generation, Kid, Position, SecretDigest, TenantId, UnixMs};
 use crate::limits;
 use crate::revocation::outliving;
@@ -47,7 +48,8 @@ pub(crate) const NO_KEY: Kid = Kid(0);
 
 /// Maps the digest of an opaque token to its family and generation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Ancestor {
+#[serde(rename = "Ancestor")]
+pub(crate) struct OpaqueTokenRow {
     pub(crate) family: FamilyId,
     /// Log position of the family's creation: distinguishes it from an earlier family with this id.
     created: Position,
@@ -58,7 +60,7 @@ pub(crate) struct Ancestor {
     pub(crate) at: UnixMs,
 }
 
-impl Ancestor {
+impl OpaqueTokenRow {
     /// Returns whether this token belongs to the newest generation of `family`, either as its
     /// original token or as an alias.
     pub(crate) fn is_head_of(&self, family: FamilyId, row: &FamilyRow) -> bool {
@@ -73,16 +75,16 @@ impl Ancestor {
 pub(crate) fn find(
     rows: TenantRows<'_>,
     digest: SecretDigest,
-) -> RowsResult<Option<(Ancestor, LoadedFamily)>> {
+) -> RowsResult<Option<(OpaqueTokenRow, LoadedFamily)>> {
     let Some(row) = rows.tables.get(&keys::ancestor(rows.id(), digest))? else { return Ok(None) };
-    let ancestor: Ancestor = decode_row(&row)?;
+    let ancestor: OpaqueTokenRow = decode_row(&row)?;
     let Some(loaded) = super::load(rows, ancestor.family)? else {
         return Ok(None);
     };
 
     let row = &loaded.row;
     let is_same_incarnation = row.created == ancestor.created;
-    if !is_same_incarnation || row.ends_at().passed(limits::RETENTION, rows.now) {
+    if !is_same_incarnation || row.ends_at().has_elapsed(limits::RETENTION, rows.now) {
         return Ok(None);
     }
 
@@ -97,15 +99,15 @@ pub(crate) fn find(
     Ok(Some((ancestor, loaded)))
 }
 
-/// Loads the family of a presented token, and returns it with a [`PresentedToken`], so that callers
-/// can treat native and opaque tokens alike. An opaque token's family and generation are looked up
-/// by its digest. Returns `None` if the token is unknown.
+/// Loads the family of a presented token, and returns it with a [`PresentedNativeToken`], so that
+/// callers can treat native and opaque tokens alike. An opaque token's family and generation are
+/// looked up by its digest. Returns `None` if the token is unknown.
 pub(crate) fn resolve(
     rows: TenantRows<'_>,
-    presented: &Presented,
-) -> RowsResult<Option<(PresentedToken, LoadedFamily)>> {
+    presented: &PresentedRefreshToken,
+) -> RowsResult<Option<(PresentedNativeToken, LoadedFamily)>> {
     match *presented {
-        Presented::Native(token) => {
+        PresentedRefreshToken::Native(token) => {
             let Some(loaded) = super::load(rows, token.family)? else { return Ok(None) };
             // A native token can't belong to a family of opaque tokens, so treat such a token as
             // unknown.
@@ -114,10 +116,10 @@ pub(crate) fn resolve(
             }
             Ok(Some((token, loaded)))
         }
-        Presented::Opaque(digest) => {
+        PresentedRefreshToken::Opaque(digest) => {
             let Some((ancestor, loaded)) = find(rows, digest)? else { return Ok(None) };
-            let Ancestor { family, generation, .. } = ancestor;
-            let token = PresentedToken { kid: NO_KEY, family, generation, digest };
+            let OpaqueTokenRow { family, generation, .. } = ancestor;
+            let token = PresentedNativeToken { kid: NO_KEY, family, generation, digest };
             Ok(Some((token, loaded)))
         }
     }
@@ -135,7 +137,7 @@ pub(crate) fn insert_digest(
 ) -> RowsResult<()> {
     let position = ctx.position;
     let at = ctx.now;
-    let ancestor = Ancestor { family, created: creation_position, generation, position, at };
+    let ancestor = OpaqueTokenRow { family, created: creation_position, generation, position, at };
     // An old row of this digest may still exist if the sweep has not removed it yet.
     ctx.write(keys::ancestor(tenant_id, digest), &ancestor)?;
 
@@ -242,7 +244,7 @@ fn remove_link(
     let Some(digest) = keys::link_target(link) else { return Ok(()) };
     let key = keys::ancestor(tenant_id, digest);
     if let Some(row) = ctx.tables.get(&key)? {
-        let ancestor: Ancestor = decode_row(&row)?;
+        let ancestor: OpaqueTokenRow = decode_row(&row)?;
         if ancestor.family == family && ancestor.created == creation_position {
             ctx.delete(&key, &row);
         }
@@ -253,7 +255,7 @@ fn remove_link(
 /// Handles the sweep's visit to a family's digests, and removes about `rows_max` rows at most. The
 /// digests are removed once the family has ended, the retention period has passed, and its access
 /// tokens have expired.
-pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
+pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<SweepAction> {
     let (tenant_id, family, created) =
         keys::parse_chain(key).expect("the sweep passes only chain keys");
     if let Some(row) = ctx.tables.get(&keys::family(&tenant_id, family))? {
@@ -262,7 +264,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
             outliving::retained_until(ctx, &tenant_id, row.own_revocation.as_ref(), row.ends_at())?;
         let ends_at = retained_until.unwrap_or(row.ends_at().plus(limits::RETENTION));
         if row.created == created && ends_at > ctx.now {
-            return Ok(VisitResult::Later(ends_at, None));
+            return Ok(SweepAction::Reschedule(ends_at, None));
         }
     }
 
@@ -279,5 +281,5 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
     // The batch was full, so the family may have more digests to remove. In that case, schedule
     // another visit right away.
     let next_sweep_at = (links.len() == links_max).then(|| ctx.now.plus(DurationMs(1)));
-    Ok(VisitResult::Bulk { rows, next: next_sweep_at })
+    Ok(SweepAction::BulkStep { rows, next: next_sweep_at })
 }

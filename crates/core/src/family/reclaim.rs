@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::{FamilyRow, grace, index, trail};
 use crate::context::Context;
-use crate::context::expiry::VisitResult;
+use crate::context::expiry::SweepAction;
 use crate::ids::UnixMs;
 use crate::limits;
 use crate::revocation::outliving;
@@ -24,7 +24,7 @@ use crate::tables::RowsResult;
 
 /// Handles the sweep's visit to a family: removes its row, or prunes it and schedules the next
 /// visit.
-pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
+pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<SweepAction> {
     let mut row = FamilyRow::decode(bytes)?;
     let (tenant_id, family) = keys::parse_family(key).expect("the sweep passes only family keys");
 
@@ -35,7 +35,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
     {
         let had_seal = row.head.seal.take().is_some();
         let new_value = if had_seal { Some(row.encode()) } else { None };
-        return Ok(VisitResult::Later(retained_until, new_value));
+        return Ok(SweepAction::Reschedule(retained_until, new_value));
     }
 
     if ctx.now >= row.forgotten_at() {
@@ -43,10 +43,10 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
         // If the family was revoked, a deny-list entry keeps its unexpired access tokens revoked.
         outliving::store_denial(ctx, &tenant_id, Root::Family(family), row.idle_expires_at)?;
         index::decrement_count(ctx, &tenant_id)?;
-        return Ok(VisitResult::Remove);
+        return Ok(SweepAction::Remove);
     }
 
-    if row.ends_at().passed(limits::RETENTION, ctx.now) {
+    if row.ends_at().has_elapsed(limits::RETENTION, ctx.now) {
         index::retire(ctx, &tenant_id, family, &row)?;
     }
 
@@ -55,14 +55,14 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
         has_changed |= grace::erase_old_seal(ctx.tenant_rows(&tenant), family, &mut row)?;
     }
     let new_value = has_changed.then(|| row.encode());
-    Ok(VisitResult::Later(next_visit(&row, ctx.now), new_value))
+    Ok(SweepAction::Reschedule(next_visit(&row, ctx.now), new_value))
 }
 
 /// Removes old request ids from `row` and, after the retention period, also its seal, payload and
 /// attributes. Returns whether the row changed.
 fn prune_expired_data(row: &mut FamilyRow, now: UnixMs) -> bool {
     let mut has_changed = trail::erase_old(row, now);
-    if row.ends_at().passed(limits::RETENTION, now) {
+    if row.ends_at().has_elapsed(limits::RETENTION, now) {
         has_changed |= row.head.seal.take().is_some();
         has_changed |= !row.payload.is_empty() || !row.attributes.is_empty();
         row.payload = Bytes::new();
@@ -96,7 +96,7 @@ pub(super) fn next_visit(row: &FamilyRow, now: UnixMs) -> UnixMs {
         next_sweep_at = next_sweep_at.min(now.plus(limits::SEAL_SWEEP_INTERVAL));
     }
 
-    if has_ended && !row.ends_at().passed(limits::RETENTION, now) {
+    if has_ended && !row.ends_at().has_elapsed(limits::RETENTION, now) {
         next_sweep_at = next_sweep_at.min(row.ends_at().plus(limits::RETENTION));
     }
     next_sweep_at

@@ -5,13 +5,13 @@
 //! row unchanged. *Views* are the resource servers' local copies of the revocations.
 
 use super::{ChainLocation, LoadedFamily, import, opaque};
-use crate::command::{Presented, RevokeFamily, RevokeToken};
+use crate::command::{PresentedRefreshToken, RevokeFamily, RevokeToken};
 use crate::context::Context;
 use crate::context::level::Level;
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::ids::{FamilyId, TenantId, UnixMs};
 use crate::record::theft;
-use crate::reply::{Done, EventKind, LoginEventKind, Refusal, RevocationCause, RevokedBy};
+use crate::reply::{EventKind, LoginEventKind, Refusal, RevocationCause, RevokedBy, Success};
 use crate::revocation::feed::Change;
 use crate::revocation::liveness::Liveness;
 use crate::revocation::{ended, outliving};
@@ -76,7 +76,7 @@ pub(crate) fn revoke_family(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &RevokeFamily,
-) -> Outcome {
+) -> ApplyResult {
     command.check()?;
 
     // `rows.now` may be in the past, to find an ended login whose access tokens are still valid.
@@ -84,7 +84,7 @@ pub(crate) fn revoke_family(
     let loaded = super::load(rows, command.family)?;
     let as_of = rows.now;
     let Some(loaded) = loaded.filter(|loaded| loaded.liveness(as_of) != Liveness::Gone) else {
-        return Ok(Done::NothingToRevoke);
+        return Ok(Success::NothingToRevoke);
     };
 
     let mut cause = RevocationCause::Family;
@@ -110,22 +110,22 @@ pub(crate) fn revoke_token(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &RevokeToken,
-) -> Outcome {
+) -> ApplyResult {
     // `rows.now` may be in the past, to find an ended login whose access tokens are still valid.
     let rows = outliving::revocable_rows(ctx, tenant)?;
     let token_lookup = opaque::resolve(rows, &command.token)?;
     let as_of = rows.now;
     let Some((token, loaded)) = token_lookup else {
         // The token may be imported later, so remember that it was revoked.
-        if let Presented::Opaque(digest) = command.token {
+        if let PresentedRefreshToken::Opaque(digest) = command.token {
             import::remember_revoked(ctx, &tenant.id, digest)?;
         }
-        return Ok(Done::NothingToRevoke);
+        return Ok(Success::NothingToRevoke);
     };
 
     let family = token.family;
     if loaded.liveness(as_of) == Liveness::Gone {
-        return Ok(Done::NothingToRevoke);
+        return Ok(Success::NothingToRevoke);
     }
 
     if command.client != loaded.row.client {
@@ -143,7 +143,7 @@ pub(crate) fn revoke_token(
         // The row has no digest for this token, so only its MAC authenticates it. With a
         // compromised key, the token could be forged.
         ChainLocation::Older | ChainLocation::Foreign if tenant.is_compromised(token.kid) => {
-            return Ok(Done::NothingToRevoke);
+            return Ok(Success::NothingToRevoke);
         }
         ChainLocation::Older => {}
         // The MAC is valid, but the token is not in the stored chain. Report the inconsistency, and
@@ -173,7 +173,7 @@ fn revoke_loaded(
     family: FamilyId,
     mut loaded: LoadedFamily,
     revocation: RevokedBy,
-) -> Outcome {
+) -> ApplyResult {
     let is_already_revoked =
         !needs_revocation(tenant.rows(ctx.tables, as_of), ctx.level, family, &loaded)?;
     if is_already_revoked {
@@ -181,7 +181,7 @@ fn revoke_loaded(
     } else {
         mark_revoked(ctx, &tenant.id, family, &mut loaded, revocation);
     }
-    Ok(Done::Revoked { already: is_already_revoked })
+    Ok(Success::Revoked { already: is_already_revoked })
 }
 
 /// Returns whether a revocation still has to mark this family as revoked. Besides active families,

@@ -25,18 +25,18 @@
 
 use bytes::Bytes;
 
-use super::opaque::{self, Ancestor};
-use super::row::{ChainLocation, Spent};
+use super::opaque::{self, OpaqueTokenRow};
+use super::row::{ChainLocation, SpentToken};
 use super::{LoadedFamily, grace, trail};
-use crate::command::{Binding, Losers, PresentedToken, RequestName, Rotate};
+use crate::command::{Binding, Losers, PresentedNativeToken, RequestName, Rotate};
 use crate::context::level::Level;
 use crate::context::{Context, clock};
 use crate::ids::{DurationMs, Generation, Position, TenantId, UnixMs};
 use crate::limits;
-use crate::planted::Fault;
+use crate::planted::PlantedFault;
 use crate::reply::{
-    Adopted, Done, EventKind, LoginEventKind, OriginMatch, Refusal, Replayed, Reply, Reuse,
-    ReuseClass, RevocationCause,
+    Adoption, EventKind, LoginEventKind, OriginMatch, Refusal, Replayed, Reply, Reuse, ReuseClass,
+    RevocationCause, Success,
 };
 use crate::request::REPLY_RETENTION;
 use crate::tables::RowsResult;
@@ -62,10 +62,10 @@ impl RotationRequest<'_> {
 pub(crate) struct RotationInputs {
     pub(crate) loaded: LoadedFamily,
     /// The presented token, resolved to its family and generation.
-    pub(crate) token: PresentedToken,
+    pub(crate) token: PresentedNativeToken,
     /// A stored token that has the same digest as the successor in the request, if there is one.
     /// This is looked up only for opaque tokens.
-    existing_successor: Option<Ancestor>,
+    existing_successor: Option<OpaqueTokenRow>,
     /// Whether the request retries a rotation whose token has since dropped out of the family's
     /// list of recently spent tokens.
     is_late_retry: bool,
@@ -90,7 +90,7 @@ impl RotationInputs {
     /// Returns whether the presented token has the digest that `spent` records. Comparing
     /// generations is not enough: a generation can have several opaque tokens (aliases), and only
     /// the token that was rotated can open the sealed successor.
-    fn matches_spent(&self, spent: &Spent) -> bool {
+    fn matches_spent(&self, spent: &SpentToken) -> bool {
         spent.digest == self.token.digest
     }
 }
@@ -220,18 +220,18 @@ fn decide_for_recent_token(
     let is_successor_settled = row
         .head
         .confirmed_at
-        .is_some_and(|used_at| used_at.passed(limits::SUCCESSOR_SETTLE_TIME, presented_at));
+        .is_some_and(|used_at| used_at.has_elapsed(limits::SUCCESSOR_SETTLE_TIME, presented_at));
     let has_extended_grace = is_predecessor
         && !is_successor_settled
         && (row.is_grace_until_used()
-            || !inputs.grace_start.passed(row.grace.time(), presented_at));
-    // `Fault`s are deliberate bugs that tests plant to verify their checks. Without one, the
+            || !inputs.grace_start.has_elapsed(row.grace.time(), presented_at));
+    // `PlantedFault`s are deliberate bugs that tests plant to verify their checks. Without one, the
     // grace begins at the presented token's own rotation.
     let normal_grace_start =
-        if Fault::SlidingGrace.is_planted() { row.head.made_at } else { spent.rotated_at };
+        if PlantedFault::SlidingGrace.is_planted() { row.head.made_at } else { spent.rotated_at };
     let within_grace =
-        has_extended_grace || !normal_grace_start.passed(row.grace.time(), presented_at);
-    if Fault::SecondSuccessor.is_planted() && within_grace && is_predecessor {
+        has_extended_grace || !normal_grace_start.has_elapsed(row.grace.time(), presented_at);
+    if PlantedFault::SecondSuccessor.is_planted() && within_grace && is_predecessor {
         return RotationDecision::Rotate;
     }
 
@@ -269,7 +269,7 @@ fn decide_for_older_token(
 
     let row = &inputs.loaded.row;
     if let Some(oldest) = row.ring.last()
-        && !oldest.rotated_at.passed(row.grace.time(), rotation.presented_at())
+        && !oldest.rotated_at.has_elapsed(row.grace.time(), rotation.presented_at())
     {
         // Row 9 of the rotation table: the presented token is older than all spent tokens that the
         // family stores, so its rotation time is unknown. The oldest stored token is still within
@@ -291,7 +291,7 @@ fn decide_for_older_token(
 fn decide_for_sibling(
     inputs: &RotationInputs,
     rotation: &RotationRequest<'_>,
-    spent_token: &Spent,
+    spent_token: &SpentToken,
     seal: &Bytes,
 ) -> Option<RotationDecision> {
     let row = &inputs.loaded.row;
@@ -337,8 +337,9 @@ pub(crate) fn satisfies_binding(bound: &Binding, proved: &Binding) -> bool {
 /// Returns whether the request is a retry of the rotation that spent this token. The request id is
 /// honoured only for [`REPLY_RETENTION`], so that an attacker can't resend a captured request
 /// later.
-fn is_retry(spent: &Spent, rotation: &RotationRequest<'_>) -> bool {
-    spent.request == rotation.request.id && !spent.rotated_at.passed(REPLY_RETENTION, rotation.now)
+fn is_retry(spent: &SpentToken, rotation: &RotationRequest<'_>) -> bool {
+    spent.request == rotation.request.id
+        && !spent.rotated_at.has_elapsed(REPLY_RETENTION, rotation.now)
 }
 
 /// Whether this request's id was already used to rotate another token of the family.
@@ -358,7 +359,7 @@ fn classify_reuse(
     inputs: &RotationInputs,
     tenant: &Tenant,
     rotation: &RotationRequest<'_>,
-    ring_entry: Option<(usize, &Spent)>,
+    ring_entry: Option<(usize, &SpentToken)>,
 ) -> Reuse {
     // A reused token doesn't revoke its family in two cases: the tenant is in shadow mode, or the
     // token's MAC key has leaked, so that the token may be forged.
@@ -469,7 +470,7 @@ fn decide_by_clock(
 pub(crate) fn build_reply(
     inputs: Option<&RotationInputs>,
     decision: RotationDecision,
-    new_reply: impl FnOnce(Result<Done, Refusal>) -> Reply,
+    new_reply: impl FnOnce(Result<Success, Refusal>) -> Reply,
 ) -> Reply {
     let row = inputs.map(|inputs| &inputs.loaded.row);
     let newest_generation = row.map_or(Generation(0), |row| row.head.generation);
@@ -480,7 +481,7 @@ pub(crate) fn build_reply(
         RotationDecision::BindingMismatch => Err(Refusal::BindingMismatch),
         RotationDecision::Integrity => Err(Refusal::Integrity { head: newest_generation }),
         RotationDecision::RateLimited { retry_after } => Err(Refusal::RateLimited { retry_after }),
-        RotationDecision::Superseded { .. } => Ok(Done::Superseded { head: newest_generation }),
+        RotationDecision::Superseded { .. } => Ok(Success::Superseded { head: newest_generation }),
         RotationDecision::Reuse(reuse) => Err(Refusal::Reused(reuse)),
         RotationDecision::Rotate
         | RotationDecision::Replay(..)
@@ -497,29 +498,29 @@ pub(crate) fn build_reply(
 fn reply_with_successor(
     inputs: &RotationInputs,
     decision: RotationDecision,
-    new_reply: impl FnOnce(Result<Done, Refusal>) -> Reply,
+    new_reply: impl FnOnce(Result<Success, Refusal>) -> Reply,
 ) -> Reply {
     let row = &inputs.loaded.row;
     let newest_token = &row.head;
     let rotated = row.head_reply(inputs.token.family);
 
     // A repeated reply carries the log position and time of the original command.
-    let (position, at, done) = match decision {
+    let (position, at, success) = match decision {
         RotationDecision::Replay(seal, origin_match) => {
             let successor = newest_token.digest;
             let replayed = Replayed { rotated, successor, seal, origin_match };
-            (newest_token.position, newest_token.made_at, Done::Replayed(replayed))
+            (newest_token.position, newest_token.made_at, Success::Replayed(replayed))
         }
         RotationDecision::Adopt(origin_match) => {
-            return new_reply(Ok(Done::Adopted(Adopted { rotated, origin_match })));
+            return new_reply(Ok(Success::Adopted(Adoption { rotated, origin_match })));
         }
         RotationDecision::Adopted { since, at, origin_match } => {
-            (since, at, Done::Adopted(Adopted { rotated, origin_match }))
+            (since, at, Success::Adopted(Adoption { rotated, origin_match }))
         }
         // The only other decision that `build_reply` passes is `Rotate`.
-        _ => (newest_token.position, newest_token.made_at, Done::Rotated(rotated)),
+        _ => (newest_token.position, newest_token.made_at, Success::Rotated(rotated)),
     };
-    Reply { position, at, outcome: Ok(done) }
+    Reply { position, at, outcome: Ok(success) }
 }
 
 /// Applies a `Rotate` command: decides it, writes the changes, and returns the reply.
@@ -617,8 +618,8 @@ fn advance_head(
 
     let request = rotation.request.id;
     let evicted_token = if row.ring.len() == limits::RING_LEN { row.ring.pop() } else { None };
-    row.ring.insert(0, Spent { digest: token.digest, request, rotated_at: now });
-    row.head = super::row::Head {
+    row.ring.insert(0, SpentToken { digest: token.digest, request, rotated_at: now });
+    row.head = super::row::HeadToken {
         generation: old_generation.next(),
         digest: rotation.command.successor,
         kid: if row.opaque.is_some() { opaque::NO_KEY } else { tenant.kid },

@@ -19,9 +19,9 @@ use serde::{Deserialize, Serialize};
 pub use jeton_types::read::FamilyView;
 
 use super::{LoadedFamily, opaque};
-use crate::codec::plain::{Plain as _, PlainError, Reader, plain, rare};
+use crate::codec::plain::{PlainCodec as _, PlainError, Reader, plain, rare};
 use crate::codec::{COMPACT_FORM, decode_plain, encode_plain};
-use crate::command::{Binding, CreateFamily, Grace, Origin, PresentedToken};
+use crate::command::{Binding, CreateFamily, Grace, Origin, PresentedNativeToken};
 use crate::context::Context;
 use crate::context::level::Level;
 use crate::ids::{
@@ -32,7 +32,7 @@ use crate::limits;
 use crate::reply::{EventKind, LoginEvent, LoginEventKind, Reuse, RevokedBy, Rotated};
 use crate::revocation::predicate::MatchedFields;
 use crate::revocation::roots::{Roots, RootsOwner};
-use crate::revocation::suspension::Suspended;
+use crate::revocation::suspension::SuspensionRow;
 use crate::session::SessionRow;
 use crate::tables::RowsResult;
 use crate::tenant::Tenant;
@@ -40,9 +40,9 @@ use crate::tenant::Tenant;
 /// The stored data of a family.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct FamilyRow {
-    pub(crate) head: Head,
+    pub(crate) head: HeadToken,
     /// The most recently spent tokens, newest first. There are at most [`limits::RING_LEN`].
-    pub(crate) ring: Vec<Spent>,
+    pub(crate) ring: Vec<SpentToken>,
     /// When the family expires unless it is rotated first; never after `expires_at`.
     pub(crate) idle_expires_at: UnixMs,
     /// The state of the family's rotation rate limiter: the "theoretical arrival time" of the
@@ -57,9 +57,9 @@ pub(crate) struct FamilyRow {
     pub(crate) own_revocation: Option<RevokedBy>,
     /// The suspension of the family itself. Suspensions of its tenant, subject or client are looked
     /// up separately.
-    pub(crate) suspended: Option<Suspended>,
+    pub(crate) suspended: Option<SuspensionRow>,
     /// The bookkeeping for the digests of opaque tokens; `None` for a family of native tokens.
-    pub(crate) opaque: Option<Chain>,
+    pub(crate) opaque: Option<OpaqueChain>,
     /// The version for compare-and-set. `UpdateFamily` increments it, and rotations don't.
     pub(crate) version: u64,
     /// The log position of the family's creation or last `UpdateFamily`. Rotations set
@@ -116,7 +116,8 @@ pub(crate) struct Links {
 /// The settings and counters of a family of opaque tokens. Each rotation uses them to decide which
 /// old token digests to remove.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(crate) struct Chain {
+#[serde(rename = "Chain")]
+pub(crate) struct OpaqueChain {
     /// The number of spent generations whose digests are kept. It is copied from the tenant's
     /// settings when the family is created.
     pub(crate) ancestors_max: u32,
@@ -128,7 +129,8 @@ pub(crate) struct Chain {
 
 /// The newest token.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(crate) struct Head {
+#[serde(rename = "Head")]
+pub(crate) struct HeadToken {
     pub(crate) generation: Generation,
     pub(crate) digest: SecretDigest,
     /// The id of the token's MAC key; [`super::opaque::NO_KEY`] for an opaque token.
@@ -146,7 +148,8 @@ pub(crate) struct Head {
 
 /// A recently spent token of a family.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(crate) struct Spent {
+#[serde(rename = "Spent")]
+pub(crate) struct SpentToken {
     /// The digest of the token that was rotated. If its generation had several tokens (aliases),
     /// this is the token that the caller presented.
     pub(crate) digest: SecretDigest,
@@ -184,11 +187,11 @@ plain!(FamilyRow {
     payload,
 } later { links, is_compact });
 plain!(Links { grant, parent } later { trail, is_undelivered });
-plain!(Head { generation, digest, kid, position, made_at, confirmed_at, seal });
-plain!(Spent { digest, request, rotated_at });
+plain!(HeadToken { generation, digest, kid, position, made_at, confirmed_at, seal });
+plain!(SpentToken { digest, request, rotated_at });
 plain!(Binding { jkt, x5t_s256 });
-plain!(Chain { ancestors_max, aliases, spent_aliases });
-rare!(RevokedBy, Suspended);
+plain!(OpaqueChain { ancestors_max, aliases, spent_aliases });
+rare!(RevokedBy, SuspensionRow);
 
 /// The location of a presented token in its family's chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -228,7 +231,7 @@ impl FamilyRow {
         <((SecretDigest, Kid), (Position, UnixMs))>::skip(reader)?;
         Option::<UnixMs>::skip(reader)?; // head.confirmed_at
         Option::<Bytes>::skip(reader)?; // head.seal
-        Vec::<Spent>::skip(reader)?;
+        Vec::<SpentToken>::skip(reader)?;
         let (idle_expires_at, _rate_limit_state) = <(UnixMs, UnixMs)>::read(reader)?;
 
         // Skip `ip`. The next two bytes are the option tags of `own_revocation` and `suspended`.
@@ -304,7 +307,7 @@ impl FamilyRow {
 
     /// Locates `token` in the chain. Digests are compared in constant time. An opaque token was
     /// looked up by its digest, so its generation is already verified.
-    pub(crate) fn locate(&self, token: &PresentedToken) -> ChainLocation {
+    pub(crate) fn locate(&self, token: &PresentedNativeToken) -> ChainLocation {
         let is_verified = self.opaque.is_some();
         let Some(generations_behind) = self.head.generation.0.checked_sub(token.generation.0)
         else {
@@ -461,7 +464,7 @@ pub(super) fn new(
     let idle_lifetime = command.idle.unwrap_or(settings.idle_default);
     FamilyRow {
         is_compact: ctx.level >= Level::OF_BRIEF_FAMILIES,
-        head: Head {
+        head: HeadToken {
             generation: Generation(0),
             digest: command.digest,
             kid: if command.opaque { opaque::NO_KEY } else { tenant.kid },
@@ -476,7 +479,7 @@ pub(super) fn new(
         ip: command.ip.clone(),
         own_revocation: None,
         suspended: None,
-        opaque: command.opaque.then_some(Chain {
+        opaque: command.opaque.then_some(OpaqueChain {
             ancestors_max: settings.ancestors_max,
             aliases: 0,
             spent_aliases: 0,

@@ -11,11 +11,11 @@
 
 use crate::command::{RequestName, Touch};
 use crate::context::Context;
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::ids::FamilyId;
 #[cfg(doc)]
 use crate::limits;
-use crate::reply::{Done, EventKind, Refusal};
+use crate::reply::{EventKind, Refusal, Success};
 use crate::tenant::Tenant;
 
 use super::{ChainLocation, LoadedFamily, grace, opaque};
@@ -25,7 +25,7 @@ pub(crate) fn touch(
     tenant: &Tenant,
     request: RequestName,
     command: &Touch,
-) -> Outcome {
+) -> ApplyResult {
     let token_lookup = opaque::resolve(ctx.tenant_rows(tenant), &command.token)?;
     let (token, mut loaded) = token_lookup.ok_or(Refusal::NotFound)?;
     let presented_at = ctx.now.minus(request.age);
@@ -48,9 +48,9 @@ pub(crate) fn touch(
             mark_undelivered(ctx, tenant, token.family, loaded)
         }
         // The rotation never happened, so the OAuth client can simply repeat it.
-        ChainLocation::Head if command.undelivered => Ok(Done::Touched),
+        ChainLocation::Head if command.undelivered => Ok(Success::Touched),
         ChainLocation::Ring(_) | ChainLocation::Older => {
-            Ok(Done::Superseded { head: newest_generation })
+            Ok(Success::Superseded { head: newest_generation })
         }
         ChainLocation::Head => {
             if loaded.row.head.confirmed_at.is_none() {
@@ -59,7 +59,7 @@ pub(crate) fn touch(
                 grace::erase_old_seal(ctx.tenant_rows(tenant), token.family, &mut loaded.row)?;
                 ctx.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());
             }
-            Ok(Done::Touched)
+            Ok(Success::Touched)
         }
     }
 }
@@ -71,18 +71,18 @@ fn mark_undelivered(
     tenant: &Tenant,
     family: FamilyId,
     mut loaded: LoadedFamily,
-) -> Outcome {
+) -> ApplyResult {
     let row = &mut loaded.row;
     let grace_start = grace::effective_start(ctx.tenant_rows(tenant), family, row)?;
     let has_grace = row.grace.time().0 > 0 || row.grace.is_until_used();
     let is_replayable = row.replayable_seal(grace_start, ctx.now).is_some();
     if !has_grace || !is_replayable || row.head.confirmed_at.is_some() {
-        return Ok(Done::Superseded { head: row.head.generation });
+        return Ok(Success::Superseded { head: row.head.generation });
     }
 
     if !row.is_grace_until_used() {
         row.links.is_undelivered = true;
         ctx.put(loaded.key, Some(&loaded.bytes), row.encode());
     }
-    Ok(Done::Touched)
+    Ok(Success::Touched)
 }

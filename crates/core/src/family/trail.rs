@@ -21,13 +21,13 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::row::{FamilyRow, Spent};
+use super::row::{FamilyRow, SpentToken};
 use crate::codec::read_row;
 use crate::context::level::Level;
 use crate::context::{Context, expiry};
 use crate::ids::{DurationMs, FamilyId, Generation, RequestId, TenantId, UnixMs};
 use crate::limits;
-use crate::planted::Fault;
+use crate::planted::PlantedFault;
 use crate::request::REPLY_RETENTION;
 use crate::rows::keys;
 use crate::tables::RowsResult;
@@ -94,13 +94,13 @@ pub(super) fn extend(
     tenant_id: &TenantId,
     family: FamilyId,
     row: &mut FamilyRow,
-    evicted_token: &Spent,
+    evicted_token: &SpentToken,
 ) -> RowsResult<()> {
     let earlier_marks = std::mem::take(&mut row.links.trail);
     let Some(generation) = newest_evicted(row) else { return Ok(()) };
     let Some(oldest_in_ring) = row.ring.last() else { return Ok(()) };
     if ctx.level < Level::OF_ROTATION_TRAILS
-        || evicted_token.rotated_at.passed(REPLY_RETENTION, ctx.now)
+        || evicted_token.rotated_at.has_elapsed(REPLY_RETENTION, ctx.now)
     {
         return Ok(());
     }
@@ -137,7 +137,7 @@ pub(super) fn contains(
 ) -> RowsResult<bool> {
     let Some(newest_in_trail) = newest_evicted(row) else { return Ok(false) };
     let Some(oldest_in_ring) = row.ring.last() else { return Ok(false) };
-    if generation > newest_in_trail || Fault::ForgottenRotation.is_planted() {
+    if generation > newest_in_trail || PlantedFault::ForgottenRotation.is_planted() {
         return Ok(false);
     }
 
@@ -154,7 +154,8 @@ pub(super) fn contains(
     let Some(page) = page else { return Ok(false) };
     let offset = (last_in_page.min(newest_in_trail) - generation) as usize;
     let Some((request_hash, rotated_at)) = page.rotation(offset) else { return Ok(false) };
-    Ok(request_hash == hash_request_id(request) && !rotated_at.passed(REPLY_RETENTION, rows.now))
+    Ok(request_hash == hash_request_id(request)
+        && !rotated_at.has_elapsed(REPLY_RETENTION, rows.now))
 }
 
 /// Clears the request hashes of older rotations (the trail) from a family's row, once all those
@@ -164,7 +165,7 @@ pub(super) fn erase_old(row: &mut FamilyRow, now: UnixMs) -> bool {
     let is_old = row
         .ring
         .last()
-        .is_some_and(|oldest_in_ring| oldest_in_ring.rotated_at.passed(REPLY_RETENTION, now));
+        .is_some_and(|oldest_in_ring| oldest_in_ring.rotated_at.has_elapsed(REPLY_RETENTION, now));
     if !is_old || row.links.trail.is_empty() {
         return false;
     }

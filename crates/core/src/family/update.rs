@@ -4,8 +4,8 @@
 
 use crate::command::{RequestName, UpdateFamily};
 use crate::context::Context;
-use crate::error::Outcome;
-use crate::reply::{Done, Refusal};
+use crate::error::ApplyResult;
+use crate::reply::{Refusal, Success};
 use crate::tenant::Tenant;
 
 pub(crate) fn update(
@@ -13,7 +13,7 @@ pub(crate) fn update(
     tenant: &Tenant,
     request: RequestName,
     command: &UpdateFamily,
-) -> Outcome {
+) -> ApplyResult {
     command.check()?;
 
     let loaded = super::load(ctx.tenant_rows(tenant), command.family)?;
@@ -43,5 +43,5 @@ pub(crate) fn update(
     row.assert_invariants();
     let version = row.version;
     ctx.put(loaded.key, Some(&loaded.bytes), row.encode());
-    Ok(Done::FamilyUpdated { version })
+    Ok(Success::FamilyUpdated { version })
 }

@@ -22,10 +22,10 @@ use super::transitions::LoadedLock;
 use crate::codec::{decode_row, read_row};
 use crate::command::{Acquire, Command, Operation, RequestName, Withdraw};
 use crate::context::Context;
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::ids::{DurationMs, Position, TenantId};
 use crate::limits;
-use crate::reply::{Done, Refusal, Reply};
+use crate::reply::{Refusal, Reply, Success};
 use crate::request::{self, ReplyLookup, admission};
 use crate::rows::keys;
 use crate::tables::RowsResult;
@@ -108,21 +108,21 @@ fn reply_to_retry(
     // Update the log position of the latest attempt, so that a `Withdraw` of an earlier attempt has
     // no effect.
     match &reply.outcome {
-        Ok(Done::Granted(granted)) => match &mut lock.row.lease {
+        Ok(Success::Granted(granted)) => match &mut lock.row.lease {
             Some(current) if current.fence == granted.fence => {
                 current.last_attempt = ctx.position;
                 Ok(Some(reply))
             }
             _ => Ok(Some(ctx.reply(Err(Refusal::Lost)))),
         },
-        Ok(Done::Queued { .. }) => {
+        Ok(Success::Queued { .. }) => {
             // A waiter's key contains the log position at which it was queued.
             let key = keys::lock_waiter(tenant_id, &command.lock, reply.position);
             let waiter: Option<Waiter> = read_row(ctx.tables, &key)?;
             let Some(waiter) = waiter else { return Ok(None) };
             ctx.write(key, &Waiter { last_attempt: ctx.position, ..waiter })?;
             // `asked` identifies this attempt, so that a `Withdraw` can refer to it.
-            let outcome = Ok(Done::Queued { asked: ctx.position });
+            let outcome = Ok(Success::Queued { asked: ctx.position });
             Ok(Some(Reply { outcome, ..reply }))
         }
         _ => Ok(Some(reply)),
@@ -164,7 +164,11 @@ fn grant_or_queue(
 
 /// Applies `Withdraw`, which cancels an `Acquire`. The command is idempotent, so its reply is not
 /// cached, and a node can propose it without a request id.
-pub(crate) fn withdraw(ctx: &mut Context<'_>, command: &Command, withdraw: &Withdraw) -> Outcome {
+pub(crate) fn withdraw(
+    ctx: &mut Context<'_>,
+    command: &Command,
+    withdraw: &Withdraw,
+) -> ApplyResult {
     // The request id is optional here, but must be valid if it is present.
     if command.request.is_some() {
         admission::request(command.request.as_ref())?;
@@ -174,7 +178,7 @@ pub(crate) fn withdraw(ctx: &mut Context<'_>, command: &Command, withdraw: &With
     ctx.tenant(tenant_id)?.ok_or(Refusal::TenantUnknown)?;
 
     let Some(reply) = request::stored_reply(ctx.tables, tenant_id, withdraw.acquire)? else {
-        return Ok(Done::Withdrawn);
+        return Ok(Success::Withdrawn);
     };
 
     let mut lock = LoadedLock::load(ctx, tenant_id, &withdraw.lock)?;
@@ -183,7 +187,7 @@ pub(crate) fn withdraw(ctx: &mut Context<'_>, command: &Command, withdraw: &With
     let is_same_attempt =
         |attempt: Position| withdraw.asked.is_none_or(|expected| expected == attempt);
     match reply.outcome {
-        Ok(Done::Granted(granted)) => {
+        Ok(Success::Granted(granted)) => {
             let current_lease = lock.row.lease.as_ref();
             if let Some(lease) = current_lease
                 && lease.fence == granted.fence
@@ -192,7 +196,7 @@ pub(crate) fn withdraw(ctx: &mut Context<'_>, command: &Command, withdraw: &With
                 lock.end_lease(ctx);
             }
         }
-        Ok(Done::Queued { .. }) => {
+        Ok(Success::Queued { .. }) => {
             let key = keys::lock_waiter(tenant_id, &withdraw.lock, reply.position);
             if let Some(bytes) = ctx.tables.get(&key)? {
                 let waiter: Waiter = decode_row(&bytes)?;
@@ -208,5 +212,5 @@ pub(crate) fn withdraw(ctx: &mut Context<'_>, command: &Command, withdraw: &With
 
     lock.expire_and_grant_next(ctx)?;
     lock.store(ctx);
-    Ok(Done::Withdrawn)
+    Ok(Success::Withdrawn)
 }

@@ -11,15 +11,15 @@ use super::{schedule, unschedule};
 use crate::codec::decode_row;
 use crate::command::Sweep;
 use crate::context::Context;
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::ids::{LeaseMs, LockName, TenantId};
-use crate::reply::Done;
+use crate::reply::Success;
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult};
 use crate::{limits, tenant};
 
 /// Processes up to `rows_max` due entries of the lease index, earliest first.
-pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
+pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> ApplyResult {
     let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
     let scan_end = LeaseMs(ctx.lease_now.0.saturating_add(1));
     let start_key = keys::lease_due_from(LeaseMs(0));
@@ -71,7 +71,7 @@ pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
         };
         reclaimed_count += u32::from(has_expired);
     }
-    Ok(Done::Swept { visited: visited_count, reclaimed: reclaimed_count, more: has_more })
+    Ok(Success::Swept { visited: visited_count, reclaimed: reclaimed_count, more: has_more })
 }
 
 /// Expires a lease, or reschedules the visit if it was renewed. Returns whether the lease ended.

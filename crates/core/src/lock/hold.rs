@@ -8,15 +8,15 @@ use super::{schedule, unschedule};
 use crate::codec::{decode_row, encode};
 use crate::command::{Publish, Release, Renew};
 use crate::context::Context;
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::ids::TenantId;
-use crate::reply::{Done, Refusal};
+use crate::reply::{Refusal, Success};
 use crate::rows::keys;
 
 /// Extends each lease to its TTL from now. A delayed duplicate of the request can extend a lease,
 /// but never shorten it. The reply lists the leases that were already lost, by their index in the
 /// command.
-pub(crate) fn renew(ctx: &mut Context<'_>, tenant_id: &TenantId, command: &Renew) -> Outcome {
+pub(crate) fn renew(ctx: &mut Context<'_>, tenant_id: &TenantId, command: &Renew) -> ApplyResult {
     command.check()?;
 
     let mut lost_indexes = Vec::new();
@@ -32,11 +32,15 @@ pub(crate) fn renew(ctx: &mut Context<'_>, tenant_id: &TenantId, command: &Renew
         }
         lock.store(ctx);
     }
-    Ok(Done::Renewed { lost: lost_indexes })
+    Ok(Success::Renewed { lost: lost_indexes })
 }
 
 /// Releases a lock. The same command grants it to the next waiter.
-pub(crate) fn release(ctx: &mut Context<'_>, tenant_id: &TenantId, command: &Release) -> Outcome {
+pub(crate) fn release(
+    ctx: &mut Context<'_>,
+    tenant_id: &TenantId,
+    command: &Release,
+) -> ApplyResult {
     let mut lock = LoadedLock::load(ctx, tenant_id, &command.lease.lock)?;
     let is_holder = lock.is_held_by(ctx, &command.lease);
     if is_holder {
@@ -45,12 +49,16 @@ pub(crate) fn release(ctx: &mut Context<'_>, tenant_id: &TenantId, command: &Rel
 
     lock.expire_and_grant_next(ctx)?;
     lock.store(ctx);
-    if is_holder { Ok(Done::Released) } else { Err(Refusal::Lost.into()) }
+    if is_holder { Ok(Success::Released) } else { Err(Refusal::Lost.into()) }
 }
 
 /// Publishes the result of the holder's work, so that the waiting callers don't repeat that work
 /// (single flight). Also releases the lock if the command asks for that.
-pub(crate) fn publish(ctx: &mut Context<'_>, tenant_id: &TenantId, command: &Publish) -> Outcome {
+pub(crate) fn publish(
+    ctx: &mut Context<'_>,
+    tenant_id: &TenantId,
+    command: &Publish,
+) -> ApplyResult {
     command.check()?;
 
     let mut lock = LoadedLock::load(ctx, tenant_id, &command.lease.lock)?;
@@ -78,5 +86,5 @@ pub(crate) fn publish(ctx: &mut Context<'_>, tenant_id: &TenantId, command: &Pub
 
     lock.expire_and_grant_next(ctx)?;
     lock.store(ctx);
-    if is_holder { Ok(Done::Published) } else { Err(Refusal::Lost.into()) }
+    if is_holder { Ok(Success::Published) } else { Err(Refusal::Lost.into()) }
 }

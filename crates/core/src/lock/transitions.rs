@@ -12,8 +12,8 @@ use crate::codec::{decode_row, encode};
 use crate::command::LeaseName;
 use crate::context::Context;
 use crate::ids::{Fence, LockName, Position, TenantId};
-use crate::planted::Fault;
-use crate::reply::{Done, Granted, LeaseNotice, Reply};
+use crate::planted::PlantedFault;
+use crate::reply::{LeaseNotice, LockGrant, Reply, Success};
 use crate::request;
 use crate::rows::keys;
 use crate::tables::{PagedScan, RowsResult};
@@ -108,7 +108,7 @@ impl<'a> LoadedLock<'a> {
         // A deliberate bug that only tests enable. The low `PLACE_BITS` of a log position are the
         // command's offset in its log entry. Clearing them and four more bits gives all grants
         // within a block of 16 entries the same fence.
-        if Fault::RepeatedFence.is_planted() {
+        if PlantedFault::RepeatedFence.is_planted() {
             fence.0 &= !0 << (Position::PLACE_BITS + 4);
         }
 
@@ -122,7 +122,7 @@ impl<'a> LoadedLock<'a> {
             request,
             last_attempt,
         });
-        ctx.reply(Ok(Done::Granted(Granted { fence, ttl, waited })))
+        ctx.reply(Ok(Success::Granted(LockGrant { fence, ttl, waited })))
     }
 
     /// Grants the lock, if it is free, to the first waiter whose time has not run out.
@@ -191,7 +191,7 @@ impl<'a> LoadedLock<'a> {
         schedule(ctx, waiter.deadline, &key);
         ctx.put(key, None, encode(waiter));
         self.row.waiters += 1;
-        ctx.reply(Ok(Done::Queued { asked: waiter.last_attempt }))
+        ctx.reply(Ok(Success::Queued { asked: waiter.last_attempt }))
     }
 
     /// Writes the lock's row if it has changed. Deletes the row if the lock has no holder and no

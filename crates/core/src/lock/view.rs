@@ -8,10 +8,10 @@ use super::row::{FlightResult, LockRow};
 use crate::codec::read_row;
 use crate::error::Error;
 use crate::ids::{Fence, LockName, Position, RequestId, TenantId};
-use crate::reply::{Done, Flight, LockView, Refusal, Reply};
+use crate::reply::{FlightState, LockView, Refusal, Reply, Success};
 use crate::request;
 use crate::rows::keys;
-use crate::rows::meta::Meta;
+use crate::rows::meta::StateMeta;
 use crate::tables::{ReadTables, TablesError};
 use crate::tenant::Tenant;
 
@@ -22,7 +22,7 @@ use crate::tenant::Tenant;
 /// be read.
 pub fn lock(
     tables: &dyn ReadTables,
-    meta: &Meta,
+    meta: &StateMeta,
     tenant: &TenantId,
     lock: &LockName,
 ) -> Result<LockView, Error> {
@@ -40,23 +40,23 @@ pub fn lock(
 /// be read.
 pub fn flight(
     tables: &dyn ReadTables,
-    meta: &Meta,
+    meta: &StateMeta,
     tenant: &TenantId,
     lock: &LockName,
     after: Fence,
-) -> Result<Flight, Error> {
+) -> Result<FlightState, Error> {
     let current_lease = self::lock(tables, meta, tenant, lock)?.held;
     if let Some(FlightResult { fence, sealed, expires }) =
         read_row(tables, &keys::lock_result(tenant, lock))?
         && fence > after
         && expires > meta.lease_clock
     {
-        return Ok(Flight::Landed { fence, sealed });
+        return Ok(FlightState::Landed { fence, sealed });
     }
 
     // There is no result yet. `Flying` means that a caller holds the lock, and `Grounded` means
     // that the lock is free.
-    Ok(current_lease.map_or(Flight::Grounded, Flight::Flying))
+    Ok(current_lease.map_or(FlightState::Grounded, FlightState::Flying))
 }
 
 /// Returns the final reply to an `Acquire` that was queued at the log position `queued_at`. A node
@@ -67,7 +67,7 @@ pub fn flight(
 /// [`TablesError`] if the rows can't be read.
 pub fn acquire_result(
     tables: &dyn ReadTables,
-    meta: &Meta,
+    meta: &StateMeta,
     tenant: &TenantId,
     lock: &LockName,
     acquire_request_id: RequestId,
@@ -88,7 +88,7 @@ pub fn acquire_result(
     // The request has left the queue. It has succeeded only if it was granted the lock and still
     // holds it.
     let refusal = if let Some(reply) = cached_reply
-        && let Ok(Done::Granted(granted)) = &reply.outcome
+        && let Ok(Success::Granted(granted)) = &reply.outcome
     {
         if current_lease.is_some_and(|lease| lease.fence == granted.fence) {
             return Ok(Some(reply));

@@ -18,7 +18,7 @@
 //! | records of kinds that are consumed, or declared to hold logins | gone, except for tombstones |
 //! | records without roots, of kinds that are declared to hold no logins | as other records |
 //! | other records | readable; can't be consumed until they are written again |
-//! | `SeenOnce` | `REPLAY` for proofs that may be older, and expire by [`Plan::proofs_until`] |
+//! | `SeenOnce` | `REPLAY` for possibly older proofs that expire by [`RestorePlan::proofs_until`] |
 //! | a request whose first attempt was earlier | `STALE_REQUEST`: its reply is not cached |
 //! | keys of the Redis protocol | gone |
 //! | locks | free; new fences are larger than all earlier ones |
@@ -26,11 +26,11 @@
 //! A *root* is an owner that a record is revoked with, such as a subject or a session. A
 //! *tombstone* is what remains of a consumed record. A kind counts as consumed if the backup
 //! contains a tombstone of that kind, or a record with preconditions. An operator may exempt a
-//! tenant from all effects in the table, except the effect on locks ([`Plan::keep`]).
+//! tenant from all effects in the table, except the effect on locks ([`RestorePlan::keep`]).
 //!
 //! Credentials stay valid, because no program could call the new cluster without them. The
 //! [`BackupSummary`] lists them, and the operator can choose to revoke them
-//! ([`Plan::revokes_credentials`]).
+//! ([`RestorePlan::revokes_credentials`]).
 //!
 //! Like the whole crate, this module does no I/O. The caller provides the time and the ids, and is
 //! responsible for writing the rows in a crash-safe way.
@@ -52,14 +52,14 @@ use crate::ids::{ClusterId, DurationMs, LogIndex, Position, RecordKind, TenantId
 use crate::maintenance::personal_data::backfill;
 use crate::maintenance::{dispatch, inspect};
 use crate::redis;
-use crate::reply::{Event, Replies, Reply};
+use crate::reply::{ApplyObserver, Event, Reply};
 use crate::revocation::feed::{self, Change};
 use crate::rows::keys::{self, kind};
-use crate::rows::meta::Meta;
+use crate::rows::meta::StateMeta;
 use crate::signals::tracked;
 use crate::tables::digest::row_digest;
 use crate::tables::{PagedScan, Tables, TablesError};
-use crate::tenant::{self, Restored, TenantRow};
+use crate::tenant::{self, RestoreEffects, TenantRow};
 
 pub use credentials::{Credential, CredentialKind};
 use restorable_records::OneTimeKinds;
@@ -81,14 +81,15 @@ const FIRST_COMMAND: usize = 0;
 
 /// The header of a backup, before its rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Header {
+#[serde(rename = "Header")]
+pub struct BackupHeader {
     /// The cluster that was backed up.
     pub cluster: ClusterId,
     /// The node that wrote the backup.
     pub node: u64,
     /// The state machine's counters and its digest of all rows. The digest includes rows that the
     /// backup omits.
-    pub meta: Meta,
+    pub meta: StateMeta,
     /// When the backup was taken, by the writing node's wall clock.
     pub made_at: UnixMs,
     /// Number of rows in the backup.
@@ -97,7 +98,7 @@ pub struct Header {
     pub release: String,
 }
 
-impl Header {
+impl BackupHeader {
     /// Encodes the header, with which a backup's file begins.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -195,7 +196,7 @@ impl BackupSummary {
 
 /// The parameters of a restore.
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub struct RestorePlan {
     /// The offset from which the new cluster computes its log positions. It must exceed every log
     /// index and every such offset that was used before, so that positions keep increasing.
     pub base: u64,
@@ -251,9 +252,9 @@ const CLOCK_BEHIND_MAX: DurationMs = DurationMs::from_secs(10);
 /// # Errors
 /// [`RestoreError`].
 pub fn check_restorable(
-    header: &Header,
+    header: &BackupHeader,
     backup_summary: &BackupSummary,
-    plan: &Plan,
+    plan: &RestorePlan,
 ) -> Result<(), RestoreError> {
     let new = Position::new(plan.base, plan.index, FIRST_COMMAND);
     let backup_position = header.meta.position;
@@ -276,7 +277,7 @@ pub fn check_restorable(
 /// Discards the replies and events of a restore. Watchers learn of the restore from the feed.
 struct DiscardedReplies;
 
-impl Replies for DiscardedReplies {
+impl ApplyObserver for DiscardedReplies {
     fn wants_replies(&self) -> bool {
         false
     }
@@ -291,13 +292,13 @@ impl Replies for DiscardedReplies {
 /// [`RestoreError`].
 pub fn restore(
     tables: &mut dyn Tables,
-    header: &Header,
+    header: &BackupHeader,
     backup_summary: &BackupSummary,
-    plan: &Plan,
-) -> Result<Meta, RestoreError> {
+    plan: &RestorePlan,
+) -> Result<StateMeta, RestoreError> {
     check_restorable(header, backup_summary, plan)?;
 
-    let mut meta = Meta {
+    let mut meta = StateMeta {
         base: plan.base,
         clock: header.meta.clock.max(plan.now),
         rows: backup_summary.digest,
@@ -350,7 +351,7 @@ fn mark_restored(
     tenant_id: &TenantId,
     tenant: TenantRow,
     backup_summary: &BackupSummary,
-    plan: &Plan,
+    plan: &RestorePlan,
 ) -> Result<(), TablesError> {
     let keeps_logins = plan.keep.contains(tenant_id);
     // The kinds of records that can be used only once. `None` means all kinds.
@@ -358,7 +359,7 @@ fn mark_restored(
         Some(kinds) => kinds.clone().map(Vec::from_iter),
         None => Some(Vec::new()),
     };
-    let new_restore = Restored {
+    let new_restore = RestoreEffects {
         position: ctx.position,
         at: ctx.now,
         kept: keeps_logins,
@@ -373,7 +374,7 @@ fn mark_restored(
     // active again.
     let effective_restore = match &tenant.restored {
         Some(earlier) if keeps_logins && !earlier.kept => {
-            Restored { at: ctx.now, ..earlier.clone() }
+            RestoreEffects { at: ctx.now, ..earlier.clone() }
         }
         _ => new_restore,
     };

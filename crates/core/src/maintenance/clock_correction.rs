@@ -30,19 +30,19 @@ use serde::de::DeserializeOwned;
 
 use crate::codec::{decode_row, encode, read_row};
 use crate::command::SetClockBack;
-use crate::context::clock::{self, Jump};
+use crate::context::clock::{self, ClockJump};
 use crate::context::level::Level;
 use crate::context::{Context, expiry};
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::family::FamilyRow;
-use crate::family::opaque::Ancestor;
+use crate::family::opaque::OpaqueTokenRow;
 use crate::ids::{DurationMs, Position, UnixMs};
 use crate::limits;
 use crate::maintenance::dispatch;
 use crate::record::{self, RecordPath, RecordRow};
 use crate::redis::owner::EndedKey;
-use crate::redis::{self, KeyEnd, StoredKey};
-use crate::reply::{Done, Refusal};
+use crate::redis::{self, KeyExpiry, StoredKey};
+use crate::reply::{Refusal, Success};
 use crate::request::StoredReply;
 use crate::revocation::predicate::Predicate;
 use crate::rows::keys::{self, kind};
@@ -60,7 +60,7 @@ type CorrectedRow = RowsResult<Option<Vec<u8>>>;
 /// The parameters for undoing a clock jump.
 #[derive(Clone, Copy)]
 pub(crate) struct ClockCorrection {
-    jump: Jump,
+    jump: ClockJump,
     /// The amount by which the clock is set back.
     offset: DurationMs,
     /// The current time after the correction.
@@ -71,8 +71,8 @@ pub(crate) struct ClockCorrection {
 }
 
 /// Sets the clock back, and corrects everything that was written since it jumped.
-pub(crate) fn set_clock_back(ctx: &mut Context<'_>, command: SetClockBack) -> Outcome {
-    let Some(jump) = Jump::last(ctx.tables)? else {
+pub(crate) fn set_clock_back(ctx: &mut Context<'_>, command: SetClockBack) -> ApplyResult {
+    let Some(jump) = ClockJump::last(ctx.tables)? else {
         let problem = "it has not jumped since it was last set back: there is nothing to take back";
         return Err(Refusal::invalid("clock", problem).into());
     };
@@ -97,7 +97,7 @@ pub(crate) fn set_clock_back(ctx: &mut Context<'_>, command: SetClockBack) -> Ou
     })?;
 
     clock::record_set_back(ctx)?;
-    Ok(Done::ClockSetBack(offset))
+    Ok(Success::ClockSetBack(offset))
 }
 
 impl ClockCorrection {
@@ -245,7 +245,7 @@ impl ClockCorrection {
         _: &mut bool,
     ) -> CorrectedRow {
         if keys::is_ancestor(key) {
-            change(bytes, |row: &mut Ancestor| self.shift(&mut row.at))
+            change(bytes, |row: &mut OpaqueTokenRow| self.shift(&mut row.at))
         } else {
             Ok(None)
         }
@@ -282,7 +282,7 @@ impl ClockCorrection {
 
     /// Corrects the expiry of a Redis key or field after a clock jump, and returns whether it
     /// changed. `changed` is the latest log position at which the expiry can have been set.
-    fn correct_key_expiry(&self, end: &mut KeyEnd, changed: Position) -> bool {
+    fn correct_key_expiry(&self, end: &mut KeyExpiry, changed: Position) -> bool {
         // `end.set` is the log position at which a relative expiry was set. If it is zero, the
         // expiry is an absolute time from the client's clock.
         let is_absolute =

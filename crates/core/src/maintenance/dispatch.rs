@@ -9,7 +9,7 @@ use super::inspect::key::Reader;
 use crate::admin::{identity, oauth_client};
 use crate::codec::decode_row;
 use crate::context::Context;
-use crate::context::expiry::VisitResult;
+use crate::context::expiry::SweepAction;
 use crate::ids::Position;
 use crate::maintenance::backup;
 use crate::maintenance::clock_correction::{ClockCorrection, change};
@@ -138,7 +138,7 @@ macro_rules! visit_due {
     ([ends |$row:ident| $at:expr] [$type:ty]
         ($ctx:ident $key:ident $bytes:ident $rows_max:ident)) => {{
         let $row: $type = decode_row($bytes)?;
-        Ok(VisitResult::from_expiry($at, $ctx.now))
+        Ok(SweepAction::from_expiry($at, $ctx.now))
     }};
     ([never] $value:tt ($ctx:ident $key:ident $bytes:ident $rows_max:ident)) => {
         unreachable!("no row of kind {} is ever scheduled", $key[0])
@@ -240,12 +240,12 @@ macro_rules! dispatch {
             key: &[u8],
             bytes: &Bytes,
             rows_max: u32,
-        ) -> RowsResult<VisitResult> {
+        ) -> RowsResult<SweepAction> {
             let result = match key[0] {
                 $(kind::$name => visit_due!($due $value (ctx key bytes rows_max)),)*
                 other => unreachable!("no row of kind {other} is ever scheduled"),
             }?;
-            if let VisitResult::Remove = result {
+            if let SweepAction::Remove = result {
                 personal::remove_from_index(ctx, key, bytes)?;
             }
             Ok(result)
@@ -258,8 +258,8 @@ every_kind!(dispatch);
 mod decoder_by_key {
     use super::{RowVisitor, decode_row, identity, keys, oauth_client};
     use crate::family::cap::Roster;
-    use crate::family::opaque::Ancestor;
-    use crate::signals::tracked::{StatusPlaces, Tracked};
+    use crate::family::opaque::OpaqueTokenRow;
+    use crate::signals::tracked::{StatusPlaces, TrackedAccessToken};
 
     pub(crate) fn identity<V: RowVisitor>(key: &[u8], visitor: V) -> V::Output {
         if *key == keys::identity_changes() {
@@ -289,7 +289,7 @@ mod decoder_by_key {
 
     pub(crate) fn ancestor<V: RowVisitor>(key: &[u8], visitor: V) -> V::Output {
         if keys::is_ancestor(key) {
-            visitor.visit(decode_row::<Ancestor>)
+            visitor.visit(decode_row::<OpaqueTokenRow>)
         } else {
             visitor.visit(decode_row::<()>)
         }
@@ -297,7 +297,7 @@ mod decoder_by_key {
 
     pub(crate) fn tracked<V: RowVisitor>(key: &[u8], visitor: V) -> V::Output {
         match keys::tracked_index(key) {
-            Some(_) => visitor.visit(decode_row::<Tracked>),
+            Some(_) => visitor.visit(decode_row::<TrackedAccessToken>),
             None => visitor.visit(decode_row::<StatusPlaces>),
         }
     }

@@ -29,13 +29,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, read_row, read_rows};
 use crate::command::{Criteria, Suspendable};
-use crate::context::expiry::{self, VisitResult};
+use crate::context::expiry::{self, SweepAction};
 use crate::context::level::Level;
 use crate::context::{Context, subject_index};
-use crate::error::{Error, Outcome};
+use crate::error::{ApplyResult, Error};
 use crate::ids::{Position, SubjectId, TenantId, UnixMs};
 use crate::maintenance::dispatch;
-use crate::reply::{Done, EventKind, Refusal};
+use crate::reply::{EventKind, Refusal, Success};
 use crate::revocation::{self, Cutoff, feed, suspension};
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, TablesError};
@@ -89,7 +89,7 @@ pub fn page(
 }
 
 /// Performs one step of an erasure.
-pub(crate) fn erase(ctx: &mut Context<'_>, command: &EraseSubject) -> Outcome {
+pub(crate) fn erase(ctx: &mut Context<'_>, command: &EraseSubject) -> ApplyResult {
     // Erasure was introduced at the same feature level as OAuth clients.
     if ctx.level < Level::OF_OAUTH_CLIENTS {
         let problem = "not every member can erase subjects yet: upgrade all of them first";
@@ -126,7 +126,7 @@ pub(crate) fn erase(ctx: &mut Context<'_>, command: &EraseSubject) -> Outcome {
     if open && next.is_none() {
         ctx.write(mark_key, &ErasureMark { cutoff, until, open: false })?;
     }
-    Ok(Done::SubjectErased { next, erased, until })
+    Ok(Success::SubjectErased { next, erased, until })
 }
 
 /// Revokes the subject's logins, and stores the [`ErasureMark`]. Runs in the first step only.
@@ -292,10 +292,10 @@ pub(crate) fn visit(
     ctx: &mut Context<'_>,
     key: &[u8],
     value: &Bytes,
-) -> Result<VisitResult, TablesError> {
+) -> Result<SweepAction, TablesError> {
     let ErasureMark { cutoff, until, open } = decode_row(value)?;
     if ctx.now < until {
-        return Ok(VisitResult::Later(until, None));
+        return Ok(SweepAction::Reschedule(until, None));
     }
 
     let (tenant_id, subject) = keys::parse_erased(key).expect("the sweep passes only erasure keys");
@@ -311,5 +311,5 @@ pub(crate) fn visit(
             expiry::schedule(ctx, &cutoff_key, stored_cutoff.ends_at())?
         }
     }
-    Ok(VisitResult::Remove)
+    Ok(SweepAction::Remove)
 }

@@ -15,13 +15,13 @@ use bytes::Bytes;
 
 use crate::command::Sweep;
 use crate::context::Context;
-use crate::context::clock::{self, Jump};
-use crate::context::expiry::{self, VisitResult, schedule};
-use crate::error::Outcome;
+use crate::context::clock::{self, ClockJump};
+use crate::context::expiry::{self, SweepAction, schedule};
+use crate::error::ApplyResult;
 use crate::ids::{DurationMs, UnixMs};
 use crate::maintenance::dispatch;
 use crate::record::reclaim;
-use crate::reply::Done;
+use crate::reply::Success;
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult};
 use crate::{limits, tenant};
@@ -44,7 +44,7 @@ fn visit_row(
     key: &[u8],
     row: &Bytes,
     rows_max: u32,
-) -> RowsResult<VisitResult> {
+) -> RowsResult<SweepAction> {
     // The handlers read `ctx.now`, so set it back for the duration of the visit. Rows that name an
     // erased subject are not kept longer.
     let now = ctx.now;
@@ -62,20 +62,22 @@ fn visit_row(
     // The row may have been evaluated with the clock set back by a recent jump. Add that offset
     // again to the time of the row's next visit.
     Ok(match result? {
-        VisitResult::Later(due, new_value) if jump_offset > DurationMs(0) => VisitResult::Later(
-            due.plus(jump_offset).min(now.plus(clock::LATE_CORRECTION_WINDOW)),
-            new_value,
-        ),
+        SweepAction::Reschedule(due, new_value) if jump_offset > DurationMs(0) => {
+            SweepAction::Reschedule(
+                due.plus(jump_offset).min(now.plus(clock::LATE_CORRECTION_WINDOW)),
+                new_value,
+            )
+        }
         other => other,
     })
 }
 
 /// Applies `Sweep`: visits due rows until it reaches `rows_max` or the command's work budget is
 /// exhausted.
-pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
+pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> ApplyResult {
     // Remove nothing shortly after a clock jump, which may have expired rows by mistake.
-    if Jump::last(ctx.tables)?.is_some_and(|jump| jump.is_doubted(ctx.now)) {
-        return Ok(Done::Swept { visited: 0, reclaimed: 0, more: false });
+    if ClockJump::last(ctx.tables)?.is_some_and(|jump| jump.is_doubted(ctx.now)) {
+        return Ok(Success::Swept { visited: 0, reclaimed: 0, more: false });
     }
 
     let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
@@ -99,7 +101,7 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
 
     // If the work budget is exhausted, the last visit may have stopped early, so request another
     // sweep.
-    Ok(Done::Swept {
+    Ok(Success::Swept {
         visited: totals.visited,
         reclaimed: totals.reclaimed,
         more: totals.has_more || ctx.tables.is_spent(),
@@ -166,18 +168,18 @@ fn sweep_row(
 ) -> RowsResult<()> {
     let Some(row) = ctx.tables.get(target)? else { return Ok(()) };
     match visit_row(ctx, target, &row, rows_max - totals.visited)? {
-        VisitResult::Remove => {
+        SweepAction::Remove => {
             ctx.delete(target, &row);
             totals.reclaimed += 1;
         }
-        VisitResult::Later(due, new_value) => {
+        SweepAction::Reschedule(due, new_value) => {
             assert!(due > ctx.now, "the next visit must be in the future");
             if let Some(value) = new_value {
                 ctx.put(target.to_vec(), Some(&row), value);
             }
             schedule(ctx, target, due)?;
         }
-        VisitResult::Bulk { rows, next } => {
+        SweepAction::BulkStep { rows, next } => {
             totals.visited += rows;
             totals.reclaimed += rows;
             match next {

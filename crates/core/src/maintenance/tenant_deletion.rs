@@ -19,17 +19,17 @@ use crate::admin::{identity, oauth_client};
 use crate::codec::read_row;
 use crate::command::{CreateTenant, Criteria, DeleteTenant};
 use crate::context::Context;
-use crate::context::expiry::{self, VisitResult};
+use crate::context::expiry::{self, SweepAction};
 use crate::context::level::Level;
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::ids::{Kid, TenantId};
 use crate::limits;
-use crate::reply::{Done, LeaseNotice, Refusal};
+use crate::reply::{LeaseNotice, Refusal, Success};
 use crate::revocation::{self, feed};
 use crate::rows::keys::{self, kind};
 use crate::signals::tracked;
 use crate::tables::{PagedScan, RowsResult};
-use crate::tenant::{self, DeletedTenant, Restored, Tenant};
+use crate::tenant::{self, DeletedTenant, RestoreEffects, Tenant};
 
 /// The row kinds that are removed as soon as a deletion begins, so that background tasks stop
 /// working on the tenant. These kinds have few rows.
@@ -42,7 +42,7 @@ const PAGE_ROWS: usize = 16;
 const FALLBACK_LAST_KEY_ID: Kid = Kid(1 << 15);
 
 /// Begins a deletion, or continues it.
-pub(crate) fn delete(ctx: &mut Context<'_>, command: &DeleteTenant) -> Outcome {
+pub(crate) fn delete(ctx: &mut Context<'_>, command: &DeleteTenant) -> ApplyResult {
     if ctx.level < Level::OF_TENANT_DELETION {
         let problem = "can't be deleted until all members support it: upgrade all of them first";
         return Err(Refusal::invalid("tenant", problem).into());
@@ -56,7 +56,7 @@ pub(crate) fn delete(ctx: &mut Context<'_>, command: &DeleteTenant) -> Outcome {
         remove_next_batch(ctx, &command.tenant, command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX))?;
     let StepResult { visited_count, reclaimed_count, has_more } =
         step.ok_or(Refusal::TenantUnknown)?;
-    Ok(Done::Swept { visited: visited_count, reclaimed: reclaimed_count, more: has_more })
+    Ok(Success::Swept { visited: visited_count, reclaimed: reclaimed_count, more: has_more })
 }
 
 /// Creates a tenant, even if a deleted tenant had the same name. The old tenant's revocations and
@@ -66,7 +66,7 @@ pub(crate) fn reuse_name(
     ctx: &mut Context<'_>,
     tenant_id: &TenantId,
     command: &CreateTenant,
-) -> Outcome {
+) -> ApplyResult {
     let key = keys::deleted_tenant(tenant_id);
     let Some(tombstone) = read_row::<DeletedTenant>(ctx.tables, &key)? else {
         return tenant::create(ctx, tenant_id, command);
@@ -91,7 +91,7 @@ pub(crate) fn reuse_name(
     // with the same name.
     let mut new_tenant = Tenant::require(ctx.tables, tenant_id)?;
     new_tenant.row.older_tokens_until = deleted_at.plus(limits::ACCESS_TTL_MAX);
-    new_tenant.row.restored = Some(Restored {
+    new_tenant.row.restored = Some(RestoreEffects {
         position: ctx.position,
         at: deleted_at,
         kept: false,
@@ -105,18 +105,18 @@ pub(crate) fn reuse_name(
     revocation::revoke_exact(ctx, &new_tenant, Criteria::default())?;
     // Don't reuse the status list indexes of the old tenant's access tokens.
     tracked::skip_all_earlier(ctx, tenant_id)?;
-    Ok(Done::TenantCreated)
+    Ok(Success::TenantCreated)
 }
 
 /// Runs the next step of a deletion when the sweep visits the tenant's tombstone. The tombstone
 /// itself is never removed here.
-pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
+pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<SweepAction> {
     let tenant_id = keys::parse_tenant(key).expect("a tombstone's key contains its tenant");
     Ok(match remove_next_batch(ctx, &tenant_id, rows_max.max(1))? {
         Some(step) if step.has_more => {
-            VisitResult::Bulk { rows: step.visited_count, next: Some(ctx.now) }
+            SweepAction::BulkStep { rows: step.visited_count, next: Some(ctx.now) }
         }
-        _ => VisitResult::Later(ctx.now.plus(revocation::CUTOFF_LIFETIME), None),
+        _ => SweepAction::Reschedule(ctx.now.plus(revocation::CUTOFF_LIFETIME), None),
     })
 }
 

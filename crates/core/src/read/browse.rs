@@ -16,7 +16,7 @@ use crate::ids::{ClientId, LockName, Position, SubjectId, TenantId, UnixMs};
 use crate::lock::LockRow;
 use crate::reply::{LockView, Refusal};
 use crate::rows::keys::{self, index, kind};
-use crate::rows::meta::Meta;
+use crate::rows::meta::StateMeta;
 use crate::tables::ReadTables;
 use crate::tenant::Tenant;
 
@@ -65,7 +65,8 @@ impl NewestLogins {
         let mut logins = Vec::new();
         for ScannedRow { position: created, key, .. } in self.0.step(tables)? {
             let Some((_, family)) = keys::index_target(&key) else { continue };
-            let view = ignore_not_found(super::past_family(tables, now, tenant_id, family))?;
+            let view =
+                ignore_not_found(super::family_including_ended(tables, now, tenant_id, family))?;
             // Skip a newer family that has reused the id.
             logins.extend(view.filter(|login| login.created == created));
         }
@@ -81,7 +82,7 @@ impl NewestLogins {
 /// be read.
 pub fn locks(
     tables: &dyn ReadTables,
-    meta: &Meta,
+    meta: &StateMeta,
     tenant_id: &TenantId,
     after: Option<&LockName>,
     rows_max: usize,

@@ -14,10 +14,10 @@ use crate::codec::read_row;
 use crate::command::{AttemptLimits, LookUpRecord, RecordName};
 use crate::context::level::Level;
 use crate::context::{Context, expiry};
-use crate::error::{Error, Outcome};
+use crate::error::{ApplyResult, Error};
 use crate::ids::{KeyDigest, RecordKind, TenantId, UnixMs};
 use crate::limits;
-use crate::reply::{Done, RecordView, Refusal};
+use crate::reply::{RecordView, Refusal, Success};
 use crate::rows::keys;
 use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
@@ -145,7 +145,11 @@ fn first_by_index(
 }
 
 /// Applies `LookUpRecord`, and counts a miss if the key is unknown.
-pub(crate) fn look_up(ctx: &mut Context<'_>, tenant: &Tenant, command: &LookUpRecord) -> Outcome {
+pub(crate) fn look_up(
+    ctx: &mut Context<'_>,
+    tenant: &Tenant,
+    command: &LookUpRecord,
+) -> ApplyResult {
     let admitted_lookup =
         check_limits(ctx.tenant_rows(tenant), &command.kind, Some(&command.guesser))?;
     let record = match &command.by {
@@ -154,7 +158,7 @@ pub(crate) fn look_up(ctx: &mut Context<'_>, tenant: &Tenant, command: &LookUpRe
     };
 
     match record {
-        Some(view) => Ok(Done::RecordFound(Box::new(view))),
+        Some(view) => Ok(Success::RecordFound(Box::new(view))),
         None => {
             // Looking up an expired or revoked record is not a guess, because the caller knew a
             // real key. An example is a device that continues to poll. Older releases count it as a

@@ -7,23 +7,27 @@ use crate::codec::decode_row;
 use crate::command::CollectExpired;
 use crate::context::level::Level;
 use crate::context::{Context, clock};
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::ids::{DurationMs, UnixMs};
 use crate::limits;
-use crate::reply::Done;
+use crate::reply::Success;
 use crate::rows::keys;
 use crate::tenant::Tenant;
 
 /// Applies `CollectExpired`. The reply counts only the removed records that readers could still
 /// see.
-pub(crate) fn collect(ctx: &mut Context<'_>, tenant: &Tenant, command: &CollectExpired) -> Outcome {
+pub(crate) fn collect(
+    ctx: &mut Context<'_>,
+    tenant: &Tenant,
+    command: &CollectExpired,
+) -> ApplyResult {
     let tenant_id = &tenant.id;
     let rows_max = command.rows_max.clamp(1, limits::COLLECT_ROWS_MAX) as usize;
 
     // Like the automatic garbage collection, skip records that only appear expired because of a
     // recent forward jump of the clock, which may still be undone.
     let now = if ctx.level >= Level::OF_DOUBTED_JUMPS {
-        clock::certain_time(ctx.tables, ctx.now)?
+        clock::real_time_lower_bound(ctx.tables, ctx.now)?
     } else {
         ctx.now
     };
@@ -62,5 +66,5 @@ pub(crate) fn collect(ctx: &mut Context<'_>, tenant: &Tenant, command: &CollectE
             new_row,
         )?;
     }
-    Ok(Done::Collected { count, more: has_more })
+    Ok(Success::Collected { count, more: has_more })
 }

@@ -31,23 +31,23 @@ use super::{LoadedRecord, RecordPath, attempts, history};
 use crate::command::Consume;
 use crate::context::Context;
 use crate::context::level::Level;
-use crate::error::{Error, Outcome};
+use crate::error::{ApplyResult, Error};
 use crate::family;
 use crate::ids::{FamilyId, TenantId};
-use crate::planted::Fault;
+use crate::planted::PlantedFault;
 use crate::reply::{
-    CodeRefusal, ConsumedRecord, Done, EventKind, Refusal, RevocationCause, RevokedBy,
+    CodeRefusal, ConsumedRecord, EventKind, Refusal, RevocationCause, RevokedBy, Success,
 };
 use crate::revocation::{denial, grant, outliving};
 use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 
 /// Applies a `Consume` command: returns the record's value, and leaves a tombstone.
-pub(crate) fn consume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Consume) -> Outcome {
+pub(crate) fn consume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Consume) -> ApplyResult {
     command.check("record.preconditions")?;
     let loaded = check_code(ctx, tenant, command)?;
     let consumed = spend(ctx, &tenant.id, command, loaded, command.family)?;
-    Ok(Done::Consumed(Box::new(consumed)))
+    Ok(Success::Consumed(Box::new(consumed)))
 }
 
 /// Returns the record if it can be consumed (cases 1 to 4 of the module's table). A refusal may
@@ -151,7 +151,7 @@ pub(crate) fn spend(
     }
     row.value_kept = command.keep_value;
     // Tests can plant this bug on purpose, to check that it is detected.
-    if !Fault::ReusableCode.is_planted() {
+    if !PlantedFault::ReusableCode.is_planted() {
         row.consumed_at = Some(ctx.now);
     }
     row.version = row.version.saturating_add(1);

@@ -17,9 +17,9 @@ use super::{IndexKey, RecordPath, RecordRow, history, theft};
 use crate::codec::{decode_row, read_row};
 use crate::command::{DeleteRecord, DeleteRecords};
 use crate::context::{Context, clock, expiry};
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::ids::{KeyDigest, Position, RecordKind, TenantId};
-use crate::reply::{Done, Refusal};
+use crate::reply::{Refusal, Success};
 use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::Tenant;
@@ -50,7 +50,11 @@ pub(crate) fn is_bulk_deleted(
     Ok(false)
 }
 
-pub(crate) fn delete(ctx: &mut Context<'_>, tenant: &Tenant, command: &DeleteRecord) -> Outcome {
+pub(crate) fn delete(
+    ctx: &mut Context<'_>,
+    tenant: &Tenant,
+    command: &DeleteRecord,
+) -> ApplyResult {
     command.check()?;
 
     let loaded = super::load(ctx.tenant_rows(tenant), &command.kind, &command.key)?;
@@ -69,15 +73,15 @@ pub(crate) fn delete(ctx: &mut Context<'_>, tenant: &Tenant, command: &DeleteRec
         Some(origin) => theft::report(ctx, path, row, origin)?,
         None => history::emit_end(ctx, path, row),
     }
-    Ok(Done::RecordDeleted { existed: true })
+    Ok(Success::RecordDeleted { existed: true })
 }
 
 /// Returns the outcome for a missing record, which is an error only for a conditional deletion.
-fn missing_record_outcome(command: &DeleteRecord) -> Outcome {
+fn missing_record_outcome(command: &DeleteRecord) -> ApplyResult {
     if command.version.is_some() || command.created.is_some() {
         return Err(Refusal::NotFound.into());
     }
-    Ok(Done::RecordDeleted { existed: false })
+    Ok(Success::RecordDeleted { existed: false })
 }
 
 /// Deletes a record that has expired only because of a clock jump, so that it doesn't reappear if
@@ -117,12 +121,12 @@ pub(crate) fn delete_by_index(
     ctx: &mut Context<'_>,
     tenant_id: &TenantId,
     command: &DeleteRecords,
-) -> Outcome {
+) -> ApplyResult {
     let key = keys::record_cut(tenant_id, &command.kind, &command.index);
     let old: Option<RecordCut> = read_row(ctx.tables, &key)?;
     assert!(old.is_none_or(|old| old.position < ctx.position), "the stored cut must be older");
 
     let bulk_deletion = RecordCut { position: ctx.position, swept: None };
     expiry::write(ctx, key, &bulk_deletion, ctx.now)?;
-    Ok(Done::Cut)
+    Ok(Success::Cut)
 }

@@ -7,10 +7,10 @@ use super::logins::LoginDeclaration;
 use crate::codec::read_row;
 use crate::command::{AttemptLimits, OnExpiry, RecordKindSettings, SetRecordKind};
 use crate::context::Context;
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::ids::{RecordKind, TenantId};
 use crate::limits;
-use crate::reply::{Done, Refusal};
+use crate::reply::{Refusal, Success};
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::Tenant;
@@ -59,7 +59,7 @@ pub(crate) fn settings(
 
 /// Applies `SetRecordKind`. Refuses a new kind if the tenant already has settings for
 /// [`limits::RECORD_KINDS_MAX`] kinds.
-pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetRecordKind) -> Outcome {
+pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetRecordKind) -> ApplyResult {
     let tenant_id = &tenant.id;
     command.check()?;
 
@@ -82,5 +82,5 @@ pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetRecordKin
     }
 
     ctx.write(key, &row)?;
-    Ok(Done::RecordKindSet)
+    Ok(Success::RecordKindSet)
 }

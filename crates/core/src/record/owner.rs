@@ -7,7 +7,7 @@
 //! it is a login or an anonymous session. Unmarked records are classified by their kind.
 
 use super::RecordRow;
-use crate::codec::Form;
+use crate::codec::EncodingVersion;
 use crate::ids::RecordKind;
 
 /// The kind of the Python adapters' sessions. Those without a subject are anonymous.
@@ -47,9 +47,9 @@ pub(crate) fn classify(kind: &RecordKind, row: &RecordRow) -> Option<Ownership> 
 /// A cheap filter to run before [`classify`]: returns `false` if the record can't be a login.
 ///
 /// Only reads the row's first byte, which identifies its encoding. A marked record is always
-/// encoded as [`Form::Counted`].
+/// encoded as [`EncodingVersion::Counted`].
 pub(crate) fn may_be_login(kind: &RecordKind, encoded_row: &[u8]) -> bool {
-    encoded_row.first() == Some(&(Form::Counted as u8)) || has_unmarked_logins(kind)
+    encoded_row.first() == Some(&(EncodingVersion::Counted as u8)) || has_unmarked_logins(kind)
 }
 
 pub(super) fn is_adapter_login_kind(kind: &RecordKind) -> bool {

@@ -14,19 +14,19 @@
 use std::sync::Arc;
 
 use super::{IndexKey, LoadedRecord, LoginMark, RecordPath, RecordRow, history, kind, logins};
-use crate::command::{OnExpiry, PutRecord, PutWhen, RecordKey};
+use crate::command::{OnExpiry, PutCondition, PutRecord, RecordKey};
 use crate::context::Context;
 use crate::context::level::Level;
-use crate::error::{Error, Outcome};
+use crate::error::{ApplyResult, Error};
 use crate::ids::{DurationMs, KeyDigest, Position, RecordKind, UnixMs};
-use crate::planted::Fault;
-use crate::reply::{Done, Refusal};
+use crate::planted::PlantedFault;
+use crate::reply::{Refusal, Success};
 use crate::request::admission;
 use crate::revocation::roots;
 use crate::tenant::{Tenant, TenantRows};
 use crate::{limits, session};
 
-pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -> Outcome {
+pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -> ApplyResult {
     let tenant_id = &tenant.id;
     command.check()?;
     admission::check_authenticated_at(command.authenticated_at, ctx.position)?;
@@ -55,7 +55,7 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
     let path = RecordPath { id: tenant_id, kind: &command.kind, key: &command.key };
     super::write(ctx, path, old, Some(&row))?;
     history::emit_put(ctx, path, previous_row, &row);
-    Ok(Done::RecordPut { version: row.version })
+    Ok(Success::RecordPut { version: row.version })
 }
 
 /// Moves the record's authentication and origin back to its session's authentication, if that is
@@ -133,12 +133,14 @@ fn check_replaceable(
 
     let Some(row) = loaded.and_then(|loaded| loaded.visible_row(ctx.now)) else {
         let expects_record =
-            command.created.is_some() || matches!(command.when, PutWhen::Version(_));
+            command.created.is_some() || matches!(command.when, PutCondition::Version(_));
         return if expects_record { Err(Refusal::NotFound) } else { Ok(()) };
     };
     match command.when {
-        PutWhen::Absent => Err(Refusal::AlreadyExists),
-        PutWhen::Version(version) if row.version != version && !Fault::BlindPut.is_planted() => {
+        PutCondition::Absent => Err(Refusal::AlreadyExists),
+        PutCondition::Version(version)
+            if row.version != version && !PlantedFault::BlindPut.is_planted() =>
+        {
             Err(Refusal::VersionMismatch { version: row.version })
         }
         _ => Ok(()),

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 use crate::codec::decode_row;
 use crate::command::SeenOnce;
 use crate::context::{Context, expiry};
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::ids::{DurationMs, UnixMs};
 use crate::limits;
-use crate::reply::{Done, Refusal};
+use crate::reply::{Refusal, Success};
 use crate::rows::keys;
 use crate::tenant::Tenant;
 
@@ -19,12 +19,13 @@ const PROOF_SKEW: DurationMs = DurationMs::from_secs(60);
 
 /// The row that detects replays of a single-use proof, such as a DPoP proof, until it expires.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Seen {
+#[serde(rename = "Seen")]
+pub(crate) struct SeenProofRow {
     pub(crate) expires_at: UnixMs,
 }
 
 /// Records a single-use proof. Refuses it if it has expired or may have been presented before.
-pub(crate) fn seen_once(ctx: &mut Context<'_>, tenant: &Tenant, command: &SeenOnce) -> Outcome {
+pub(crate) fn seen_once(ctx: &mut Context<'_>, tenant: &Tenant, command: &SeenOnce) -> ApplyResult {
     let expires_at = command.expires_at;
     if ctx.now >= expires_at {
         return Err(Refusal::Expired { absolute: expires_at, idle: expires_at }.into());
@@ -36,17 +37,17 @@ pub(crate) fn seen_once(ctx: &mut Context<'_>, tenant: &Tenant, command: &SeenOn
 
     let key = keys::seen(&tenant.id, &command.kind, &command.issuer, &command.key);
     let old_bytes = ctx.tables.get(&key)?;
-    let stored: Option<Seen> = old_bytes.as_ref().map(|row| decode_row(row)).transpose()?;
+    let stored: Option<SeenProofRow> = old_bytes.as_ref().map(|row| decode_row(row)).transpose()?;
     let stored_expiry = stored.map_or(UnixMs(0), |seen| seen.expires_at);
     if expires_at > stored_expiry {
         // If a replay claims a later expiry, the proof is remembered until then.
-        expiry::put(ctx, key, old_bytes.as_ref(), &Seen { expires_at }, expires_at)?;
+        expiry::put(ctx, key, old_bytes.as_ref(), &SeenProofRow { expires_at }, expires_at)?;
     }
 
     if ctx.now < stored_expiry || may_predate_restore(tenant, command, ctx.now) {
         return Err(Refusal::Replay.into());
     }
-    Ok(Done::Fresh)
+    Ok(Success::Fresh)
 }
 
 /// Returns whether a single-use proof may have been presented after a backup was taken and before

@@ -19,12 +19,16 @@ use super::{LoadedRecord, RecordPath, RecordRow};
 use crate::command::UpdateRecord;
 use crate::context::Context;
 use crate::context::level::Level;
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::ids::UnixMs;
-use crate::reply::{Done, Refusal};
+use crate::reply::{Refusal, Success};
 use crate::tenant::Tenant;
 
-pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRecord) -> Outcome {
+pub(crate) fn update(
+    ctx: &mut Context<'_>,
+    tenant: &Tenant,
+    command: &UpdateRecord,
+) -> ApplyResult {
     command.check()?;
 
     let loaded = super::load(ctx.tenant_rows(tenant), &command.kind, &command.key)?;
@@ -55,13 +59,13 @@ pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRec
     }
 
     if !command.has_changes() && !old.needs_renewal(ctx.now) {
-        return Ok(Done::RecordPut { version: old.version });
+        return Ok(Success::RecordPut { version: old.version });
     }
 
     let row = updated_row(ctx, old, command, new_expiry);
     let path = RecordPath { id: &tenant.id, kind: &command.kind, key: &command.key };
     super::write(ctx, path, Some((&loaded.bytes, old)), Some(&row))?;
-    Ok(Done::RecordPut { version: row.version })
+    Ok(Success::RecordPut { version: row.version })
 }
 
 /// Returns the row with the command's changes, and with its idle lifetime restarted.

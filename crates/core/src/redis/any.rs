@@ -4,26 +4,30 @@
 use bytes::Bytes;
 
 use super::draft::{CommandResult, Draft, RunnableCommand};
-use crate::command::{AnyCommand, EndChange, EndWhen, NewEnd, RedisError};
+use crate::command::{ExpiryChange, ExpiryCondition, GenericCommand, NewExpiry, RedisError};
 use crate::ids::UnixMs;
-use crate::reply::RedisAnswer;
+use crate::reply::RedisReply;
 
 const TTL_NO_KEY: i64 = -2;
 const TTL_NO_EXPIRY: i64 = -1;
 
 /// Returns whether the condition `when` allows the new expiry to replace the old expiry.
-pub(super) fn should_replace_expiry(when: EndWhen, old: Option<UnixMs>, new: UnixMs) -> bool {
+pub(super) fn should_replace_expiry(
+    when: ExpiryCondition,
+    old: Option<UnixMs>,
+    new: UnixMs,
+) -> bool {
     match when {
-        EndWhen::Always => true,
-        EndWhen::Absent => old.is_none(),
-        EndWhen::Present => old.is_some(),
-        EndWhen::Later => old.is_some_and(|old| new > old),
-        EndWhen::Earlier => old.is_none_or(|old| new < old),
-        EndWhen::PresentAndEarlier => old.is_some_and(|old| new < old),
+        ExpiryCondition::Always => true,
+        ExpiryCondition::Absent => old.is_none(),
+        ExpiryCondition::Present => old.is_some(),
+        ExpiryCondition::Later => old.is_some_and(|old| new > old),
+        ExpiryCondition::Earlier => old.is_none_or(|old| new < old),
+        ExpiryCondition::PresentAndEarlier => old.is_some_and(|old| new < old),
     }
 }
 
-impl RunnableCommand for AnyCommand {
+impl RunnableCommand for GenericCommand {
     fn run(&self, draft: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
             // `EXISTS`: a key that is listed twice counts twice.
@@ -32,7 +36,7 @@ impl RunnableCommand for AnyCommand {
                 for name in names {
                     count += usize::from(draft.get(name)?.is_some());
                 }
-                RedisAnswer::count(count)
+                RedisReply::count(count)
             }
             Self::Delete { names } => {
                 // Validate all names first, so that a refused command deletes nothing.
@@ -42,26 +46,26 @@ impl RunnableCommand for AnyCommand {
                 for name in names {
                     count += usize::from(draft.delete(name)?);
                 }
-                RedisAnswer::count(count)
+                RedisReply::count(count)
             }
             Self::Type { name } => {
                 let kind = draft.get(name)?.map_or("none", |key| key.value.kind().name());
-                RedisAnswer::Word(kind.into())
+                RedisReply::Word(kind.into())
             }
             Self::TimeLeft { name, in_seconds } => {
                 let now = draft.now;
                 expiry_reply(draft, name, |end| in_reply_unit(end.since(now).0, *in_seconds))?
             }
-            Self::EndTime { name, in_seconds } => {
+            Self::ExpireTime { name, in_seconds } => {
                 expiry_reply(draft, name, |end| in_reply_unit(end.0, *in_seconds))?
             }
-            Self::SetEnd { name, end, when } => expire(draft, name, *end, *when)?,
+            Self::SetExpiry { name, end, when } => expire(draft, name, *end, *when)?,
             Self::Persist { name } => {
                 let has_expiry = draft.get(name)?.is_some_and(|key| key.end.is_some());
                 if !has_expiry {
                     return Ok(false.into());
                 }
-                draft.set_expiry(name, EndChange::Remove)?.into()
+                draft.set_expiry(name, ExpiryChange::Remove)?.into()
             }
             Self::Rename { from, to, only_new } => rename(draft, from, to, *only_new)?,
             Self::Copy { from, to, replace } => {
@@ -73,30 +77,35 @@ impl RunnableCommand for AnyCommand {
                 should_copy.into()
             }
             Self::Publish { message, receivers } => {
-                RedisAnswer::count(*receivers as usize + draft.publish(message)?)
+                RedisReply::count(*receivers as usize + draft.publish(message)?)
             }
             Self::Adopt { name, since } => {
                 draft.adopt(name, *since)?;
-                RedisAnswer::Ok
+                RedisReply::Ok
             }
             Self::Flush { all } => {
                 draft.flush(*all);
-                RedisAnswer::Ok
+                RedisReply::Ok
             }
         })
     }
 }
 
 /// Runs `EXPIRE` and its variants.
-fn expire(draft: &mut Draft<'_>, name: &Bytes, end: NewEnd, when: EndWhen) -> CommandResult {
+fn expire(
+    draft: &mut Draft<'_>,
+    name: &Bytes,
+    end: NewExpiry,
+    when: ExpiryCondition,
+) -> CommandResult {
     // An expiry in the past also deletes a key that only appears missing, because it has expired or
     // its owner is suspended.
-    draft.delete_hidden_if_expiring(name, EndChange::Set(end))?;
+    draft.delete_hidden_if_expiring(name, ExpiryChange::Set(end))?;
     let Some(key) = draft.get(name)? else { return Ok(false.into()) };
 
     let old_end = key.end;
     let old_expiry = old_end.map(|end| end.at);
-    let change = EndChange::Set(end);
+    let change = ExpiryChange::Set(end);
     let new_expiry = draft.resolve_expiry(change, old_end).map_or(UnixMs(0), |end| end.at);
     if !should_replace_expiry(when, old_expiry, new_expiry) {
         return Ok(false.into());
@@ -122,7 +131,7 @@ fn rename(draft: &mut Draft<'_>, from: &Bytes, to: &Bytes, only_new: bool) -> Co
             draft.put(to, key)?;
         }
     }
-    Ok(if only_new { true.into() } else { RedisAnswer::Ok })
+    Ok(if only_new { true.into() } else { RedisReply::Ok })
 }
 
 /// Builds the reply to commands such as `TTL`: the result of calling `convert` on the key's expiry
@@ -132,8 +141,8 @@ fn expiry_reply(
     name: &Bytes,
     convert: impl FnOnce(UnixMs) -> u64,
 ) -> CommandResult {
-    let Some(key) = draft.get(name)? else { return Ok(RedisAnswer::Int(TTL_NO_KEY)) };
-    Ok(RedisAnswer::Int(key.end.map_or(TTL_NO_EXPIRY, |end| convert(end.at) as i64)))
+    let Some(key) = draft.get(name)? else { return Ok(RedisReply::Int(TTL_NO_KEY)) };
+    Ok(RedisReply::Int(key.end.map_or(TTL_NO_EXPIRY, |end| convert(end.at) as i64)))
 }
 
 /// Returns the milliseconds unchanged, or rounded to the nearest second, as Redis does.

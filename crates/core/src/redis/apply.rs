@@ -12,9 +12,9 @@ use crate::budget::Work;
 use crate::command::{RedisError, RequestName, RunKeys};
 use crate::context::Context;
 use crate::context::level::Level;
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::limits;
-use crate::reply::{Done, KeyNotice, KeysRan, RedisAnswer, Refusal};
+use crate::reply::{KeyNotice, RedisReply, Refusal, RunKeysResult, Success};
 use crate::tenant::Tenant;
 
 /// Applies a batch of Redis commands, provided that every key in the batch's `guards` still has its
@@ -24,7 +24,7 @@ pub(crate) fn run(
     tenant: &Tenant,
     request: RequestName,
     command: &RunKeys,
-) -> Outcome {
+) -> ApplyResult {
     // The cluster's feature level must support every Redis command in the batch.
     if ctx.level < command.level() {
         let problem = "is new, and not every member knows it yet: upgrade all of them first";
@@ -40,7 +40,7 @@ pub(crate) fn run(
     let rows = DatabaseRows::open(ctx.tenant_rows(tenant), command.db)?;
     if !rows.guards_hold(&command.guards)? {
         // A result without replies tells the caller that no command ran.
-        return Ok(Done::KeysRan(Box::default()));
+        return Ok(Success::KeysRan(Box::default()));
     }
 
     let mut work = Work::NONE;
@@ -58,15 +58,17 @@ pub(crate) fn run(
             for notice in notices {
                 ctx.replies.key_notice(&tenant.id, command.db, notice);
             }
-            KeysRan { answers: Some(replies), unreadable, late, refused: None }
+            RunKeysResult { answers: Some(replies), unreadable, late, refused: None }
         }
         // An atomic batch (`whole`) is refused entirely. In a pipeline, the error is only the reply
         // to the first command.
-        Err(CommandAbort::Refused(error)) if command.whole => {
-            KeysRan { answers: Some(Vec::new()), refused: Some(error), ..KeysRan::default() }
-        }
+        Err(CommandAbort::Refused(error)) if command.whole => RunKeysResult {
+            answers: Some(Vec::new()),
+            refused: Some(error),
+            ..RunKeysResult::default()
+        },
         Err(CommandAbort::Refused(error)) => {
-            KeysRan { answers: Some(vec![error.into()]), ..KeysRan::default() }
+            RunKeysResult { answers: Some(vec![error.into()]), ..RunKeysResult::default() }
         }
         Err(CommandAbort::Failed(error)) => return Err(error.into()),
     };
@@ -74,14 +76,14 @@ pub(crate) fn run(
     charge_for_draft(ctx.tables, work);
     match batch_result.refused {
         Some(RedisError::TooCostly) => Err(Refusal::too_costly().into()),
-        _ => Ok(Done::KeysRan(Box::new(batch_result))),
+        _ => Ok(Success::KeysRan(Box::new(batch_result))),
     }
 }
 
 /// The replies and pending changes of the Redis commands that fit in one log entry.
 #[derive(Default)]
 struct PlannedBatch {
-    replies: Vec<RedisAnswer>,
+    replies: Vec<RedisReply>,
     /// The widest flush among the commands, if any.
     flushed: Option<FlushScope>,
     changes: OwnedChanges,

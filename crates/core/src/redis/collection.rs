@@ -26,7 +26,7 @@ pub(super) use tree::Member;
 pub(crate) use tree::MemberPage;
 use tree::{PageChanges, Tree};
 
-use super::row::{FieldEnds, KeyEnd, KeyType, KeyValue, PagesHead, PagesId, PagesOrigin};
+use super::row::{FieldExpiries, KeyExpiry, KeyType, KeyValue, PagesHead, PagesId, PagesOrigin};
 use crate::ids::{Position, UnixMs};
 use crate::limits::KEY_ELEMENT_BYTES;
 use crate::tables::digest::bytes_digest;
@@ -49,7 +49,7 @@ pub(super) struct Collection {
     /// The collection's size in bytes, calculated as in [`KeyValue::bytes`].
     pub(super) bytes: usize,
     /// The range of the expiry times of a hash's fields, or `None` if no field expires.
-    field_ends: Option<FieldEnds>,
+    field_ends: Option<FieldExpiries>,
     /// The location of the stored pages, or `None` if the collection is entirely in memory.
     pub(super) origin: Option<PagesOrigin>,
     /// The highest page number that has been allocated.
@@ -98,11 +98,11 @@ impl Member {
 
     /// Decodes a hash field's entry in the `ordered` tree. Returns the field's expiry, and the
     /// position of the command that set the expiry.
-    pub(super) fn field_expiry(&self) -> (KeyEnd, Position) {
-        // In a `KeyEnd`, position zero means that the expiry was given as a timestamp.
+    pub(super) fn field_expiry(&self) -> (KeyExpiry, Position) {
+        // In a `KeyExpiry`, position zero means that the expiry was given as a timestamp.
         let expiry_set_at =
             Position(if self.value == ABSOLUTE_EXPIRY_MARKER { 0 } else { self.number });
-        (KeyEnd { at: UnixMs(self.order), set: expiry_set_at }, Position(self.number))
+        (KeyExpiry { at: UnixMs(self.order), set: expiry_set_at }, Position(self.number))
     }
 
     /// Returns the member's entry in the `ordered` tree, if it has a score or an expiry.

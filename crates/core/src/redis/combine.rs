@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::collection::{Member, Members, decode_score};
 use super::draft::{CommandAbort, Draft};
 use super::row::KeyType;
-use crate::command::{Aggregate, Combination, SortedCombination};
+use crate::command::{Aggregate, SetOperation, SortedCombination};
 
 /// Members with their scores.
 type Scores = BTreeMap<Bytes, f64>;
@@ -51,7 +51,7 @@ fn aggregate_scores(aggregate: Aggregate, left: f64, right: f64) -> f64 {
 pub(super) fn combine_sets(
     draft: &mut Draft<'_>,
     names: &[Bytes],
-    operation: Combination,
+    operation: SetOperation,
 ) -> Result<Scores, CommandAbort> {
     // Process a repeated key only once. The first key stays first, as a difference requires.
     let mut other_names = Vec::from_iter(names.iter().skip(1));
@@ -84,10 +84,10 @@ pub(super) fn combine_sorted_sets(
 fn combine(
     draft: &mut Draft<'_>,
     mut operands: Vec<Operand<'_>>,
-    operation: Combination,
+    operation: SetOperation,
     aggregate: Aggregate,
 ) -> Result<Scores, CommandAbort> {
-    if operation != Combination::Difference {
+    if operation != SetOperation::Difference {
         // Start with the smallest set, as Redis does. The order matters because it affects the
         // floating-point rounding of summed scores.
         operands.sort_by_key(|operand| operand.len);
@@ -96,7 +96,7 @@ fn combine(
     let mut scores = Scores::new();
     for (index, operand) in operands.iter().enumerate() {
         let set = draft.members(operand.name, operand.kind)?;
-        if index == 0 || operation == Combination::Union {
+        if index == 0 || operation == SetOperation::Union {
             // Add all members of this set to the result.
             for member in set.all()? {
                 let entry = scores.entry(member.name.clone());
@@ -107,7 +107,7 @@ fn combine(
                     })
                     .or_insert(score);
             }
-        } else if operation == Combination::Difference && operand.len < scores.len() {
+        } else if operation == SetOperation::Difference && operand.len < scores.len() {
             // This set is smaller than the result so far, so it is cheaper to iterate over it.
             for member in set.all()? {
                 scores.remove(&member.name);
@@ -126,11 +126,11 @@ fn filter_by_lookup(
     scores: Scores,
     set: &Members<'_>,
     operand: &Operand<'_>,
-    operation: Combination,
+    operation: SetOperation,
     aggregate: Aggregate,
 ) -> Result<Scores, CommandAbort> {
     let mut retained_members = Vec::new();
-    let is_intersection = operation == Combination::Intersection;
+    let is_intersection = operation == SetOperation::Intersection;
     for (name, score_so_far) in scores {
         match set.get(&name)? {
             Some(member) if is_intersection => {

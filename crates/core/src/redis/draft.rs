@@ -20,16 +20,16 @@ use bytes::Bytes;
 
 use super::collection::Collection;
 use super::key::Key;
-use super::row::{FoundKey, KeyEnd, KeyOwner, KeyState, KeyValue, PagesOrigin, version};
+use super::row::{FoundKey, KeyExpiry, KeyOwner, KeyState, KeyValue, PagesOrigin, version};
 use crate::budget::{Budget, Work};
 use crate::command::{
-    ChannelMessage, EndChange, NewEnd, OwnerRule, RedisCommand, RedisError, RedisKeyGuard,
+    ChannelMessage, ExpiryChange, NewExpiry, OwnerRule, RedisCommand, RedisError, RedisKeyGuard,
 };
 use crate::context::level::Level;
 use crate::error::Error;
 use crate::ids::{Position, SubjectId, UnixMs};
 use crate::limits;
-use crate::reply::{KeyNotice, RedisAnswer, Refusal};
+use crate::reply::{KeyNotice, RedisReply, Refusal};
 use crate::tables::{RowsResult, TablesError};
 
 /// The storage from which a [`Draft`] loads the keys and pages of one Redis database.
@@ -138,7 +138,7 @@ pub struct Draft<'a> {
 
 /// The replies to the commands of a batch that fit within the limits.
 pub(super) struct BatchResult {
-    pub(super) replies: Vec<RedisAnswer>,
+    pub(super) replies: Vec<RedisReply>,
     /// Whether the first command that has no reply exceeded a limit. The draft then contains
     /// changes of that command, and must not be written.
     pub(super) exceeded_limit: bool,
@@ -163,7 +163,7 @@ impl From<TablesError> for CommandAbort {
     }
 }
 
-pub(super) type CommandResult = Result<RedisAnswer, CommandAbort>;
+pub(super) type CommandResult = Result<RedisReply, CommandAbort>;
 
 /// A group of Redis commands that can run on a draft.
 pub(super) trait RunnableCommand {
@@ -236,7 +236,7 @@ impl<'a> Draft<'a> {
     ///
     /// # Errors
     /// Returns [`TablesError`] if the underlying store fails.
-    pub fn run(&mut self, command: &RedisCommand) -> Result<RedisAnswer, TablesError> {
+    pub fn run(&mut self, command: &RedisCommand) -> Result<RedisReply, TablesError> {
         let reply = match self.try_run(command) {
             Ok(reply) => reply,
             Err(CommandAbort::Refused(error)) => error.into(),
@@ -284,7 +284,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Returns whether a command was refused because the draft exceeded its budget or read limit.
-    pub(super) fn exceeds_limits(&self, reply: &RedisAnswer) -> bool {
+    pub(super) fn exceeds_limits(&self, reply: &RedisReply) -> bool {
         let has_read_too_much = self.bytes_read > limits::KEY_READ_BYTES_MAX;
         let hit_read_limit = has_read_too_much && *reply == RedisError::ReadLimitExceeded.into();
         self.budget.is_spent() || hit_read_limit
@@ -582,7 +582,7 @@ impl<'a> Draft<'a> {
     pub(super) fn delete_hidden_if_expiring(
         &mut self,
         name: &Bytes,
-        change: EndChange,
+        change: ExpiryChange,
     ) -> Result<(), CommandAbort> {
         match self.resolve_expiry(change, None) {
             Some(end) if end.at <= self.now => self.delete_hidden(name),
@@ -594,7 +594,7 @@ impl<'a> Draft<'a> {
     pub(super) fn set_expiry(
         &mut self,
         name: &Bytes,
-        change: EndChange,
+        change: ExpiryChange,
     ) -> Result<bool, CommandAbort> {
         self.delete_hidden_if_expiring(name, change)?;
         let Some(old_expiry) = self.get(name)?.map(|key| key.end) else { return Ok(false) };
@@ -617,17 +617,23 @@ impl<'a> Draft<'a> {
         Ok(true)
     }
 
-    /// Returns the expiry that results from applying `change` to `old`. Only [`EndChange::Keep`]
+    /// Returns the expiry that results from applying `change` to `old`. Only [`ExpiryChange::Keep`]
     /// uses `old`, so a caller that only needs a newly set expiry passes `None`.
-    pub(super) fn resolve_expiry(&self, change: EndChange, old: Option<KeyEnd>) -> Option<KeyEnd> {
+    pub(super) fn resolve_expiry(
+        &self,
+        change: ExpiryChange,
+        old: Option<KeyExpiry>,
+    ) -> Option<KeyExpiry> {
         match change {
-            EndChange::Keep => old,
-            EndChange::Remove => None,
+            ExpiryChange::Keep => old,
+            ExpiryChange::Remove => None,
             // `set` is the position of the command that set a relative expiry. Zero marks an
             // absolute timestamp.
-            EndChange::Set(NewEnd::At(at)) => Some(KeyEnd { at, set: Position::default() }),
-            EndChange::Set(NewEnd::After(span)) => {
-                Some(KeyEnd { at: self.now.plus(span), set: self.position })
+            ExpiryChange::Set(NewExpiry::At(at)) => {
+                Some(KeyExpiry { at, set: Position::default() })
+            }
+            ExpiryChange::Set(NewExpiry::After(span)) => {
+                Some(KeyExpiry { at: self.now.plus(span), set: self.position })
             }
         }
     }

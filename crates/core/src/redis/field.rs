@@ -9,15 +9,15 @@ use super::any::should_replace_expiry;
 use super::collection::{Member, Members};
 use super::draft::{CommandAbort, CommandResult, Draft, RunnableCommand};
 use super::hash::reply_for_each;
-use super::row::KeyEnd;
+use super::row::KeyExpiry;
 use super::row::KeyType::Hash;
-use crate::command::{EndChange, FieldCommand, SetWhen};
+use crate::command::{ExpiryChange, FieldCommand, SetCondition};
 use crate::ids::{Position, UnixMs};
-use crate::reply::RedisAnswer;
+use crate::reply::RedisReply;
 
-const NO_FIELD_REPLY: RedisAnswer = RedisAnswer::Int(-2);
-const NO_EXPIRY_REPLY: RedisAnswer = RedisAnswer::Int(-1);
-const DELETED_REPLY: RedisAnswer = RedisAnswer::Int(2);
+const NO_FIELD_REPLY: RedisReply = RedisReply::Int(-2);
+const NO_EXPIRY_REPLY: RedisReply = RedisReply::Int(-1);
+const DELETED_REPLY: RedisReply = RedisReply::Int(2);
 
 /// A change to the expiry of hash fields.
 #[derive(Clone, Copy, PartialEq)]
@@ -26,17 +26,17 @@ enum FieldChange {
     /// Remove the expiry.
     Persist,
     /// Set this expiry. Also holds the log position of the command that sets it.
-    ExpireAt(KeyEnd, Position),
+    ExpireAt(KeyExpiry, Position),
     /// Delete the field, because its new expiry has already passed.
     Delete,
 }
 
 impl FieldChange {
-    fn new(draft: &Draft<'_>, change: EndChange) -> Self {
+    fn new(draft: &Draft<'_>, change: ExpiryChange) -> Self {
         match draft.resolve_expiry(change, None) {
             Some(end) if end.at <= draft.now => Self::Delete,
             Some(end) => Self::ExpireAt(end, draft.position),
-            None if change == EndChange::Keep => Self::Keep,
+            None if change == ExpiryChange::Keep => Self::Keep,
             None => Self::Persist,
         }
     }
@@ -62,8 +62,8 @@ impl FieldChange {
         draft: &mut Draft<'_>,
         name: &Bytes,
         fields: &[Bytes],
-        missing_reply: &RedisAnswer,
-        decide: impl Fn(&Member) -> (bool, RedisAnswer),
+        missing_reply: &RedisReply,
+        decide: impl Fn(&Member) -> (bool, RedisReply),
     ) -> CommandResult {
         // Return early for a missing key, because `edit` would remove the row of an expired key.
         // Only a command that deletes fields may do that.
@@ -97,15 +97,15 @@ fn field_expiry(field: &Member) -> Option<UnixMs> {
 
 /// Returns whether every field in `pairs` meets the condition of a write, such as not existing yet.
 fn all_fields_meet(
-    when: SetWhen,
+    when: SetCondition,
     hash: &Members<'_>,
     pairs: &[(Bytes, Bytes)],
 ) -> Result<bool, CommandAbort> {
-    if when == SetWhen::Always {
+    if when == SetCondition::Always {
         return Ok(true);
     }
 
-    let must_exist = when == SetWhen::Present;
+    let must_exist = when == SetCondition::Present;
     for (field, _) in pairs {
         if hash.has(field)? != must_exist {
             return Ok(false);
@@ -123,7 +123,7 @@ impl RunnableCommand for FieldCommand {
                 let reference_time = if *is_left { draft.now } else { UnixMs(0) };
                 let millis_per_unit = if *in_seconds { 1_000 } else { 1 };
                 let expiry_reply = |end: UnixMs| {
-                    RedisAnswer::Int(end.since(reference_time).0.div_ceil(millis_per_unit) as i64)
+                    RedisReply::Int(end.since(reference_time).0.div_ceil(millis_per_unit) as i64)
                 };
 
                 let hash = draft.members(name, Hash)?;
@@ -132,8 +132,8 @@ impl RunnableCommand for FieldCommand {
                     Ok(field_expiry(member).map_or(NO_EXPIRY_REPLY, expiry_reply))
                 })
             }
-            Self::SetEnd { name, fields, end, when } => {
-                let change = FieldChange::new(draft, EndChange::Set(*end));
+            Self::SetExpiry { name, fields, end, when } => {
+                let change = FieldChange::new(draft, ExpiryChange::Set(*end));
                 let (new_expiry, success_reply) = match change {
                     FieldChange::ExpireAt(end, _) => (end.at, true.into()),
                     _ => (draft.now, DELETED_REPLY),
@@ -146,7 +146,7 @@ impl RunnableCommand for FieldCommand {
             Self::Persist { name, fields } => {
                 FieldChange::Persist.apply(draft, name, fields, &NO_FIELD_REPLY, |field| {
                     let has_expiry = field_expiry(field).is_some();
-                    let reply = if has_expiry { RedisAnswer::from(true) } else { NO_EXPIRY_REPLY };
+                    let reply = if has_expiry { RedisReply::from(true) } else { NO_EXPIRY_REPLY };
                     (has_expiry, reply)
                 })
             }
@@ -154,11 +154,11 @@ impl RunnableCommand for FieldCommand {
                 draft,
                 name,
                 fields,
-                &RedisAnswer::Nil,
+                &RedisReply::Nil,
                 |field| {
-                    let is_unchanged = *end == EndChange::Keep
-                        || *end == EndChange::Remove && field_expiry(field).is_none();
-                    (!is_unchanged, RedisAnswer::Text(field.value.clone()))
+                    let is_unchanged = *end == ExpiryChange::Keep
+                        || *end == ExpiryChange::Remove && field_expiry(field).is_none();
+                    (!is_unchanged, RedisReply::Text(field.value.clone()))
                 },
             ),
             Self::Set { name, pairs, when, end } => {

@@ -10,7 +10,7 @@ use super::head::KeyHead;
 use super::write::remove;
 use crate::codec::{decode_row, encode, read_row};
 use crate::context::Context;
-use crate::context::expiry::{self, VisitResult};
+use crate::context::expiry::{self, SweepAction};
 use crate::ids::{DurationMs, Position, TenantId};
 use crate::limits;
 use crate::rows::keys;
@@ -21,7 +21,8 @@ const SWEEP_BATCH_ROWS: usize = 8;
 
 /// The deletion of all keys of a database.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Flush {
+#[serde(rename = "Flush")]
+pub(crate) struct FlushRow {
     position: Position,
     /// The last row that the sweep has visited.
     swept: Option<Bytes>,
@@ -34,7 +35,7 @@ pub(super) fn position(
     tenant_id: &TenantId,
     db: u8,
 ) -> RowsResult<Position> {
-    let flush: Option<Flush> = read_row(tables, &keys::redis::flush(tenant_id, db))?;
+    let flush: Option<FlushRow> = read_row(tables, &keys::redis::flush(tenant_id, db))?;
     Ok(flush.map_or(Position::default(), |flush| flush.position))
 }
 
@@ -52,7 +53,7 @@ pub(super) fn begin(ctx: &mut Context<'_>, tenant_id: &TenantId, db: u8) -> Rows
         return Ok(());
     }
 
-    let flush = Flush { position: ctx.position, swept: None };
+    let flush = FlushRow { position: ctx.position, swept: None };
     // For a new row, this also schedules the sweep, which calls `visit` to remove the keys.
     expiry::write(ctx, keys::redis::flush(tenant_id, db), &flush, ctx.now)
 }
@@ -64,11 +65,11 @@ pub(crate) fn begin_all(ctx: &mut Context<'_>, tenant_id: &TenantId) -> RowsResu
 }
 
 /// Removes one batch of the rows that a flush has deleted. The sweep calls it with the key of a
-/// [`Flush`] row until the whole database has been scanned.
-pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
+/// [`FlushRow`] until the whole database has been scanned.
+pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<SweepAction> {
     let (tenant_id, db) = keys::redis::parse_flush(key).expect("the key is a flush's row key");
     let bytes = ctx.tables.get(key)?.expect("the sweep just read this row");
-    let mut flush: Flush = decode_row(&bytes)?;
+    let mut flush: FlushRow = decode_row(&bytes)?;
 
     let (database_start, to) = keys::range(keys::redis::database(&tenant_id, db));
     let mut from = flush.swept.as_deref().map_or(database_start, keys::successor);
@@ -91,7 +92,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
         // A batch with fewer rows than requested means that the scan has reached the end of the
         // database.
         if batch.len() < batch_size {
-            return Ok(VisitResult::Bulk { rows, next: None });
+            return Ok(SweepAction::BulkStep { rows, next: None });
         }
 
         let (last_key, _) = &batch[batch_size - 1];
@@ -104,5 +105,5 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
     }
 
     ctx.put(key.to_vec(), Some(&bytes), encode(&flush));
-    Ok(VisitResult::Bulk { rows, next: Some(ctx.now.plus(DurationMs(1))) })
+    Ok(SweepAction::BulkStep { rows, next: Some(ctx.now.plus(DurationMs(1))) })
 }

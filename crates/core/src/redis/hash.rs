@@ -13,31 +13,29 @@ use super::number::add_float;
 use super::row::KeyType::Hash;
 use crate::budget::Work;
 use crate::command::{HashCommand, MemberScan, RedisError, integer};
-use crate::reply::RedisAnswer;
+use crate::reply::RedisReply;
 
 impl RunnableCommand for HashCommand {
     fn run(&self, draft: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
-            Self::Get { name, field } => {
-                RedisAnswer::text(draft.members(name, Hash)?.value(field)?)
-            }
+            Self::Get { name, field } => RedisReply::text(draft.members(name, Hash)?.value(field)?),
             Self::GetMany { name, fields } => {
                 let hash = draft.members(name, Hash)?;
-                reply_for_each(fields, |field| Ok(RedisAnswer::text(hash.value(field)?)))?
+                reply_for_each(fields, |field| Ok(RedisReply::text(hash.value(field)?)))?
             }
             Self::GetAll { name } => {
-                RedisAnswer::Map(pair_replies(draft.members(name, Hash)?.all()?))
+                RedisReply::Map(pair_replies(draft.members(name, Hash)?.all()?))
             }
             Self::Fields { name } => {
-                RedisAnswer::List(name_replies(draft.members(name, Hash)?.all()?))
+                RedisReply::List(name_replies(draft.members(name, Hash)?.all()?))
             }
-            Self::Values { name } => RedisAnswer::texts(
+            Self::Values { name } => RedisReply::texts(
                 draft.members(name, Hash)?.all()?.iter().map(|field| &field.value),
             ),
             Self::Has { name, field } => draft.members(name, Hash)?.has(field)?.into(),
-            Self::Count { name } => RedisAnswer::count(draft.members(name, Hash)?.len()?),
+            Self::Count { name } => RedisReply::count(draft.members(name, Hash)?.len()?),
             Self::Length { name, field } => {
-                RedisAnswer::count(draft.members(name, Hash)?.value(field)?.map_or(0, Bytes::len))
+                RedisReply::count(draft.members(name, Hash)?.value(field)?.map_or(0, Bytes::len))
             }
             Self::Scan { name, pattern } => {
                 Self::ScanFrom(MemberScan::first(name, pattern)).run(draft)?
@@ -58,9 +56,9 @@ impl RunnableCommand for HashCommand {
                 let hash = draft.members(name, Hash)?;
                 let random_fields = hash.choose(*seed, count.unwrap_or(1))?;
                 match count {
-                    None => name_replies(random_fields).pop().unwrap_or(RedisAnswer::Nil),
-                    Some(_) if *with_values => RedisAnswer::Pairs(pair_replies(random_fields)),
-                    Some(_) => RedisAnswer::List(name_replies(random_fields)),
+                    None => name_replies(random_fields).pop().unwrap_or(RedisReply::Nil),
+                    Some(_) if *with_values => RedisReply::Pairs(pair_replies(random_fields)),
+                    Some(_) => RedisReply::List(name_replies(random_fields)),
                 }
             }
             Self::Set { name, pairs, counts } => {
@@ -76,7 +74,7 @@ impl RunnableCommand for HashCommand {
                     Ok(new_field_count)
                 })?;
                 // `HSET` replies with the number of new fields, and `HMSET` with OK.
-                if *counts { RedisAnswer::count(new_field_count) } else { RedisAnswer::Ok }
+                if *counts { RedisReply::count(new_field_count) } else { RedisReply::Ok }
             }
             Self::SetNew { name, field, value } => {
                 draft.edit(name, Hash, [field, value], |hash| {
@@ -88,7 +86,7 @@ impl RunnableCommand for HashCommand {
                 })?
             }
             Self::Delete { name, fields } => {
-                RedisAnswer::count(draft.edit(name, Hash, [], |hash| hash.remove_all(fields))?)
+                RedisReply::count(draft.edit(name, Hash, [], |hash| hash.remove_all(fields))?)
             }
             Self::Add { name, field, by } => {
                 let old_text = draft.members(name, Hash)?.value(field)?.cloned();
@@ -100,13 +98,13 @@ impl RunnableCommand for HashCommand {
                 };
                 let new = old.checked_add(*by).ok_or(RedisError::Overflow)?;
                 set_value(draft, name, field, &new.to_string().into())?;
-                RedisAnswer::Int(new)
+                RedisReply::Int(new)
             }
             Self::AddFloat { name, field, by } => {
                 let old = draft.members(name, Hash)?.value(field)?.cloned();
                 let new = add_float(draft, old.as_ref(), *by, RedisError::FieldNotFloat)?;
                 set_value(draft, name, field, &new)?;
-                RedisAnswer::Text(new)
+                RedisReply::Text(new)
             }
         })
     }
@@ -128,15 +126,15 @@ fn set_value(
     })
 }
 
-fn pair_replies(fields: Vec<&Member>) -> Vec<(RedisAnswer, RedisAnswer)> {
+fn pair_replies(fields: Vec<&Member>) -> Vec<(RedisReply, RedisReply)> {
     let pair = |field: &Member| {
-        (RedisAnswer::Text(field.name.clone()), RedisAnswer::Text(field.value.clone()))
+        (RedisReply::Text(field.name.clone()), RedisReply::Text(field.value.clone()))
     };
     fields.into_iter().map(pair).collect()
 }
 
-pub(super) fn name_replies(members: Vec<&Member>) -> Vec<RedisAnswer> {
-    members.into_iter().map(|member| RedisAnswer::Text(member.name.clone())).collect()
+pub(super) fn name_replies(members: Vec<&Member>) -> Vec<RedisReply> {
+    members.into_iter().map(|member| RedisReply::Text(member.name.clone())).collect()
 }
 
 /// Builds a list with one reply for each name.
@@ -144,13 +142,13 @@ pub(super) fn reply_for_each(
     names: &[Bytes],
     reply: impl FnMut(&Bytes) -> CommandResult,
 ) -> CommandResult {
-    names.iter().map(reply).collect::<Result<_, _>>().map(RedisAnswer::List)
+    names.iter().map(reply).collect::<Result<_, _>>().map(RedisReply::List)
 }
 
 /// Builds the reply to a scan: the next cursor and the batch of results.
-pub(super) fn scan_reply(next_cursor: u64, results: Vec<RedisAnswer>) -> RedisAnswer {
-    RedisAnswer::List(vec![
-        RedisAnswer::Text(next_cursor.to_string().into()),
-        RedisAnswer::List(results),
+pub(super) fn scan_reply(next_cursor: u64, results: Vec<RedisReply>) -> RedisReply {
+    RedisReply::List(vec![
+        RedisReply::Text(next_cursor.to_string().into()),
+        RedisReply::List(results),
     ])
 }

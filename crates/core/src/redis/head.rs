@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer};
 
-use super::row::{KeyEnd, KeyOwner, KeyType, PagesHead, ends_at};
+use super::row::{KeyExpiry, KeyOwner, KeyType, PagesHead, ends_at};
 use crate::budget::Work;
 use crate::codec::decode_row;
 use crate::ids::{Position, UnixMs};
@@ -20,7 +20,7 @@ use crate::tables::{ReadTables, RowsResult};
 pub(crate) struct KeyHead {
     value: SkippedValue,
     /// The key's expiry, if it has one.
-    pub(crate) end: Option<KeyEnd>,
+    pub(crate) end: Option<KeyExpiry>,
     /// The log position of the key's last change.
     pub(crate) changed: Position,
     pub(crate) owner: Option<KeyOwner>,
@@ -124,7 +124,7 @@ mod tests {
             KeyValue::Set([one.clone(), two.clone()].into()),
             KeyValue::Sorted([(one, 1.5), (two, -2.0)].into()),
         ] {
-            let expiry = Some(KeyEnd { at: UnixMs(5), set: Position(6) });
+            let expiry = Some(KeyExpiry { at: UnixMs(5), set: Position(6) });
             let subject = SubjectId::new("alice").unwrap();
             let owner = Some(KeyOwner { closes_name: true, ..KeyOwner::new(subject, Position(3)) });
             let last_change_position = Position(7);

@@ -5,7 +5,7 @@
 //! before it is written.
 
 use super::collection::Collection;
-use super::row::{KeyEnd, KeyOwner, KeyValue, PagesOrigin, StoredKey};
+use super::row::{KeyExpiry, KeyOwner, KeyValue, PagesOrigin, StoredKey};
 use crate::budget::Work;
 use crate::context::level::Level;
 use crate::limits;
@@ -18,13 +18,13 @@ pub(super) struct Key {
     /// The members, if they are stored in pages or a command has unpacked them.
     pub(super) collection: Option<Box<Collection>>,
     /// The key's expiry, if it has one.
-    pub(super) end: Option<KeyEnd>,
+    pub(super) end: Option<KeyExpiry>,
     /// The user whose web session the key holds. Revoking that user removes the key.
     pub(super) owner: Option<KeyOwner>,
 }
 
 impl Key {
-    pub(super) fn new(value: KeyValue, end: Option<KeyEnd>) -> Self {
+    pub(super) fn new(value: KeyValue, end: Option<KeyExpiry>) -> Self {
         Self { value, collection: None, end, owner: None }
     }
 

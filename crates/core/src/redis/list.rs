@@ -13,7 +13,7 @@ use super::collection::Members;
 use super::draft::{CommandAbort, CommandResult, Draft, RunnableCommand};
 use super::row::KeyType::List;
 use crate::command::{ListCommand, RedisError};
-use crate::reply::RedisAnswer;
+use crate::reply::RedisReply;
 
 /// Resolves an inclusive Redis index range. Negative indexes count from the end.
 pub(super) fn resolve_range(from: i64, to: i64, len: usize) -> Range<usize> {
@@ -86,14 +86,14 @@ fn find_indexes(
 impl RunnableCommand for ListCommand {
     fn run(&self, draft: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
-            Self::Count { name } => RedisAnswer::count(draft.members(name, List)?.len()?),
+            Self::Count { name } => RedisReply::count(draft.members(name, List)?.len()?),
             Self::Get { name, index } => {
-                RedisAnswer::text(element_at(&draft.members(name, List)?, *index)?.as_ref())
+                RedisReply::text(element_at(&draft.members(name, List)?, *index)?.as_ref())
             }
             Self::Range { name, from, to } => {
                 let list = draft.members(name, List)?;
                 let elements_in_range = list.range(resolve_range(*from, *to, list.len()?))?;
-                RedisAnswer::texts(elements_in_range.iter().map(|element| &element.value))
+                RedisReply::texts(elements_in_range.iter().map(|element| &element.value))
             }
             Self::Find { name, value, rank, count, looks_max: compared_max } => {
                 find_positions(draft, name, value, *rank, *count, *compared_max)?
@@ -103,7 +103,7 @@ impl RunnableCommand for ListCommand {
                     if !only_existing || list.len()? > 0 {
                         values.iter().try_for_each(|value| push(list, value, *front))?;
                     }
-                    list.len().map(RedisAnswer::count)
+                    list.len().map(RedisReply::count)
                 })?
             }
             Self::Pop { name, count, front } => pop(draft, name, *count, *front)?,
@@ -119,7 +119,7 @@ impl RunnableCommand for ListCommand {
                 let element_index = resolve_index(*at, len).ok_or(RedisError::NoSuchIndex)?;
                 list.drain(element_index..element_index + 1)?;
                 list.insert(element_index, value)?;
-                Ok(RedisAnswer::Ok)
+                Ok(RedisReply::Ok)
             })?,
             Self::Insert { name, before, pivot, value } => {
                 draft.edit(name, List, [value], |list| {
@@ -127,10 +127,10 @@ impl RunnableCommand for ListCommand {
                     let search = ListSearch { matches_max: 1, ..ListSearch::default() };
                     let Some(pivot_index) = find_indexes(list, pivot, search)?.pop() else {
                         // `LINSERT` replies 0 for a missing key, and -1 for a missing pivot.
-                        return Ok(RedisAnswer::Int(if list.len()? == 0 { 0 } else { -1 }));
+                        return Ok(RedisReply::Int(if list.len()? == 0 { 0 } else { -1 }));
                     };
                     list.insert(if *before { pivot_index } else { pivot_index + 1 }, value)?;
-                    list.len().map(RedisAnswer::count)
+                    list.len().map(RedisReply::count)
                 })?
             }
             Self::Remove { name, count, value } => {
@@ -162,25 +162,25 @@ fn find_positions(
     let matching_indexes = find_indexes(&draft.members(name, List)?, value, search)?;
 
     let mut index_replies =
-        matching_indexes.into_iter().skip(matches_to_skip as usize).map(RedisAnswer::count);
+        matching_indexes.into_iter().skip(matches_to_skip as usize).map(RedisReply::count);
     Ok(match count {
-        None => index_replies.next().unwrap_or(RedisAnswer::Nil),
-        Some(_) => RedisAnswer::List(index_replies.collect()),
+        None => index_replies.next().unwrap_or(RedisReply::Nil),
+        Some(_) => RedisReply::List(index_replies.collect()),
     })
 }
 
 /// Runs `LPOP` or `RPOP`. The reply is a list only if the caller has given a count.
 fn pop(draft: &mut Draft<'_>, name: &Bytes, count: Option<u64>, front: bool) -> CommandResult {
     if draft.get(name)?.is_none() {
-        return Ok(if count.is_some() { RedisAnswer::NilList } else { RedisAnswer::Nil });
+        return Ok(if count.is_some() { RedisReply::NilList } else { RedisReply::Nil });
     }
 
     let pop_count = count.unwrap_or(1) as usize;
     let popped_elements =
         draft.edit(name, List, [], |list| pop_elements(list, pop_count, front))?;
     Ok(match count {
-        Some(_) => RedisAnswer::texts(&popped_elements),
-        None => RedisAnswer::text(popped_elements.first()),
+        Some(_) => RedisReply::texts(&popped_elements),
+        None => RedisReply::text(popped_elements.first()),
     })
 }
 
@@ -194,7 +194,7 @@ fn move_element(
 ) -> CommandResult {
     let moved_element =
         element_at(&draft.members(source_key, List)?, if from_front { 0 } else { -1 })?;
-    let Some(moved_element) = moved_element else { return Ok(RedisAnswer::Nil) };
+    let Some(moved_element) = moved_element else { return Ok(RedisReply::Nil) };
 
     if source_key != destination_key {
         // Push first, because it fails if the destination has another type.
@@ -206,7 +206,7 @@ fn move_element(
         pop_elements(list, 1, from_front)?;
         if source_key == destination_key { push(list, &moved_element, to_front) } else { Ok(()) }
     })?;
-    Ok(RedisAnswer::Text(moved_element))
+    Ok(RedisReply::Text(moved_element))
 }
 
 /// Runs `LREM`. A negative `count` removes from the back, and zero removes all matches.
@@ -223,7 +223,7 @@ fn remove_matches(list: &mut Members<'_>, value: &Bytes, count: i64) -> CommandR
     for run in matching_indexes.chunk_by(|previous, next| previous + 1 == *next).rev() {
         list.drain(run[0]..run[0] + run.len())?;
     }
-    Ok(RedisAnswer::count(matching_indexes.len()))
+    Ok(RedisReply::count(matching_indexes.len()))
 }
 
 /// Runs `LTRIM`.
@@ -239,7 +239,7 @@ fn trim(list: &mut Members<'_>, from: i64, to: i64) -> CommandResult {
         list.drain(retained_range.end..len)?;
         list.drain(0..retained_range.start)?;
     }
-    Ok(RedisAnswer::Ok)
+    Ok(RedisReply::Ok)
 }
 
 #[cfg(test)]

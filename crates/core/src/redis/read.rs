@@ -16,7 +16,7 @@ use crate::command::{RedisCommand, RedisKeyGuard};
 use crate::error::Error;
 use crate::ids::{Position, TenantId, UnixMs};
 use crate::limits;
-use crate::reply::{RedisAnswer, Refusal};
+use crate::reply::{RedisReply, Refusal};
 use crate::revocation::roots;
 use crate::rows::keys;
 use crate::rows::keys::redis::RedisKey;
@@ -155,7 +155,7 @@ pub fn run_reads(
     db: u8,
     commands: &[RedisCommand],
     is_atomic: bool,
-) -> Result<Vec<RedisAnswer>, Error> {
+) -> Result<Vec<RedisReply>, Error> {
     let loaded_tenant = Tenant::require(tables, tenant)?;
     let rows = DatabaseRows::open(loaded_tenant.rows(tables, now), db)?;
     let mut replies = Vec::with_capacity(commands.len());

@@ -152,7 +152,7 @@ pub struct StoredKey {
     /// The inline value, which is empty for a paged collection.
     pub value: KeyValue,
     /// The expiry, or `None` if the key never expires.
-    pub end: Option<KeyEnd>,
+    pub end: Option<KeyExpiry>,
     /// The log position of the last change.
     pub changed: Position,
     /// The subject that owns the key.
@@ -183,7 +183,7 @@ pub(super) struct PagesHead {
     pub(super) last_page: u64,
     /// The collection's size in bytes, calculated as in [`KeyValue::bytes`].
     pub(super) bytes: u64,
-    pub(super) field_ends: Option<FieldEnds>,
+    pub(super) field_ends: Option<FieldExpiries>,
 }
 
 /// A reference to a page of a collection's tree, with the number of members in that subtree.
@@ -196,7 +196,8 @@ pub(super) struct PageLink {
 
 /// The earliest and latest expiry among the fields of a hash.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub(super) struct FieldEnds {
+#[serde(rename = "FieldEnds")]
+pub(super) struct FieldExpiries {
     pub(super) first: UnixMs,
     /// The latest expiry of any field, or `None` if some field never expires.
     pub(super) last: Option<UnixMs>,
@@ -216,7 +217,7 @@ pub struct PagesOrigin {
 
 /// Returns when a key stops existing: at its own expiry, or earlier if it is a hash whose fields
 /// have all expired by then. Returns `None` if the key never expires.
-pub(super) fn ends_at(end: Option<KeyEnd>, pages: Option<&PagesHead>) -> Option<UnixMs> {
+pub(super) fn ends_at(end: Option<KeyExpiry>, pages: Option<&PagesHead>) -> Option<UnixMs> {
     let key_expiry = end.map(|end| end.at);
     let last_field_expiry = pages.and_then(|head| head.field_ends?.last);
     [key_expiry, last_field_expiry].into_iter().flatten().min()
@@ -242,7 +243,8 @@ impl StoredKey {
 
 /// The expiry of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyEnd {
+#[serde(rename = "KeyEnd")]
+pub struct KeyExpiry {
     /// The first instant at which the key no longer exists.
     pub at: UnixMs,
     /// The position of the command that set the expiry, if it was given as a duration. Zero if the

@@ -13,21 +13,21 @@ use super::draft::{CommandAbort, CommandResult, Draft, RunnableCommand};
 use super::hash::{name_replies, reply_for_each, scan_reply};
 use super::row::KeyType::Set;
 use super::row::KeyValue;
-use crate::command::{Combination, MemberScan, SetCommand};
-use crate::reply::RedisAnswer;
+use crate::command::{MemberScan, SetCommand, SetOperation};
+use crate::reply::RedisReply;
 
 impl RunnableCommand for SetCommand {
     fn run(&self, draft: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
             Self::Members { name } => {
-                RedisAnswer::Set(name_replies(draft.members(name, Set)?.all()?))
+                RedisReply::Set(name_replies(draft.members(name, Set)?.all()?))
             }
             Self::Has { name, member } => draft.members(name, Set)?.has(member)?.into(),
             Self::HasMany { name, members } => {
                 let set = draft.members(name, Set)?;
                 reply_for_each(members, |member| Ok(set.has(member)?.into()))?
             }
-            Self::Count { name } => RedisAnswer::count(draft.members(name, Set)?.len()?),
+            Self::Count { name } => RedisReply::count(draft.members(name, Set)?.len()?),
             // A scan without a cursor starts at the beginning.
             Self::Scan { name, pattern } => {
                 Self::ScanFrom(MemberScan::first(name, pattern)).run(draft)?
@@ -41,22 +41,22 @@ impl RunnableCommand for SetCommand {
                 let mut chosen_members =
                     name_replies(draft.members(name, Set)?.choose(*seed, count.unwrap_or(1))?);
                 match count {
-                    None => chosen_members.pop().unwrap_or(RedisAnswer::Nil),
-                    Some(_) => RedisAnswer::List(chosen_members),
+                    None => chosen_members.pop().unwrap_or(RedisReply::Nil),
+                    Some(_) => RedisReply::List(chosen_members),
                 }
             }
             Self::Combine { names, how, into } => {
                 let combined_members = combine_sets(draft, names, *how)?.into_keys();
                 match into {
                     Some(into) => draft.store(into, KeyValue::Set(combined_members.collect()))?,
-                    None => RedisAnswer::Set(combined_members.map(RedisAnswer::Text).collect()),
+                    None => RedisReply::Set(combined_members.map(RedisReply::Text).collect()),
                 }
             }
             // `SINTERCARD`, where `max` is the option `LIMIT`.
             Self::CountCommon { names, max } => {
-                let count = combine_sets(draft, names, Combination::Intersection)?.len();
+                let count = combine_sets(draft, names, SetOperation::Intersection)?.len();
                 let is_unlimited = *max == 0;
-                RedisAnswer::count(if is_unlimited { count } else { count.min(*max as usize) })
+                RedisReply::count(if is_unlimited { count } else { count.min(*max as usize) })
             }
             Self::Add { name, members } => draft.edit(name, Set, members, |set| {
                 let mut added_count = 0;
@@ -66,10 +66,10 @@ impl RunnableCommand for SetCommand {
                         added_count += 1;
                     }
                 }
-                Ok(RedisAnswer::count(added_count))
+                Ok(RedisReply::count(added_count))
             })?,
             Self::Remove { name, members } => {
-                RedisAnswer::count(draft.edit(name, Set, [], |set| set.remove_all(members))?)
+                RedisReply::count(draft.edit(name, Set, [], |set| set.remove_all(members))?)
             }
             Self::Pop { name, count, seed } => draft.edit(name, Set, [], |set| {
                 let pop_count = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
@@ -79,10 +79,10 @@ impl RunnableCommand for SetCommand {
                 set.remove_all(&chosen_members)?;
 
                 Ok(match count {
-                    None => RedisAnswer::text(chosen_members.first()),
-                    Some(_) => RedisAnswer::Set(
-                        chosen_members.into_iter().map(RedisAnswer::Text).collect(),
-                    ),
+                    None => RedisReply::text(chosen_members.first()),
+                    Some(_) => {
+                        RedisReply::Set(chosen_members.into_iter().map(RedisReply::Text).collect())
+                    }
                 })
             })?,
             Self::Move { from, to, member } => move_member(draft, from, to, member)?.into(),

@@ -20,8 +20,10 @@ use super::hash::{reply_for_each, scan_reply};
 use super::list::resolve_range;
 use super::row::KeyType::Sorted;
 use super::row::KeyValue;
-use crate::command::{MemberScan, RedisError, ScoreWhen, SortedCommand, SortedRange, SortedSpan};
-use crate::reply::{RedisAnswer, format_float};
+use crate::command::{
+    MemberScan, RedisError, ScoreWhen, SortedRange, SortedSetCommand, SortedSpan,
+};
+use crate::reply::{RedisReply, format_float};
 
 /// Members with their scores.
 type ScoredMembers = Vec<(Bytes, f64)>;
@@ -168,32 +170,32 @@ fn replaces_score(when: ScoreWhen, old: Option<f64>, new: f64) -> bool {
     }
 }
 
-fn pair_reply((member, score): (Bytes, f64)) -> [RedisAnswer; 2] {
-    [RedisAnswer::Text(member), RedisAnswer::Float(score)]
+fn pair_reply((member, score): (Bytes, f64)) -> [RedisReply; 2] {
+    [RedisReply::Text(member), RedisReply::Float(score)]
 }
 
-fn members_reply(members: ScoredMembers, with_scores: bool) -> RedisAnswer {
+fn members_reply(members: ScoredMembers, with_scores: bool) -> RedisReply {
     if with_scores {
-        RedisAnswer::Pairs(members.into_iter().map(|member| pair_reply(member).into()).collect())
+        RedisReply::Pairs(members.into_iter().map(|member| pair_reply(member).into()).collect())
     } else {
-        RedisAnswer::texts(members.iter().map(|(member, _)| member))
+        RedisReply::texts(members.iter().map(|(member, _)| member))
     }
 }
 
 fn score_reply(sorted: &Members<'_>, member: &[u8]) -> CommandResult {
-    Ok(sorted.score(member)?.map_or(RedisAnswer::Nil, RedisAnswer::Float))
+    Ok(sorted.score(member)?.map_or(RedisReply::Nil, RedisReply::Float))
 }
 
 fn rank_reply(sorted: &Members<'_>, member: &[u8], reverse: bool) -> CommandResult {
-    let Some(stored_member) = sorted.get(member)? else { return Ok(RedisAnswer::Nil) };
+    let Some(stored_member) = sorted.get(member)? else { return Ok(RedisReply::Nil) };
     let rank = sorted.rank(stored_member.number, member)?;
-    Ok(RedisAnswer::count(if reverse { sorted.len()? - 1 - rank } else { rank }))
+    Ok(RedisReply::count(if reverse { sorted.len()? - 1 - rank } else { rank }))
 }
 
-impl RunnableCommand for SortedCommand {
+impl RunnableCommand for SortedSetCommand {
     fn run(&self, draft: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
-            Self::Count { name } => RedisAnswer::count(draft.members(name, Sorted)?.len()?),
+            Self::Count { name } => RedisReply::count(draft.members(name, Sorted)?.len()?),
             Self::Score { name, member } => score_reply(&draft.members(name, Sorted)?, member)?,
             Self::Scores { name, members } => {
                 let sorted_set = draft.members(name, Sorted)?;
@@ -205,13 +207,13 @@ impl RunnableCommand for SortedCommand {
             Self::RankAndScore { name, member, reverse } => {
                 let sorted_set = draft.members(name, Sorted)?;
                 match rank_reply(&sorted_set, member, *reverse)? {
-                    RedisAnswer::Nil => RedisAnswer::NilList,
-                    rank => RedisAnswer::List(vec![rank, score_reply(&sorted_set, member)?]),
+                    RedisReply::Nil => RedisReply::NilList,
+                    rank => RedisReply::List(vec![rank, score_reply(&sorted_set, member)?]),
                 }
             }
             Self::CountRange { name, span } => {
                 let reverse = false;
-                RedisAnswer::count(select(span, &draft.members(name, Sorted)?, reverse)?.len())
+                RedisReply::count(select(span, &draft.members(name, Sorted)?, reverse)?.len())
             }
             Self::Range(SortedRange { name, span, reverse, skip, max, with_scores }) => {
                 let sorted_set = draft.members(name, Sorted)?;
@@ -231,8 +233,8 @@ impl RunnableCommand for SortedCommand {
                 let mut replies = Vec::with_capacity(2 * members.len());
                 for member in members {
                     let score = format_float(decode_score(member.number));
-                    replies.push(RedisAnswer::Text(member.name.clone()));
-                    replies.push(RedisAnswer::Text(score.into()));
+                    replies.push(RedisReply::Text(member.name.clone()));
+                    replies.push(RedisReply::Text(score.into()));
                 }
                 scan_reply(next_cursor, replies)
             }
@@ -253,13 +255,13 @@ impl RunnableCommand for SortedCommand {
                 increment_score(draft, name, member, *by, *when)?
             }
             Self::Remove { name, members } => {
-                RedisAnswer::count(
+                RedisReply::count(
                     draft.edit(name, Sorted, [], |sorted| sorted.remove_all(members))?,
                 )
             }
             Self::RemoveRange { name, span } => draft.edit(name, Sorted, [], |sorted| {
                 let reverse = false;
-                select(span, sorted, reverse)?.remove(sorted).map(RedisAnswer::count)
+                select(span, sorted, reverse)?.remove(sorted).map(RedisReply::count)
             })?,
             Self::Pop { name, count, max: highest_first } => {
                 draft.edit(name, Sorted, [], |sorted| {
@@ -271,7 +273,7 @@ impl RunnableCommand for SortedCommand {
                     let with_scores = true;
                     Ok(match count {
                         Some(_) => members_reply(popped_members, with_scores),
-                        None => RedisAnswer::List(
+                        None => RedisReply::List(
                             popped_members.into_iter().flat_map(pair_reply).collect(),
                         ),
                     })
@@ -299,7 +301,7 @@ fn add_members(
                 count += usize::from(is_new || counts_updates);
             }
         }
-        Ok(RedisAnswer::count(count))
+        Ok(RedisReply::count(count))
     })
 }
 
@@ -319,10 +321,10 @@ fn increment_score(
             return Err(RedisError::ScoreNotNumber.into());
         }
         if !replaces_score(when, old_score, new_score) {
-            return Ok(RedisAnswer::Nil);
+            return Ok(RedisReply::Nil);
         }
 
         sorted.put(Member::with_score((member.clone(), new_score)))?;
-        Ok(RedisAnswer::Float(new_score))
+        Ok(RedisReply::Float(new_score))
     })
 }

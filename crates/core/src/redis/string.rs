@@ -9,27 +9,27 @@ use super::list::resolve_range;
 use super::number::add_float;
 use super::row::KeyValue;
 use crate::budget::Work;
-use crate::command::{RedisError, SetAnswer, SetText, SetWhen, TextCommand, integer};
+use crate::command::{RedisError, SetCondition, SetReplyKind, SetText, StringCommand, integer};
 use crate::limits;
-use crate::reply::RedisAnswer;
+use crate::reply::RedisReply;
 
-impl RunnableCommand for TextCommand {
+impl RunnableCommand for StringCommand {
     fn run(&self, draft: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
-            Self::Get { name } => RedisAnswer::text(draft.text(name)?),
+            Self::Get { name } => RedisReply::text(draft.text(name)?),
             Self::GetMany { names } => {
                 let mut values = Vec::with_capacity(names.len());
                 for name in names {
                     // `MGET` treats a key that is not a string as missing.
                     let text = draft.get(name)?.and_then(|key| key.value.text());
-                    values.push(RedisAnswer::text(text));
+                    values.push(RedisReply::text(text));
                 }
-                RedisAnswer::List(values)
+                RedisReply::List(values)
             }
-            Self::Length { name } => RedisAnswer::count(draft.text(name)?.map_or(0, Bytes::len)),
+            Self::Length { name } => RedisReply::count(draft.text(name)?.map_or(0, Bytes::len)),
             Self::Range { name, from, to } => {
                 let text = draft.text(name)?.cloned().unwrap_or_default();
-                RedisAnswer::Text(text.slice(resolve_range(*from, *to, text.len())))
+                RedisReply::Text(text.slice(resolve_range(*from, *to, text.len())))
             }
             Self::Set(set) => set.run(draft)?,
             Self::SetMany { pairs, only_new } => set_many(draft, pairs, *only_new)?,
@@ -37,15 +37,15 @@ impl RunnableCommand for TextCommand {
                 // Also delete a key that only appears missing, because it has expired or its owner
                 // is suspended. It could otherwise reappear.
                 draft.delete_hidden(name)?;
-                let text = RedisAnswer::text(draft.text(name)?);
-                if text != RedisAnswer::Nil {
+                let text = RedisReply::text(draft.text(name)?);
+                if text != RedisReply::Nil {
                     draft.delete(name)?;
                 }
                 text
             }
             // `GETEX`: returns the value and changes the expiry.
-            Self::GetSetEnd { name, end } => {
-                let text = RedisAnswer::text(draft.text(name)?);
+            Self::GetEx { name, end } => {
+                let text = RedisReply::text(draft.text(name)?);
                 draft.set_expiry(name, *end)?;
                 text
             }
@@ -61,13 +61,13 @@ impl RunnableCommand for TextCommand {
                 };
                 let new = old_value.checked_add(*by).ok_or(RedisError::Overflow)?;
                 draft.put_value(name, KeyValue::Text(new.to_string().into()))?;
-                RedisAnswer::Int(new)
+                RedisReply::Int(new)
             }
             Self::AddFloat { name, by } => {
                 let old_text = draft.text(name)?.cloned();
                 let new = add_float(draft, old_text.as_ref(), *by, RedisError::NotFloat)?;
                 draft.put_value(name, KeyValue::Text(new.clone()))?;
-                RedisAnswer::Text(new)
+                RedisReply::Text(new)
             }
         })
     }
@@ -90,14 +90,14 @@ fn set_many(draft: &mut Draft<'_>, pairs: &[(Bytes, Bytes)], only_new: bool) -> 
         let no_expiry = None;
         draft.put(name, Key::new(value.clone().into(), no_expiry))?;
     }
-    Ok(if only_new { true.into() } else { RedisAnswer::Ok })
+    Ok(if only_new { true.into() } else { RedisReply::Ok })
 }
 
 /// Runs `SETRANGE`, which writes `value` at the byte offset `at`.
 fn set_range(draft: &mut Draft<'_>, name: &Bytes, at: u64, value: &Bytes) -> CommandResult {
     let text = read_whole(draft, name)?.unwrap_or_default();
     if value.is_empty() {
-        return Ok(RedisAnswer::count(text.len()));
+        return Ok(RedisReply::count(text.len()));
     }
 
     let end = at.saturating_add(value.len() as u64);
@@ -123,7 +123,7 @@ fn read_whole(draft: &mut Draft<'_>, name: &Bytes) -> Result<Option<Bytes>, Comm
 
 /// Replaces a string, and replies with its length.
 fn write_whole(draft: &mut Draft<'_>, name: &Bytes, text: Vec<u8>) -> CommandResult {
-    let length = RedisAnswer::count(text.len());
+    let length = RedisReply::count(text.len());
     draft.put_value(name, KeyValue::Text(text.into()))?;
     Ok(length)
 }
@@ -134,14 +134,14 @@ impl RunnableCommand for SetText {
         let exists = old_key.is_some();
         let old_expiry = old_key.and_then(|key| key.end);
         let old_value = match self.answer {
-            SetAnswer::Old => RedisAnswer::text(draft.text(&self.name)?),
-            _ => RedisAnswer::Nil,
+            SetReplyKind::Old => RedisReply::text(draft.text(&self.name)?),
+            _ => RedisReply::Nil,
         };
 
         let should_set = match self.when {
-            SetWhen::Always => true,
-            SetWhen::Absent => !exists,
-            SetWhen::Present => exists,
+            SetCondition::Always => true,
+            SetCondition::Absent => !exists,
+            SetCondition::Present => exists,
         };
         if should_set {
             let expiry = draft.resolve_expiry(self.end, old_expiry);
@@ -149,10 +149,10 @@ impl RunnableCommand for SetText {
         }
 
         Ok(match self.answer {
-            SetAnswer::Done if should_set => RedisAnswer::Ok,
+            SetReplyKind::Done if should_set => RedisReply::Ok,
             // For `Done`, `old_value` is nil: the reply to a `SET` whose condition failed.
-            SetAnswer::Done | SetAnswer::Old => old_value,
-            SetAnswer::Number => should_set.into(),
+            SetReplyKind::Done | SetReplyKind::Old => old_value,
+            SetReplyKind::Number => should_set.into(),
         })
     }
 }

@@ -18,11 +18,11 @@ use super::head::KeyHead;
 use super::key::Key;
 use super::owner::{KeyRules, write_tombstone_if_ended};
 use super::read::DatabaseRows;
-use super::row::{KeyEnd, KeyOwner, KeyState, PagesId, StoredKey};
+use super::row::{KeyExpiry, KeyOwner, KeyState, PagesId, StoredKey};
 use crate::budget::{Budget, Work};
 use crate::codec::{decode_row, encode};
 use crate::command::OwnerRule;
-use crate::context::expiry::{self, VisitResult};
+use crate::context::expiry::{self, SweepAction};
 use crate::context::level::Level;
 use crate::context::{Context, subject_index};
 use crate::ids::{DurationMs, Position, TenantId, UnixMs};
@@ -274,11 +274,11 @@ pub(crate) fn visit(
     ctx: &mut Context<'_>,
     row_key: &[u8],
     bytes: &Bytes,
-) -> RowsResult<VisitResult> {
+) -> RowsResult<SweepAction> {
     let RedisKey { tenant: tenant_id, db, .. } = parse_key(row_key);
     let mut row: StoredKey = decode_row(bytes)?;
     ctx.tables.spend(Work::built(row.value.element_count()));
-    let Some(tenant) = ctx.tenant(&tenant_id)? else { return Ok(VisitResult::Remove) };
+    let Some(tenant) = ctx.tenant(&tenant_id)? else { return Ok(SweepAction::Remove) };
     let state = DatabaseRows::open(ctx.tenant_rows(&tenant), db)?.state(&row)?;
 
     let visit_due_at = match state {
@@ -296,19 +296,19 @@ pub(crate) fn visit(
             write_tombstone_if_ended(ctx, row_key, &head, switches_user)?;
             notify_removal(ctx, row_key, &head)?;
             drop_pages(ctx, row_key, &head)?;
-            return Ok(VisitResult::Remove);
+            return Ok(SweepAction::Remove);
         }
         _ if row.first_field_expiry().is_some_and(|end| end <= ctx.now) => {
             let rows = edit_fields(ctx, row_key, &mut row, ctx.now, remove_expired_fields)?;
             row.due = Some(next_visit_at(&row, ctx.now).unwrap_or(NEVER_DUE).max(ctx.now));
             ctx.put(row_key.to_vec(), Some(bytes), encode(&row));
-            return Ok(VisitResult::Bulk { rows, next: row.due });
+            return Ok(SweepAction::BulkStep { rows, next: row.due });
         }
         KeyState::Exists | KeyState::Suspended => next_visit_at(&row, ctx.now).unwrap_or(NEVER_DUE),
     };
 
     row.due = Some(visit_due_at);
-    Ok(VisitResult::Later(visit_due_at, Some(encode(&row))))
+    Ok(SweepAction::Reschedule(visit_due_at, Some(encode(&row))))
 }
 
 /// Removes expired hash fields up to the work limit, but at least one. Returns their number.
@@ -329,7 +329,7 @@ pub(crate) fn correct_field_expiries(
     ctx: &mut Context<'_>,
     row_key: &[u8],
     bytes: &Bytes,
-    correct: impl Fn(&mut KeyEnd, Position) -> bool,
+    correct: impl Fn(&mut KeyExpiry, Position) -> bool,
 ) -> RowsResult<()> {
     let head = KeyHead::decode(ctx.tables, bytes)?;
     let Some(pages) = head.pages.as_ref().filter(|pages| pages.field_ends.is_some()) else {

@@ -1,12 +1,12 @@
 //! Checks access tokens on a node. The rules are in [`check_claims`], and this module looks up the
-//! revocations that they need in the stored rows. Most lookups return a `Mark`: the cause, position
-//! and time of a revocation or suspension.
+//! revocations that they need in the stored rows. Most lookups return a `RevocationMark`: the
+//! cause, position and time of a revocation or suspension.
 
 pub mod forming;
 
 use crate::ids::{FamilyId, SessionId};
 use crate::reply::RevocationCause;
-use crate::revocation::suspension::{self, Suspended};
+use crate::revocation::suspension::{self, SuspensionRow};
 use crate::revocation::{self, denial, outliving};
 use crate::rows::keys::{self, Root};
 use crate::tables::{RowsResult, TablesError};
@@ -14,18 +14,19 @@ use crate::tenant::TenantRows;
 use crate::{family, session};
 
 pub use jeton_types::access::{
-    Access, AccessClaims, Basis, Claims, Denied, Lineage, Mark, RevocationFacts, check_claims,
+    Access, AccessClaims, Basis, Claims, Denied, Lineage, RevocationFacts, RevocationMark,
+    check_claims,
 };
 
 impl RevocationFacts for TenantRows<'_> {
     type Error = TablesError;
 
-    fn denial(&self, jti: &str, client: &str) -> RowsResult<Option<Mark>> {
+    fn denial(&self, jti: &str, client: &str) -> RowsResult<Option<RevocationMark>> {
         let active_denial = denial::in_force(*self, &keys::denied(self.id(), jti, client))?;
         Ok(active_denial.map(|denial| denial.mark(RevocationCause::AccessToken)))
     }
 
-    fn family(&self, family: FamilyId) -> RowsResult<Option<Mark>> {
+    fn family(&self, family: FamilyId) -> RowsResult<Option<RevocationMark>> {
         let Some(row) = self.tables.get(&keys::family(self.id(), family))? else {
             // The family has no row, but a deny-list entry may exist for it. The sweep stores such
             // an entry when it removes a revoked family whose access tokens may still be valid. The
@@ -35,11 +36,11 @@ impl RevocationFacts for TenantRows<'_> {
             if let Some(denied) = denial::in_force(*self, &key)? {
                 return Ok(Some(denied.mark(RevocationCause::Family)));
             }
-            return Ok(denial::find_code_replay(*self, family)?.as_ref().map(Mark::from));
+            return Ok(denial::find_code_replay(*self, family)?.as_ref().map(RevocationMark::from));
         };
 
         let row = family::read(self.tenant, family, &row)?;
-        let family_suspension = row.suspended.clone().map(Suspended::into_revoked_by);
+        let family_suspension = row.suspended.clone().map(SuspensionRow::into_revoked_by);
 
         // The family is past its retention, so the sweep may replace its row with a deny-list entry
         // at any time. Return the same result as that entry would.
@@ -47,18 +48,22 @@ impl RevocationFacts for TenantRows<'_> {
             let family_denial =
                 outliving::denial(*self, Root::Family(family), row.idle_expires_at)?;
             let family_denial = family_denial.map(|denial| denial.mark(RevocationCause::Family));
-            return Ok(family_denial.or(family_suspension.as_ref().map(Mark::from)));
+            return Ok(family_denial.or(family_suspension.as_ref().map(RevocationMark::from)));
         }
 
-        Ok(row.own_revocation.or(family_suspension).as_ref().map(Mark::from))
+        Ok(row.own_revocation.or(family_suspension).as_ref().map(RevocationMark::from))
     }
 
-    fn suspension(&self, subject: Option<&str>, client: Option<&str>) -> RowsResult<Option<Mark>> {
+    fn suspension(
+        &self,
+        subject: Option<&str>,
+        client: Option<&str>,
+    ) -> RowsResult<Option<RevocationMark>> {
         let active_suspension = suspension::suspended_by(*self, subject, client)?;
-        Ok(active_suspension.as_ref().map(Mark::from))
+        Ok(active_suspension.as_ref().map(RevocationMark::from))
     }
 
-    fn session(&self, session: &str) -> RowsResult<Option<Mark>> {
+    fn session(&self, session: &str) -> RowsResult<Option<RevocationMark>> {
         let Ok(session) = SessionId::new(session) else { return Ok(None) };
         let Some(row) = self.tables.get(&keys::session(self.id(), &session))? else {
             let session_denial =
@@ -72,7 +77,7 @@ impl RevocationFacts for TenantRows<'_> {
                 outliving::denial(*self, Root::Session(&session), row.idle_expires_at)?;
             return Ok(session_denial.map(|denial| denial.mark(RevocationCause::Session)));
         }
-        Ok(row.own_revocation.as_ref().map(Mark::from))
+        Ok(row.own_revocation.as_ref().map(RevocationMark::from))
     }
 
     fn lineage(&self, claims: &Claims<'_>) -> RowsResult<Lineage> {
@@ -123,7 +128,7 @@ impl RevocationFacts for TenantRows<'_> {
         mask: u8,
         names: [Option<&str>; 4],
         claims: &Claims<'_>,
-    ) -> RowsResult<Option<Mark>> {
+    ) -> RowsResult<Option<RevocationMark>> {
         let key = keys::cutoff(self.id(), mask, names);
         let cause = RevocationCause::Cutoff;
         let cutoff = revocation::cutoff_mark(*self, &key, cause, claims)?;
@@ -134,7 +139,7 @@ impl RevocationFacts for TenantRows<'_> {
             && let Some(restore) = &self.tenant.restored
             && !restore.kept
         {
-            let restore_mark = Mark::from(&restore.to_revocation());
+            let restore_mark = RevocationMark::from(&restore.to_revocation());
             if cutoff.as_ref().is_none_or(|cutoff| cutoff.position <= restore_mark.position) {
                 return Ok(Some(restore_mark));
             }
@@ -142,7 +147,7 @@ impl RevocationFacts for TenantRows<'_> {
         Ok(cutoff)
     }
 
-    fn reauthentication(&self, subject: &str) -> RowsResult<Option<Mark>> {
+    fn reauthentication(&self, subject: &str) -> RowsResult<Option<RevocationMark>> {
         // Skip the lookup if the tenant has never used `RequireReauthentication`.
         if !self.tenant.reauthentications {
             return Ok(None);

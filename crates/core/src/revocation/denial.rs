@@ -10,18 +10,19 @@ use crate::codec::{decode_row, read_row};
 use crate::command::RevokeAccessToken;
 use crate::context::level::Level;
 use crate::context::{Context, clock, expiry};
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::ids::{FamilyId, Position, UnixMs};
 use crate::limits;
-use crate::reply::{Done, EventKind, Refusal, RevocationCause, RevokedBy};
-use crate::revocation::access::Mark;
+use crate::reply::{EventKind, Refusal, RevocationCause, RevokedBy, Success};
+use crate::revocation::access::RevocationMark;
 use crate::rows::keys;
 use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 
 /// A deny-list entry for one access token, or for all access tokens of a family or session.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Denial {
+#[serde(rename = "Denial")]
+pub(crate) struct DenyListEntry {
     /// The log position of the command that created or last extended the denial.
     pub(crate) position: Position,
     pub(crate) at: UnixMs,
@@ -29,10 +30,10 @@ pub(crate) struct Denial {
     pub(crate) until: UnixMs,
 }
 
-impl Denial {
+impl DenyListEntry {
     /// Converts this denial to the form that access token checks use.
-    pub(crate) fn mark(&self, cause: RevocationCause) -> Mark {
-        Mark { cause, position: self.position, at: self.at }
+    pub(crate) fn mark(&self, cause: RevocationCause) -> RevocationMark {
+        RevocationMark { cause, position: self.position, at: self.at }
     }
 
     /// Converts this denial to the revocation that replies report.
@@ -42,8 +43,8 @@ impl Denial {
 }
 
 /// Returns the denial under this key, if it is in force.
-pub(crate) fn in_force(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<Denial>> {
-    let Some(denial) = read_row::<Denial>(rows.tables, key)? else { return Ok(None) };
+pub(crate) fn in_force(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<DenyListEntry>> {
+    let Some(denial) = read_row::<DenyListEntry>(rows.tables, key)? else { return Ok(None) };
     Ok(clock::is_in_force(rows.tables, rows.now, denial.until)?.then_some(denial))
 }
 
@@ -57,7 +58,7 @@ pub(crate) fn deny_family(
     let key = keys::denied_family(&tenant.id, family);
     if ctx.tables.get(&key)?.is_none() {
         let until = tenant.tokens_expired_at(ctx.now);
-        let denial = Denial { position: ctx.position, at: ctx.now, until };
+        let denial = DenyListEntry { position: ctx.position, at: ctx.now, until };
         expiry::write(ctx, key, &denial, until)?;
         let cause = RevocationCause::CodeReplay;
         ctx.event(&tenant.id, Some(family), EventKind::FamilyRevoked { cause });
@@ -93,7 +94,7 @@ pub(crate) fn denial_expiry(
 /// Returns the current time without a recent forward jump of the clock, which may still be undone.
 fn confirmed_time(ctx: &Context<'_>) -> RowsResult<UnixMs> {
     if ctx.level < Level::OF_LATE_CLOCK_CORRECTION {
-        return clock::certain_time(ctx.tables, ctx.now);
+        return clock::real_time_lower_bound(ctx.tables, ctx.now);
     }
     Ok(clock::without_recent_jump(ctx.tables, ctx.now)?.unwrap_or(ctx.now))
 }
@@ -104,30 +105,30 @@ pub(crate) fn revoke_access_token(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &RevokeAccessToken,
-) -> Outcome {
+) -> ApplyResult {
     let latest_expiry = tenant.latest_token_expiry(ctx.now);
     let until = denial_expiry(command.expires_at, latest_expiry)?;
 
     // An expired token needs no denial, unless it only appears expired after a clock jump.
     if until <= ctx.now && until <= confirmed_time(ctx)? {
-        return Ok(Done::NothingToRevoke);
+        return Ok(Success::NothingToRevoke);
     }
 
     let key = keys::denied(&tenant.id, command.jti.as_str(), command.client.as_str());
     let old_row = ctx.tables.get(&key)?;
-    let existing_denial: Option<Denial> =
+    let existing_denial: Option<DenyListEntry> =
         old_row.as_ref().map(|row| decode_row(row)).transpose()?;
     let unexpired_denial = existing_denial.filter(|existing| ctx.now < existing.until);
     if unexpired_denial.as_ref().is_some_and(|existing| until <= existing.until) {
-        return Ok(Done::Revoked { already: true });
+        return Ok(Success::Revoked { already: true });
     }
 
-    let denial = Denial { position: ctx.position, at: ctx.now, until };
+    let denial = DenyListEntry { position: ctx.position, at: ctx.now, until };
     expiry::put(ctx, key, old_row.as_ref(), &denial, until)?;
 
     let jti = command.jti.clone();
     let client = command.client.clone();
     let no_family = None;
     ctx.event(&tenant.id, no_family, EventKind::AccessTokenRevoked { jti, client, until });
-    Ok(Done::Revoked { already: unexpired_denial.is_some() })
+    Ok(Success::Revoked { already: unexpired_denial.is_some() })
 }

@@ -28,7 +28,8 @@ use crate::tables::{ReadTables, RowsResult};
 /// Records under which ancestor roots a family from a token exchange is indexed. The row is removed
 /// once the family's revocation has been written to the revocation feed.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Exchange {
+#[serde(rename = "Exchange")]
+pub(crate) struct TokenExchangeRow {
     /// The digests of the ancestors' roots, under which the family is indexed. They are needed to
     /// remove the index entries, and the ancestors' rows may be gone by then.
     roots: Vec<KeyDigest>,
@@ -70,7 +71,7 @@ impl AncestorRoot<'_> {
     }
 }
 
-/// Returns the key of a family's [`Exchange`].
+/// Returns the key of a family's [`TokenExchangeRow`].
 pub(super) fn key(tenant_id: &TenantId, family: FamilyId) -> Vec<u8> {
     keys::exchange(tenant_id, &KeyDigest(family.0))
 }
@@ -143,7 +144,7 @@ pub(crate) fn insert(
     for root in &roots {
         ctx.write(keys::exchange_index(tenant_id, root, &KeyDigest(family.0)), &())?;
     }
-    ctx.write(key(tenant_id, family), &Exchange { roots, is_suspended: false })
+    ctx.write(key(tenant_id, family), &TokenExchangeRow { roots, is_suspended: false })
 }
 
 /// Removes a family from the token exchange index, if the index contains it.
@@ -158,7 +159,7 @@ pub(crate) fn remove(
     }
 
     let key = key(tenant_id, family);
-    let Some(exchange) = read_row::<Exchange>(ctx.tables, &key)? else { return Ok(()) };
+    let Some(exchange) = read_row::<TokenExchangeRow>(ctx.tables, &key)? else { return Ok(()) };
     for root in &exchange.roots {
         ctx.remove(&keys::exchange_index(tenant_id, root, &KeyDigest(family.0)))?;
     }

@@ -24,12 +24,12 @@ use crate::context::subject_index::{self, NameDigest};
 use crate::context::{Context, clock, expiry};
 use crate::ids::{DurationMs, Position, TenantId, UnixMs};
 use crate::limits;
-use crate::planted::Fault;
+use crate::planted::PlantedFault;
 pub use crate::revocation::horizon::{HorizonCursor, is_incomplete};
 use crate::revocation::report;
-use crate::revocation::suspension::{self, Suspended};
+use crate::revocation::suspension::{self, SuspensionRow};
 use crate::rows::keys::{self, kind};
-use crate::rows::meta::Meta;
+use crate::rows::meta::StateMeta;
 use crate::tables::{ReadTables, TablesError};
 
 pub(crate) use jeton_types::feed::retention_end;
@@ -73,7 +73,7 @@ pub(crate) fn record(ctx: &mut Context<'_>) -> Result<(), TablesError> {
 pub(super) fn write_changes(ctx: &mut Context<'_>) -> Result<(), TablesError> {
     let mut pending_changes = std::mem::take(&mut ctx.changes);
     // Tests can plant a bug that loses some changes, to check that the loss is detected.
-    if Fault::MissedNotice.is_planted() && ctx.now.0.is_multiple_of(8) {
+    if PlantedFault::MissedNotice.is_planted() && ctx.now.0.is_multiple_of(8) {
         pending_changes.clear();
     }
 
@@ -111,7 +111,7 @@ pub(crate) fn write(
 /// position that the reader received.
 #[must_use]
 pub fn reaches_back_to(at: UnixMs, now: UnixMs) -> bool {
-    !is_undone(at, now) && !at.passed(limits::FEED_RETENTION, now)
+    !is_undone(at, now) && !at.has_elapsed(limits::FEED_RETENTION, now)
 }
 
 /// Returns whether the cluster's clock must have been set back, because the last time that a feed
@@ -142,8 +142,8 @@ impl FeedClock {
     ///
     /// # Errors
     /// Returns [`TablesError`] if the underlying store fails.
-    pub fn load(tables: &dyn ReadTables, meta: &Meta) -> Result<Self, TablesError> {
-        let unconfirmed_jump = meta.clock.since(clock::certain_time(tables, meta.clock)?);
+    pub fn load(tables: &dyn ReadTables, meta: &StateMeta) -> Result<Self, TablesError> {
+        let unconfirmed_jump = meta.clock.since(clock::real_time_lower_bound(tables, meta.clock)?);
         Ok(Self { now: meta.clock, unconfirmed_jump, set_back_at: clock::set_back_at(tables)? })
     }
 
@@ -174,7 +174,7 @@ impl FeedClock {
     #[must_use]
     pub fn reaches_back_to(&self, position: Position, at: UnixMs) -> bool {
         !self.was_set_back_after(position, at)
-            && !at.passed(limits::FEED_RETENTION, self.confirmed_now())
+            && !at.has_elapsed(limits::FEED_RETENTION, self.confirmed_now())
     }
 }
 
@@ -206,7 +206,7 @@ pub fn entries(
 ///
 /// The reader must finish within [`limits::FEED_RETENTION`].
 #[derive(Debug, Default)]
-pub struct Snapshot {
+pub struct FeedSnapshotCursor {
     /// The position and time at which the snapshot's first part was read. All parts use this same
     /// time to decide which feed entries have expired. Otherwise an early part could contain a
     /// suspension, while a later part skips the entry that lifts it.
@@ -218,7 +218,7 @@ pub struct Snapshot {
     after: Position,
 }
 
-impl Snapshot {
+impl FeedSnapshotCursor {
     /// Returns the next part, and whether it is the last one. It visits up to `rows_max` rows, so a
     /// part may be empty.
     ///
@@ -227,12 +227,13 @@ impl Snapshot {
     pub fn next_part(
         &mut self,
         tables: &dyn ReadTables,
-        meta: &Meta,
+        meta: &StateMeta,
         tenant: &TenantId,
         rows_max: usize,
     ) -> Result<(Vec<FeedEntry>, bool), TablesError> {
-        let (start_position, start_time) =
-            *self.start.get_or_insert((meta.position, clock::certain_time(tables, meta.clock)?));
+        let (start_position, start_time) = *self
+            .start
+            .get_or_insert((meta.position, clock::real_time_lower_bound(tables, meta.clock)?));
 
         if !self.suspensions_done {
             let (part, next_cursor) =
@@ -281,7 +282,7 @@ pub fn suspensions(
         let Some((kind, name)) = keys::parse_suspension(&key) else { continue };
         let Some(what) = suspension::parse_target(kind, name) else { continue };
 
-        let suspended_by = decode_row::<Suspended>(&row)?.into_revoked_by();
+        let suspended_by = decode_row::<SuspensionRow>(&row)?.into_revoked_by();
         let changes = vec![Change::Suspended { what }];
         // A suspension never expires.
         let until = UnixMs(u64::MAX);

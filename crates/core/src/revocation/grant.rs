@@ -8,22 +8,22 @@
 use std::sync::Arc;
 
 use super::liveness::Liveness;
-use super::spared::Spared;
+use super::spared::SparedLogins;
 use super::{Cutoff, outliving};
 use crate::codec::read_row;
 use crate::command::{Except, RevokeGrant};
 use crate::context::Context;
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::family::{self, index};
 use crate::ids::{GrantId, Position};
 use crate::limits;
-use crate::reply::{Done, EventKind, RevocationCause, RevokedWhere};
+use crate::reply::{EventKind, RevocationCause, RevokedWhere, Success};
 use crate::rows::keys;
 use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 
 /// Applies `RevokeGrant`. The reply is that of a `RevokeWhere` cutoff without exceptions.
-pub(crate) fn revoke(ctx: &mut Context<'_>, tenant: &Tenant, command: &RevokeGrant) -> Outcome {
+pub(crate) fn revoke(ctx: &mut Context<'_>, tenant: &Tenant, command: &RevokeGrant) -> ApplyResult {
     command.check()?;
     revoke_with_cause(
         ctx,
@@ -35,7 +35,7 @@ pub(crate) fn revoke(ctx: &mut Context<'_>, tenant: &Tenant, command: &RevokeGra
 
     let predicate = false;
     let kept = Except::default();
-    Ok(Done::RevokedWhere(Box::new(RevokedWhere { predicate, kept })))
+    Ok(Success::RevokedWhere(Box::new(RevokedWhere { predicate, kept })))
 }
 
 /// Revokes the grant of a replayed authorization code, which dates from log position `code_origin`.
@@ -99,5 +99,5 @@ fn revoke_with_cause(
         }
     }
 
-    super::put(ctx, tenant, keys::grant_cut(&tenant.id, grant), reason, Spared::default())
+    super::put(ctx, tenant, keys::grant_cut(&tenant.id, grant), reason, SparedLogins::default())
 }

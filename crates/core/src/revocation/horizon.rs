@@ -29,7 +29,7 @@ use crate::context::Context;
 use crate::ids::{Position, TenantId, UnixMs};
 use crate::limits;
 use crate::rows::keys;
-use crate::rows::meta::Meta;
+use crate::rows::meta::StateMeta;
 use crate::tables::{ReadTables, RowsResult, TablesError};
 use crate::tenant::Tenant;
 
@@ -92,7 +92,7 @@ impl HorizonCursor {
     pub fn advance(
         &mut self,
         tables: &dyn ReadTables,
-        meta: &Meta,
+        meta: &StateMeta,
         tenant_id: &TenantId,
         now: UnixMs,
     ) -> Result<Horizon, TablesError> {

@@ -19,7 +19,7 @@ use crate::context::level::{self, Level};
 use crate::context::{Context, clock, expiry};
 use crate::ids::{Position, TenantId, UnixMs};
 use crate::reply::RevokedBy;
-use crate::revocation::denial::{self, Denial};
+use crate::revocation::denial::{self, DenyListEntry};
 use crate::rows::keys::{self, Root};
 use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
@@ -52,7 +52,7 @@ pub(crate) fn retained_until(
     let was_revoked_directly = revoked_by.is_some_and(|by| by.at <= ended_at);
     if ctx.level < Level::OF_OUTLIVING_TOKENS
         || was_revoked_directly
-        || !ended_at.passed(limits::RETENTION, ctx.now)
+        || !ended_at.has_elapsed(limits::RETENTION, ctx.now)
     {
         return Ok(None);
     }
@@ -123,7 +123,7 @@ pub(crate) fn denial(
     rows: TenantRows<'_>,
     root: Root<'_>,
     ended_at: UnixMs,
-) -> RowsResult<Option<Denial>> {
+) -> RowsResult<Option<DenyListEntry>> {
     let counts_late_rotations = level::in_force(rows.tables)? >= Level::OF_OUTLIVING_TOKENS;
     let last_token_issued_at =
         if counts_late_rotations { last_issued_at(ended_at) } else { ended_at };
@@ -143,7 +143,7 @@ pub(crate) fn denial(
     let Some(revoked_by) = revocation else { return Ok(None) };
 
     let until = rows.tenant.tokens_expired_at(revoked_by.at.min(last_token_issued_at));
-    let denial = Denial { position: revoked_by.position, at: revoked_by.at, until };
+    let denial = DenyListEntry { position: revoked_by.position, at: revoked_by.at, until };
     Ok(clock::is_in_force(rows.tables, rows.now, until)?.then_some(denial))
 }
 

@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::spared::Spared;
+use super::spared::SparedLogins;
 use super::sweep;
 use crate::codec::{decode_row, encode};
 use crate::command::{Criteria, RevokeWhere};
@@ -52,7 +52,7 @@ pub(crate) struct Predicate {
     pub(crate) at: UnixMs,
     pub(crate) matching: Criteria,
     /// The families and sessions that the caller exempted from the revocation.
-    pub(super) spared: Spared,
+    pub(super) spared: SparedLogins,
     pub(super) reason: Option<Arc<str>>,
     pub(crate) progress: SweepProgress,
     /// Identifies the sweep pass that processes this predicate. Predicates can share a pass, and
@@ -268,7 +268,7 @@ pub(super) fn begin(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &RevokeWhere,
-    spared: Spared,
+    spared: SparedLogins,
 ) -> RowsResult<()> {
     let tenant_id = &tenant.id;
     assert!(usize::from(tenant.predicates) < limits::PREDICATES_MAX, "too many predicates");

@@ -25,7 +25,7 @@ mod visit;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::exchange::{self, AncestorRoot, Exchange};
+use super::exchange::{self, AncestorRoot, TokenExchangeRow};
 use super::feed::{self, Change};
 use super::horizon;
 use crate::budget::Work;
@@ -33,9 +33,9 @@ use crate::codec::{decode_row, read_row};
 use crate::command::{Criteria, Suspendable};
 use crate::context::Context;
 use crate::context::level::Level;
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::ids::{KeyDigest, Position, TenantId, UnixMs};
-use crate::reply::{Done, EventKind};
+use crate::reply::{EventKind, Success};
 use crate::rows::keys::{self, SessionIndex, kind};
 use crate::tables::{PagedScan, ReadTables, RowsResult};
 use crate::tenant::Tenant;
@@ -276,7 +276,7 @@ fn stays_suspended(
     change: &Change,
 ) -> RowsResult<bool> {
     let Change::Resumed { what: Suspendable::Family(family) } = change else { return Ok(false) };
-    let exchange = read_row::<Exchange>(tables, &exchange::key(tenant_id, *family))?;
+    let exchange = read_row::<TokenExchangeRow>(tables, &exchange::key(tenant_id, *family))?;
     Ok(exchange.is_some_and(|exchange| exchange.is_suspended))
 }
 
@@ -377,7 +377,7 @@ pub(super) fn views_pending_since(
 
 /// Continues the tenant's unfinished reports (the scans that add ended logins to the revocation
 /// feed), and visits at most `rows_max` rows.
-pub(super) fn sweep(ctx: &mut Context<'_>, tenant_id: &TenantId, rows_max: u32) -> Outcome {
+pub(super) fn sweep(ctx: &mut Context<'_>, tenant_id: &TenantId, rows_max: u32) -> ApplyResult {
     let tenant = ctx.tenant(tenant_id)?;
     let mut rows_left = rows_max as usize;
     while rows_left > 0
@@ -419,7 +419,7 @@ pub(super) fn sweep(ctx: &mut Context<'_>, tenant_id: &TenantId, rows_max: u32) 
     }
     let visited_count = rows_max - rows_left as u32;
     // A report removes no logins, so it reclaims nothing.
-    Ok(Done::Swept {
+    Ok(Success::Swept {
         visited: visited_count,
         reclaimed: 0,
         more: next_pending(ctx.tables, tenant_id)?.is_some(),

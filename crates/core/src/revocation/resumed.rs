@@ -6,7 +6,7 @@
 //! `Resume` writes one row, however many families it affects. Its key has a digest instead of the
 //! root's name. The row never grants or ends access by itself.
 
-use super::suspension::{self, CLIENT, SUBJECT, Suspended, TENANT};
+use super::suspension::{self, CLIENT, SUBJECT, SuspensionRow, TENANT};
 use crate::codec::read_row;
 use crate::command::Suspendable;
 use crate::context::level::Level;
@@ -61,7 +61,7 @@ pub(crate) fn periods(rows: TenantRows<'_>, target: &Suspendable) -> RowsResult<
     let mut periods = past_suspensions(rows, target)?.periods;
     if kind_bit != FAMILY_RESUMED_BIT {
         let (_, key) = suspension::kind_and_key(rows.id(), target);
-        let ongoing_suspension: Option<Suspended> = read_row(rows.tables, &key)?;
+        let ongoing_suspension: Option<SuspensionRow> = read_row(rows.tables, &key)?;
         if let Some(suspended) = ongoing_suspension {
             periods.push(Interruption { from: suspended.at, to: rows.now });
         }

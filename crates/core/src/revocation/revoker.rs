@@ -11,7 +11,7 @@ use crate::codec::read_row;
 use crate::command::Command;
 use crate::context::{Context, expiry};
 use crate::ids::{DurationMs, Position, TenantId, UnixMs};
-use crate::reply::{Done, Reply};
+use crate::reply::{Reply, Success};
 use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult, TablesError};
 
@@ -52,7 +52,8 @@ pub(crate) fn record(ctx: &mut Context<'_>, command: &Command, reply: &Reply) ->
 
     // Most revocations queue a feed entry in `ctx.changes`. Those by predicate or grant may not, so
     // they are recognised by their reply.
-    let has_revoked = !ctx.changes.is_empty() || matches!(reply.outcome, Ok(Done::RevokedWhere(_)));
+    let has_revoked =
+        !ctx.changes.is_empty() || matches!(reply.outcome, Ok(Success::RevokedWhere(_)));
     // The reply to a retry has the log position of the first attempt.
     let is_retry = reply.position != ctx.position;
     if !has_revoked || is_retry {

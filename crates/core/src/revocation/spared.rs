@@ -46,12 +46,13 @@ fn replaced_cutoff(rows: TenantRows<'_>, matching: &Criteria) -> RowsResult<Opti
 
 /// The exceptions of a revocation: families and sessions, each with its creation position.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Spared {
+#[serde(rename = "Spared")]
+pub(crate) struct SparedLogins {
     families: Vec<(FamilyId, Position)>,
     sessions: Vec<(SessionId, Position)>,
 }
 
-impl Spared {
+impl SparedLogins {
     /// Determines which of the logins in `except` a revocation can spare. A login must be active. A
     /// family is not spared if the criteria in `matching` revoke its session or one of its
     /// ancestors, because the family is revoked with them.

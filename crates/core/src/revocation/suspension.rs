@@ -16,10 +16,10 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{decode_row, encode, read_row};
 use crate::command::{Resume, Suspend, Suspendable};
 use crate::context::Context;
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::family;
 use crate::ids::{ClientId, FamilyId, Position, SubjectId, TenantId, UnixMs};
-use crate::reply::{Done, EventKind, Refusal, RevocationCause, RevokedBy};
+use crate::reply::{EventKind, Refusal, RevocationCause, RevokedBy, Success};
 use crate::revocation::{resumed, roots};
 use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult};
@@ -27,13 +27,14 @@ use crate::tenant::{self, Tenant, TenantRow, TenantRows};
 
 /// An active suspension, with its start and reason.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Suspended {
+#[serde(rename = "Suspended")]
+pub(crate) struct SuspensionRow {
     position: Position,
     pub(crate) at: UnixMs,
     reason: Option<Arc<str>>,
 }
 
-impl Suspended {
+impl SuspensionRow {
     /// Converts the suspension to the [`RevokedBy`] that a refusal reports as its cause.
     pub(crate) fn into_revoked_by(self) -> RevokedBy {
         let Self { position, at, reason } = self;
@@ -62,19 +63,21 @@ pub(crate) fn suspended_by(
             continue;
         }
         let suspension_row = read_row(rows.tables, &keys::suspension(rows.id(), kind, name))?;
-        earliest_suspension =
-            roots::earliest(earliest_suspension, suspension_row.map(Suspended::into_revoked_by));
+        earliest_suspension = roots::earliest(
+            earliest_suspension,
+            suspension_row.map(SuspensionRow::into_revoked_by),
+        );
     }
     Ok(earliest_suspension)
 }
 
 /// Applies `Suspend`, which takes effect immediately. If the root is already suspended, the
 /// existing suspension is left unchanged.
-pub(crate) fn suspend(ctx: &mut Context<'_>, tenant: &Tenant, command: &Suspend) -> Outcome {
+pub(crate) fn suspend(ctx: &mut Context<'_>, tenant: &Tenant, command: &Suspend) -> ApplyResult {
     command.check()?;
 
     let reason = command.reason.clone();
-    let suspension_row = Suspended { position: ctx.position, at: ctx.now, reason };
+    let suspension_row = SuspensionRow { position: ctx.position, at: ctx.now, reason };
     let (kind, key) = match &command.what {
         Suspendable::Family(family) => {
             return set_family_suspension(
@@ -88,7 +91,7 @@ pub(crate) fn suspend(ctx: &mut Context<'_>, tenant: &Tenant, command: &Suspend)
         target => kind_and_key(&tenant.id, target),
     };
     if ctx.tables.get(&key)?.is_some() {
-        return Ok(Done::Suspended { already: true });
+        return Ok(Success::Suspended { already: true });
     }
 
     ctx.put(key, None, encode(&suspension_row));
@@ -99,12 +102,12 @@ pub(crate) fn suspend(ctx: &mut Context<'_>, tenant: &Tenant, command: &Suspend)
 
     let no_family = None;
     ctx.event(&tenant.id, no_family, EventKind::Suspended { what: command.what.clone() });
-    Ok(Done::Suspended { already: false })
+    Ok(Success::Suspended { already: false })
 }
 
 /// Applies `Resume`: lifts a root's suspension. Its logins become active again, unless they have
 /// been revoked or have expired.
-pub(crate) fn resume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Resume) -> Outcome {
+pub(crate) fn resume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Resume) -> ApplyResult {
     let key = match &command.what {
         Suspendable::Family(family) => {
             let new_suspension = None;
@@ -113,7 +116,7 @@ pub(crate) fn resume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Resume) -
         target => kind_and_key(&tenant.id, target).1,
     };
     let Some(old_row) = ctx.tables.get(&key)? else {
-        return Ok(Done::Resumed { already: true });
+        return Ok(Success::Resumed { already: true });
     };
 
     ctx.delete(&key, &old_row);
@@ -121,11 +124,11 @@ pub(crate) fn resume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Resume) -
         ctx,
         &tenant.id,
         &command.what,
-        decode_row::<Suspended>(&old_row)?.at,
+        decode_row::<SuspensionRow>(&old_row)?.at,
     )?;
     let no_family = None;
     ctx.event(&tenant.id, no_family, EventKind::Resumed { what: command.what.clone() });
-    Ok(Done::Resumed { already: false })
+    Ok(Success::Resumed { already: false })
 }
 
 /// Returns whether this subject, client or tenant is itself suspended. Suspensions of other roots
@@ -145,7 +148,7 @@ pub(crate) fn renew(
     tenant_id: &TenantId,
     target: &Suspendable,
 ) -> RowsResult<()> {
-    let suspension_row = Suspended { position: ctx.position, at: ctx.now, reason: None };
+    let suspension_row = SuspensionRow { position: ctx.position, at: ctx.now, reason: None };
     ctx.write(kind_and_key(tenant_id, target).1, &suspension_row)
 }
 
@@ -179,8 +182,8 @@ fn set_family_suspension(
     tenant: &Tenant,
     family: FamilyId,
     what: &Suspendable,
-    new_suspension: Option<Suspended>,
-) -> Outcome {
+    new_suspension: Option<SuspensionRow>,
+) -> ApplyResult {
     let loaded_family = family::load(ctx.tenant_rows(tenant), family)?;
     let mut loaded_family = loaded_family.ok_or(Refusal::NotFound)?.without_suspension();
     loaded_family.liveness(ctx.now).require_active()?;
@@ -201,5 +204,5 @@ fn set_family_suspension(
         ctx.event(&tenant.id, Some(family), event);
     }
 
-    Ok(if is_suspending { Done::Suspended { already } } else { Done::Resumed { already } })
+    Ok(if is_suspending { Success::Suspended { already } } else { Success::Resumed { already } })
 }

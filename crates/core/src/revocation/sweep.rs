@@ -25,11 +25,11 @@ use crate::command::{Criteria, SweepRevocation};
 use crate::context::level::Level;
 use crate::context::subject_index::NameDigest;
 use crate::context::{Context, expiry, subject_index};
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::family::{self, FamilyRow};
 use crate::ids::{FamilyId, Position, SessionId, SubjectId, TenantId, UnixMs};
 use crate::record::RecordRow;
-use crate::reply::{Done, EventKind};
+use crate::reply::{EventKind, Success};
 use crate::rows::keys::{self, SessionIndex, kind};
 use crate::session::{self, SessionRow};
 use crate::tables::{ReadTables, RowsResult};
@@ -135,13 +135,13 @@ pub(crate) fn can_match_sessions(matching: &Criteria) -> bool {
 
 /// Applies `SweepRevocation`: performs one step of the tenant's reports, or of the sweep of its
 /// oldest active predicate. Does nothing if the command names any other predicate.
-pub(crate) fn sweep(ctx: &mut Context<'_>, command: &SweepRevocation) -> Outcome {
+pub(crate) fn sweep(ctx: &mut Context<'_>, command: &SweepRevocation) -> ApplyResult {
     let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
     if command.revocation == report::SWEEP_SENTINEL && ctx.level >= Level::OF_COMPLETE_FEED {
         return report::sweep(ctx, &command.tenant, rows_max);
     }
 
-    let empty_result = Done::Swept { visited: 0, reclaimed: 0, more: false };
+    let empty_result = Success::Swept { visited: 0, reclaimed: 0, more: false };
     let Some(tenant) = ctx.tenant(&command.tenant)? else { return Ok(empty_result) };
     if tenant.active_predicates.first().is_none_or(|oldest| oldest.position != command.revocation) {
         return Ok(empty_result);
@@ -235,9 +235,9 @@ fn step(
     tenant: &Tenant,
     revocation: Position,
     rows_max: u32,
-) -> RowsResult<Done> {
+) -> RowsResult<Success> {
     let Some(mut pass) = SweepPass::load(ctx.tenant_rows(tenant), revocation)? else {
-        return Ok(Done::Swept { visited: 0, reclaimed: 0, more: false });
+        return Ok(Success::Swept { visited: 0, reclaimed: 0, more: false });
     };
 
     let mut remaining_rows = rows_max as usize;
@@ -268,7 +268,7 @@ fn step(
         }
     }
     let visited = rows_max - remaining_rows as u32;
-    Ok(Done::Swept { visited, reclaimed: revoked_count, more: !done })
+    Ok(Success::Swept { visited, reclaimed: revoked_count, more: !done })
 }
 
 /// Deactivates the predicates of a finished pass. Their results can be queried for another

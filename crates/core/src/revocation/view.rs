@@ -7,7 +7,7 @@
 //! *View* here means the result of a query, not a resource server's local copy of the revocations.
 
 use super::predicate::{Predicate, matches_now};
-use super::spared::Spared;
+use super::spared::SparedLogins;
 use super::sweep::{CandidateSource, can_match_sessions};
 use super::{check_created_before, cutoff_mask, replaced, report};
 use crate::codec::read_row;
@@ -181,7 +181,7 @@ pub(crate) struct LoginMatchCounter {
     matching: Criteria,
     scope: MatchScope,
     /// The exceptions of a proposed revocation, which the first step resolves.
-    spared: Option<Spared>,
+    spared: Option<SparedLogins>,
     in_session_stage: bool,
     /// The cursor: the last row key that the current stage has visited.
     after: Option<Vec<u8>>,
@@ -233,7 +233,7 @@ impl LoginMatchCounter {
             self.matching.check()?;
             except.check()?;
             check_created_before(&self.matching, now)?;
-            self.spared = Some(Spared::resolve(rows, &self.matching, except)?);
+            self.spared = Some(SparedLogins::resolve(rows, &self.matching, except)?);
         }
 
         let remaining_rows = limits::COUNT_EXACT_MAX - self.scanned_count;

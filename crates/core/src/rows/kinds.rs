@@ -18,9 +18,10 @@
 //! store always keeps in memory are called *pinned* elsewhere in the code.
 //!
 //! For example, the entry `DENIED` reads as follows. Its key is the byte 0x4e, the tenant, a `jti`
-//! and a client, and its value is a `Denial`. A clock correction shifts `row.at` (in a `moves`
-//! closure, `by` is the correction). The row is not personal data, backups include it, and the
-//! garbage collector removes it at `row.until`. `maintenance/dispatch.rs` explains all keywords.
+//! and a client, and its value is a `DenyListEntry`. A clock correction shifts `row.at` (in a
+//! `moves` closure, `by` is the correction). The row is not personal data, backups include it, and
+//! the garbage collector removes it at `row.until`. `maintenance/dispatch.rs` explains all
+//! keywords.
 
 /// Invokes the macro `$then` with the table of all row kinds as its input.
 macro_rules! every_kind {
@@ -44,7 +45,7 @@ macro_rules! every_kind {
                 person [named |row| row.position] backup [kept] due [by crate::revocation::visit]
             /// The suspension of a subject, client or tenant. Always in memory.
             0x04 SUSPENSION suspension [tenant, suspension]
-                [crate::revocation::suspension::Suspended]
+                [crate::revocation::suspension::SuspensionRow]
                 clock [moves |by, row| by.shift(&mut row.at)]
                 person [named |row| row.into_revoked_by().position] backup [kept] due [never]
             /// The newest `RequireReauthentication` of a subject. Always in memory.
@@ -54,7 +55,7 @@ macro_rules! every_kind {
                 person [named |row| row.position] backup [kept] due [ends |row| row.ends_at()]
             /// The last forward jump of the clock, or the position at which that jump was undone.
             /// Always in memory.
-            0x06 CLOCK_JUMP clock_jump [no_tenant] [crate::context::clock::Jump]
+            0x06 CLOCK_JUMP clock_jump [no_tenant] [crate::context::clock::ClockJump]
                 clock [stays "it goes with the jump"] person [nobody] backup [out] due [never]
             /// The deletion of all records that have a given index key. The row exists until the
             /// sweep has removed those records. Always in memory.
@@ -80,7 +81,7 @@ macro_rules! every_kind {
             0x0c MEMBER_NAME member_name [no_tenant, number member] [std::sync::Arc<str>]
                 clock [stays "no instant"] person [nobody] backup [out] due [never]
             /// The progress of an audit log. Always in memory.
-            0x0d AUDIT audit [no_tenant, chain] [crate::admin::audit::Chain]
+            0x0d AUDIT audit [no_tenant, chain] [crate::admin::audit::AuditChainRow]
                 clock [stays "shown to operators"] person [nobody] backup [kept] due [never]
             /// A registered client of the OAuth endpoints. One further row of this kind counts the
             /// clients. Always in memory.
@@ -97,7 +98,7 @@ macro_rules! every_kind {
 
             /// The deletion of all Redis keys of a database. The row exists until the sweep has
             /// removed those keys. Always in memory.
-            0x11 REDIS_FLUSH redis_flush [tenant, database] [crate::redis::flush::Flush]
+            0x11 REDIS_FLUSH redis_flush [tenant, database] [crate::redis::flush::FlushRow]
                 clock [stays "no instant"] person [nobody] backup [kept]
                 due [in_steps crate::redis::flush::visit]
             /// The tombstone of a deleted tenant. Always in memory.
@@ -173,7 +174,7 @@ macro_rules! every_kind {
                 person [nobody] backup [kept] due [ends |row| row.ends_at]
             /// A single-use proof, such as a DPoP proof, that must not be accepted again.
             0x4a SEEN seen [tenant, text record_kind, text issuer, digest key]
-                [crate::record::seen::Seen]
+                [crate::record::seen::SeenProofRow]
                 clock [stays "named by its issuer"]
                 person [nobody] backup [kept] due [ends |row| row.expires_at]
             /// A lock that is held or waited for.
@@ -187,7 +188,8 @@ macro_rules! every_kind {
             0x4d LOCK_RESULT lock_result [tenant, text lock] [crate::lock::FlightResult]
                 clock [stays "in lease time"] person [nobody] backup [out] due [never]
             /// An access token that is denied.
-            0x4e DENIED denied [tenant, text jti, text client] [crate::revocation::denial::Denial]
+            0x4e DENIED denied [tenant, text jti, text client]
+                [crate::revocation::denial::DenyListEntry]
                 clock [moves |by, row| by.shift(&mut row.at)]
                 person [nobody] backup [kept] due [ends |row| row.until]
             /// An entry of the revocation feed, which watchers read. It holds the revocations of
@@ -215,7 +217,7 @@ macro_rules! every_kind {
                 clock [moves |by, row| by.is_new(row.cutoff) && by.shift(&mut row.until)]
                 person [nobody] backup [kept] due [by crate::maintenance::personal_data::visit]
             /// The delivery progress of a stream.
-            0x54 HEARD heard [tenant, text stream] [crate::signals::stream::Acknowledged]
+            0x54 HEARD heard [tenant, text stream] [crate::signals::stream::AcknowledgedEvents]
                 clock [moves |by, row| by.shift(&mut row.at)]
                 person [nobody] backup [kept] due [never]
             /// An access token that has an index in a status list. One further row of this kind
@@ -274,7 +276,8 @@ macro_rules! every_kind {
                 due [ends |row| crate::revocation::resumed::forgotten_at(&row)]
             /// Marks a family that a token exchange created. The row is removed when the family's
             /// revocation is written to the revocation feed, or else together with the family.
-            0x63 EXCHANGE exchange [tenant, digest family] [crate::revocation::exchange::Exchange]
+            0x63 EXCHANGE exchange [tenant, digest family]
+                [crate::revocation::exchange::TokenExchangeRow]
                 clock [stays "no instant"] person [nobody] backup [kept] due [never]
             /// An entry of the index of exchanged families by the roots of their ancestors.
             0x64 EXCHANGE_INDEX exchange_index [tenant, digest root, digest family] [()]

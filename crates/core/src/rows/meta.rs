@@ -10,7 +10,8 @@ use crate::tables::digest::bytes_digest;
 /// The counters and clocks of the state, which are not rows. The store saves them together with the
 /// rows.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Meta {
+#[serde(rename = "Meta")]
+pub struct StateMeta {
     /// The offset that is added to a log index to compute a position. It is 0 until a restore
     /// raises it, so that new positions are higher than any that the original cluster issued.
     pub base: u64,
@@ -25,7 +26,7 @@ pub struct Meta {
     pub position: Position,
 }
 
-impl Meta {
+impl StateMeta {
     /// Returns the digest of the whole state: all rows and these counters.
     #[must_use]
     pub fn digest(&self) -> StateDigest {

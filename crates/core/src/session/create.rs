@@ -8,14 +8,18 @@ use super::row::{SessionRow, next_visit};
 use super::{devices, index};
 use crate::command::CreateSession;
 use crate::context::{Context, expiry};
-use crate::error::Outcome;
-use crate::reply::{Done, Refusal, SessionCreated};
+use crate::error::ApplyResult;
+use crate::reply::{Refusal, SessionCreated, Success};
 use crate::request::admission;
 use crate::revocation::{self, outliving, suspension};
 use crate::rows::keys::{self, Root};
 use crate::tenant::Tenant;
 
-pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateSession) -> Outcome {
+pub(crate) fn create(
+    ctx: &mut Context<'_>,
+    tenant: &Tenant,
+    command: &CreateSession,
+) -> ApplyResult {
     command.check()?;
     admission::check_lifetime(command.lifetime, &tenant.settings)?;
     admission::check_authenticated_at(command.authenticated_at, ctx.position)?;
@@ -70,7 +74,7 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateSes
         &row,
     )?;
 
-    Ok(Done::SessionCreated(SessionCreated {
+    Ok(Success::SessionCreated(SessionCreated {
         expires_at: row.expires_at,
         idle_expires_at: row.idle_expires_at,
     }))

@@ -9,26 +9,26 @@ use crate::codec::encode;
 use crate::command::EndSession;
 use crate::context::Context;
 use crate::context::level::Level;
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::ids::{SessionId, TenantId};
 use crate::limits;
-use crate::reply::{Done, EventKind, RevocationCause, SessionEnded};
+use crate::reply::{EventKind, RevocationCause, SessionEnded, Success};
 use crate::revocation::feed::Change;
 use crate::revocation::liveness::Liveness;
 use crate::revocation::{ended, outliving};
 use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 
-pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) -> Outcome {
+pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) -> ApplyResult {
     let tenant_id = &tenant.id;
     command.check()?;
 
     // `rows.now` may be in the past, to find an ended login whose access tokens are still valid.
     let rows = outliving::revocable_rows(ctx, tenant)?;
     let loaded_session = super::load(rows, &command.session)?;
-    let Some(mut loaded) = loaded_session else { return Ok(Done::NothingToRevoke) };
+    let Some(mut loaded) = loaded_session else { return Ok(Success::NothingToRevoke) };
     if loaded.liveness(rows.now) == Liveness::Gone {
-        return Ok(Done::NothingToRevoke);
+        return Ok(Success::NothingToRevoke);
     }
 
     let clients_max = limits::NOTIFIED_CLIENTS_MAX;
@@ -82,7 +82,7 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
         }
     }
 
-    Ok(Done::SessionEnded(SessionEnded {
+    Ok(Success::SessionEnded(SessionEnded {
         already: had_already_ended,
         clients,
         more: has_more_clients,

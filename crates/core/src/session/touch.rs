@@ -9,11 +9,11 @@ use super::index;
 use crate::codec::encode;
 use crate::command::TouchSession;
 use crate::context::Context;
-use crate::error::Outcome;
-use crate::reply::{Done, Refusal, SessionTouched};
+use crate::error::ApplyResult;
+use crate::reply::{Refusal, SessionTouched, Success};
 use crate::tenant::Tenant;
 
-pub(crate) fn touch(ctx: &mut Context<'_>, tenant: &Tenant, command: &TouchSession) -> Outcome {
+pub(crate) fn touch(ctx: &mut Context<'_>, tenant: &Tenant, command: &TouchSession) -> ApplyResult {
     command.check()?;
     let loaded_session = super::load(ctx.tenant_rows(tenant), &command.session)?;
     let mut loaded_session = loaded_session.ok_or(Refusal::NotFound)?;
@@ -46,5 +46,5 @@ pub(crate) fn touch(ctx: &mut Context<'_>, tenant: &Tenant, command: &TouchSessi
     let version = row.version;
     let idle_expires_at = row.idle_expires_at;
     ctx.put(loaded_session.key, Some(&loaded_session.bytes), encode(row));
-    Ok(Done::SessionTouched(SessionTouched { version, idle_expires_at }))
+    Ok(Success::SessionTouched(SessionTouched { version, idle_expires_at }))
 }

@@ -10,14 +10,16 @@
 
 use crate::codec::{read_row, read_rows};
 use crate::context::Context;
-use crate::error::Outcome;
+use crate::error::ApplyResult;
 use crate::ids::TenantId;
 use crate::limits;
-use crate::reply::{Done, Refusal};
+use crate::reply::{Refusal, Success};
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, TablesError};
 
-pub use crate::command::signals::issuer::{Hidden, Issuer, SetIssuer, SigningKey, StoredIssuer};
+pub use crate::command::signals::issuer::{
+    Issuer, SecretBytes, SetIssuer, SigningKey, StoredIssuer,
+};
 
 /// Escapes a text for use as one segment of a path (RFC 3986 §3.3).
 #[must_use]
@@ -54,7 +56,7 @@ pub fn load_all(tables: &dyn ReadTables) -> Result<Vec<(TenantId, StoredIssuer)>
 }
 
 /// Applies `SetIssuer`: creates, replaces or removes a tenant's issuer, if the version matches.
-pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIssuer) -> Outcome {
+pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIssuer) -> ApplyResult {
     command.check()?;
 
     let key = keys::issuer(&command.tenant);
@@ -68,7 +70,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIssuer) -> Outcome {
             return Err(Refusal::NotFound.into());
         }
         ctx.remove(&key)?;
-        return Ok(Done::IssuerSet { version: 0 });
+        return Ok(Success::IssuerSet { version: 0 });
     };
     ctx.tenant(&command.tenant)?.ok_or(Refusal::TenantUnknown)?;
 
@@ -85,5 +87,5 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIssuer) -> Outcome {
 
     let updated_issuer = StoredIssuer { issuer: issuer.clone(), version: version + 1 };
     ctx.write(key, &updated_issuer)?;
-    Ok(Done::IssuerSet { version: updated_issuer.version })
+    Ok(Success::IssuerSet { version: updated_issuer.version })
 }

@@ -10,10 +10,10 @@
 
 use bytes::Bytes;
 
-use super::stream::{self, Acknowledged, Status};
+use super::stream::{self, AcknowledgedEvents, Status};
 use crate::codec::{decode_row, read_row};
 use crate::context::Context;
-use crate::context::expiry::VisitResult;
+use crate::context::expiry::SweepAction;
 use crate::context::level::{self, Level};
 use crate::ids::{DurationMs, Position, TenantId, UnixMs};
 use crate::revocation::feed::{self, Change, FeedRow};
@@ -31,11 +31,11 @@ const PROGRESS_CHECK_INTERVAL: DurationMs = DurationMs::from_secs(60);
 
 /// Tells the sweep whether to remove a feed entry, or when to check it again. An expired entry is
 /// kept for up to [`UNDELIVERED_RETENTION`] while a stream has not received it.
-pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
+pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<SweepAction> {
     let row: FeedRow = decode_row(bytes)?;
     // At older feature levels, an entry expires regardless of the streams' progress.
     if ctx.now < row.ends_at() || ctx.level < Level::OF_COMPLETE_FEED {
-        return Ok(VisitResult::from_expiry(row.ends_at(), ctx.now));
+        return Ok(SweepAction::from_expiry(row.ends_at(), ctx.now));
     }
 
     let tenant_id = keys::parse_tenant(key).expect("a feed entry's key contains its tenant");
@@ -45,7 +45,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
     // of all streams, at most once per `PROGRESS_CHECK_INTERVAL`.
     let mut feed_start = FeedStart::load(ctx.tables, &tenant_id)?;
     if feed_start.delivered < position
-        && feed_start.checked_at.passed(PROGRESS_CHECK_INTERVAL, ctx.now)
+        && feed_start.checked_at.has_elapsed(PROGRESS_CHECK_INTERVAL, ctx.now)
     {
         feed_start.delivered = delivered_position(ctx, &tenant_id)?;
         feed_start.checked_at = ctx.now;
@@ -54,11 +54,11 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
     let retained_until = row.at.plus(UNDELIVERED_RETENTION);
     let awaits_delivery = feed_start.delivered < position && ctx.now < retained_until;
     let result = if awaits_delivery && !names_erased_subject(ctx.tables, key, bytes)? {
-        VisitResult::Later(retained_until.min(ctx.now.plus(UNDELIVERED_SWEEP_INTERVAL)), None)
+        SweepAction::Reschedule(retained_until.min(ctx.now.plus(UNDELIVERED_SWEEP_INTERVAL)), None)
     } else {
         feed_start.removed = feed_start.removed.max(position);
         feed_start.removed_at = feed_start.removed_at.max(row.at);
-        VisitResult::Remove
+        SweepAction::Remove
     };
 
     ctx.write(keys::feed_start(&tenant_id), &feed_start)?;
@@ -73,7 +73,7 @@ fn delivered_position(ctx: &Context<'_>, tenant_id: &TenantId) -> RowsResult<Pos
         // The row under `keys::heard` holds the stream's acknowledgements.
         if stored.stream.status != Status::Disabled
             && let Some(progress) =
-                read_row::<Acknowledged>(ctx.tables, &keys::heard(tenant_id, &stream_id))?
+                read_row::<AcknowledgedEvents>(ctx.tables, &keys::heard(tenant_id, &stream_id))?
         {
             delivered_through = delivered_through.min(progress.through.last_complete_command());
         }
@@ -109,7 +109,7 @@ pub(crate) fn names_erased_subject(
 pub fn has_missed_events(
     tables: &dyn ReadTables,
     tenant: &TenantId,
-    progress: &Acknowledged,
+    progress: &AcknowledgedEvents,
     now: UnixMs,
 ) -> Result<bool, TablesError> {
     if feed::reaches_back_to(progress.at, now) {

@@ -13,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::ids::Position;
 use crate::limits::STATUS_LIST_LEN;
-use crate::signals::issuer::{Hidden, Issuer};
+use crate::signals::issuer::{Issuer, SecretBytes};
 
 const FEISTEL_ROUNDS: usize = 10;
 /// The number of values in each 10-bit half of a slot number: 1,024.
@@ -24,7 +24,7 @@ const HALF_RANGE: usize = 1 << (STATUS_LIST_LEN.trailing_zeros() / 2);
 pub(crate) struct Shuffle {
     /// The number of the first shuffled list. Older lists have their tokens in the order of issue.
     pub(crate) from: u64,
-    seed: Hidden,
+    seed: SecretBytes,
 }
 
 impl Shuffle {
@@ -33,7 +33,7 @@ impl Shuffle {
         let mut seed = Sha256::new_with_prefix(b"jeton/shuffle/1");
         issuer.keys.iter().for_each(|key| seed.update(&key.private.0));
         seed.update(position.0.to_be_bytes());
-        Self { from: first_list, seed: Hidden(seed.finalize().to_vec()) }
+        Self { from: first_list, seed: SecretBytes(seed.finalize().to_vec()) }
     }
 
     /// Returns the public index of a slot in a list.
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn shuffle_maps_each_status_list_slot_to_a_distinct_index() {
-        let shuffle = Shuffle { from: 0, seed: Hidden(vec![7; 32]) };
+        let shuffle = Shuffle { from: 0, seed: SecretBytes(vec![7; 32]) };
         let order = shuffle.list_order(3);
 
         let mut is_index_used = vec![false; STATUS_LIST_LEN as usize];

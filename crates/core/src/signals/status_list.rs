@@ -29,9 +29,9 @@ use crate::ids::{
 use crate::limits::STATUS_LIST_LEN;
 use crate::revocation::access::{self, Access};
 use crate::revocation::feed::{self, Change, FeedClock, FeedEntry};
-use crate::rows::meta::Meta;
+use crate::rows::meta::StateMeta;
 use crate::signals::shuffle::ListPermutation;
-use crate::signals::tracked::{self, Tracked};
+use crate::signals::tracked::{self, TrackedAccessToken};
 use crate::tables::{ReadTables, TablesError};
 use crate::tenant::{Tenant, TenantRows};
 
@@ -143,7 +143,7 @@ impl StatusList {
     pub fn update_step(
         &mut self,
         tables: &dyn ReadTables,
-        meta: &Meta,
+        meta: &StateMeta,
         id: &TenantId,
         rows_max: usize,
     ) -> Result<bool, TablesError> {
@@ -255,7 +255,7 @@ impl StatusList {
         update: &mut ListUpdate,
         rows: TenantRows<'_>,
         rows_max: usize,
-    ) -> Result<Vec<(u64, Tracked)>, TablesError> {
+    ) -> Result<Vec<(u64, TrackedAccessToken)>, TablesError> {
         let end = update.known_slots.min(update.next_offset + TOKENS_COMPARED_PER_STEP);
         let mut slots = Vec::new();
         while update.next_offset < end && slots.len() < rows_max {
@@ -284,7 +284,7 @@ impl StatusList {
 
     /// Starts an update. All tokens are checked again if the feed has a gap since the last update,
     /// or if the active predicates have changed.
-    fn begin_update(&self, meta: &Meta, clock: FeedClock, tenant: &Tenant) -> ListUpdate {
+    fn begin_update(&self, meta: &StateMeta, clock: FeedClock, tenant: &Tenant) -> ListUpdate {
         let positions = tenant.active_predicates.iter().map(|predicate| predicate.position.0);
         let predicates_hash =
             positions.fold(0, |sum: u64, position| sum.wrapping_mul(31).wrapping_add(position));
@@ -362,12 +362,12 @@ struct IdentifierHashes {
     /// the token lacks that claim.
     hashes: [u32; IDENTIFIER_KINDS],
     /// Whether the token can be revoked through a root that its claims don't contain. Its
-    /// stored name is [`Tracked::hangs_elsewhere`].
+    /// stored name is [`TrackedAccessToken::hangs_elsewhere`].
     has_unnamed_roots: bool,
 }
 
 impl IdentifierHashes {
-    fn from_token(token: &Tracked) -> Self {
+    fn from_token(token: &TrackedAccessToken) -> Self {
         let claims = &token.claims;
         // The order must match the indexes that `kind_and_hash` returns.
         let identifiers = [

@@ -11,18 +11,18 @@
 use crate::codec::{decode_row, encode, read_row, read_rows};
 use crate::command::Suspendable;
 use crate::context::Context;
-use crate::error::{Error, Outcome};
+use crate::error::{ApplyResult, Error};
 use crate::ids::{ClientId, StreamId, TenantId, UnixMs};
 use crate::limits;
-use crate::reply::{Done, Refusal};
+use crate::reply::{Refusal, Success};
 use crate::revocation::suspension;
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, TablesError};
 
 pub use super::retention::has_missed_events;
 pub use crate::command::signals::stream::{
-    AcknowledgeEvents, Acknowledged, Delivery, EventPosition, SetStream, Status, StoredStream,
-    Stream,
+    AcknowledgeEvents, AcknowledgedEvents, Delivery, EventPosition, SetStream, Status,
+    StoredStream, Stream,
 };
 
 /// Returns a stream of a tenant, and its delivery progress.
@@ -33,7 +33,7 @@ pub fn load(
     tables: &dyn ReadTables,
     tenant: &TenantId,
     id: &StreamId,
-) -> Result<Option<(StoredStream, Acknowledged)>, TablesError> {
+) -> Result<Option<(StoredStream, AcknowledgedEvents)>, TablesError> {
     let Some(stream) = read_row(tables, &keys::stream(tenant, id))? else { return Ok(None) };
     Ok(Some((stream, read_row(tables, &keys::heard(tenant, id))?.unwrap_or_default())))
 }
@@ -88,7 +88,7 @@ pub fn is_client_suspended(
 }
 
 /// Applies `SetStream`: creates, replaces or deletes a stream, if the version matches.
-pub(crate) fn set(ctx: &mut Context<'_>, command: &SetStream) -> Outcome {
+pub(crate) fn set(ctx: &mut Context<'_>, command: &SetStream) -> ApplyResult {
     command.check()?;
     let SetStream { tenant, id, stream, version } = command;
 
@@ -105,7 +105,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetStream) -> Outcome {
         }
         ctx.remove(&key)?;
         ctx.remove(&progress_key)?;
-        return Ok(Done::StreamSet { version: 0 });
+        return Ok(Success::StreamSet { version: 0 });
     };
 
     ctx.tenant(tenant)?.ok_or(Refusal::TenantUnknown)?;
@@ -120,10 +120,10 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetStream) -> Outcome {
     // A new or previously disabled stream only receives the events after this command.
     if old_status == Status::Disabled {
         let through = EventPosition::last_in_command(ctx.position);
-        ctx.write(progress_key, &Acknowledged { through, at: ctx.now, ahead: Vec::new() })?;
+        ctx.write(progress_key, &AcknowledgedEvents { through, at: ctx.now, ahead: Vec::new() })?;
     }
 
-    Ok(Done::StreamSet { version: updated_stream.version })
+    Ok(Success::StreamSet { version: updated_stream.version })
 }
 
 /// Makes room for a new stream by deleting the one that has gone longest without acknowledging
@@ -138,7 +138,7 @@ fn evict_abandoned(ctx: &mut Context<'_>, tenant: &TenantId) -> Result<(), Error
         }
         let Some((_, acknowledged)) = load(ctx.tables, tenant, &id)? else { continue };
 
-        let is_abandoned = acknowledged.at.passed(limits::STREAM_ABANDONED_AFTER, ctx.now);
+        let is_abandoned = acknowledged.at.has_elapsed(limits::STREAM_ABANDONED_AFTER, ctx.now);
         let is_oldest = oldest_stream.as_ref().is_none_or(|(at, _)| acknowledged.at < *at);
         if is_abandoned && is_oldest {
             oldest_stream = Some((acknowledged.at, id));
@@ -156,10 +156,10 @@ fn evict_abandoned(ctx: &mut Context<'_>, tenant: &TenantId) -> Result<(), Error
 pub(crate) fn acknowledge(
     ctx: &mut Context<'_>,
     AcknowledgeEvents { tenant, id, acknowledged }: &AcknowledgeEvents,
-) -> Outcome {
+) -> ApplyResult {
     let key = keys::heard(tenant, id);
     let Some(old_row) = ctx.tables.get(&key)? else { return Err(Refusal::NotFound.into()) };
-    let previous_progress: Acknowledged = decode_row(&old_row)?;
+    let previous_progress: AcknowledgedEvents = decode_row(&old_row)?;
 
     // Merge the acknowledgements with the stored ones, so that progress never moves backwards.
     let (through, at) = (previous_progress.through, previous_progress.at)
@@ -172,9 +172,9 @@ pub(crate) fn acknowledge(
     // acknowledgements are dropped will be sent again.
     ahead.truncate(limits::ACKNOWLEDGED_AHEAD_MAX);
 
-    let merged_progress = Acknowledged { through, at, ahead };
+    let merged_progress = AcknowledgedEvents { through, at, ahead };
     if merged_progress != previous_progress {
         ctx.put(key, Some(&old_row), encode(&merged_progress));
     }
-    Ok(Done::Acknowledged)
+    Ok(Success::Acknowledged)
 }

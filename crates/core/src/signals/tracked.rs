@@ -18,12 +18,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, encode, read_row, read_rows};
 use crate::context::Context;
-use crate::context::expiry::{self, VisitResult};
+use crate::context::expiry::{self, SweepAction};
 use crate::context::level::Level;
 use crate::context::subject_index::{self, NameDigest};
-use crate::error::{Error, Outcome};
+use crate::error::{ApplyResult, Error};
 use crate::ids::{TenantId, UnixMs};
-use crate::reply::{Done, Refusal};
+use crate::reply::{Refusal, Success};
 use crate::revocation::access::AccessClaims;
 use crate::revocation::denial;
 use crate::rows::keys;
@@ -37,7 +37,8 @@ pub use crate::command::access::{StatusPlace, TrackAccessToken};
 
 /// An access token with a slot in a status list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tracked {
+#[serde(rename = "Tracked")]
+pub struct TrackedAccessToken {
     /// The claims of the token.
     pub claims: AccessClaims,
     /// The token's expiry plus the tolerated clock skew. The row is removed at this time.
@@ -47,7 +48,7 @@ pub struct Tracked {
     pub hangs_elsewhere: bool,
 }
 
-impl Tracked {
+impl TrackedAccessToken {
     /// Returns the digest of the token's subject, under which the subject index lists the token.
     pub(crate) fn name(&self) -> Option<NameDigest> {
         self.claims.subject.as_ref().map(NameDigest::from_subject)
@@ -206,7 +207,7 @@ pub fn page(
     tenant: &TenantId,
     slots: Range<u64>,
     rows_max: usize,
-) -> Result<Vec<(u64, Tracked)>, TablesError> {
+) -> Result<Vec<(u64, TrackedAccessToken)>, TablesError> {
     let range = (keys::tracked(tenant, slots.start), keys::tracked(tenant, slots.end));
     read_rows(tables, range, rows_max, keys::tracked_index)
 }
@@ -216,13 +217,17 @@ pub(crate) fn visit(
     ctx: &Context<'_>,
     _: &[u8],
     bytes: &Bytes,
-) -> Result<VisitResult, TablesError> {
-    let row: Tracked = decode_row(bytes)?;
-    Ok(VisitResult::from_expiry(row.until, ctx.now))
+) -> Result<SweepAction, TablesError> {
+    let row: TrackedAccessToken = decode_row(bytes)?;
+    Ok(SweepAction::from_expiry(row.until, ctx.now))
 }
 
 /// Applies `TrackAccessToken`. Replies with the status list's URL and the token's index in it.
-pub(crate) fn track(ctx: &mut Context<'_>, tenant: &Tenant, command: &TrackAccessToken) -> Outcome {
+pub(crate) fn track(
+    ctx: &mut Context<'_>,
+    tenant: &Tenant,
+    command: &TrackAccessToken,
+) -> ApplyResult {
     let Some(issuer) = issuer::load(ctx.tables, &tenant.id)? else {
         let problem = "has no issuer yet, and nobody could sign its list: an operator names one \
                        with `jeton issuer set`";
@@ -246,7 +251,7 @@ pub(crate) fn track(ctx: &mut Context<'_>, tenant: &Tenant, command: &TrackAcces
     let (slot, slots) = allocate_slot(ctx, tenant, &issuer.issuer)?;
 
     // Store the claims, from which the token's bit is computed.
-    let token = Tracked { claims, until, hangs_elsewhere: has_unnamed_roots };
+    let token = TrackedAccessToken { claims, until, hangs_elsewhere: has_unnamed_roots };
     let token_key = keys::tracked(&tenant.id, slot);
     subject_index::update(ctx, &token_key, &[], token.name().as_slice())?;
     let old_value = None;
@@ -254,7 +259,7 @@ pub(crate) fn track(ctx: &mut Context<'_>, tenant: &Tenant, command: &TrackAcces
 
     let (list, index) = slots.index(slot);
     let uri = Arc::from(slots.uri(&tenant.id, list, &issuer.issuer.endpoints));
-    Ok(Done::AccessTokenTracked(Box::new(StatusPlace { uri, index })))
+    Ok(Success::AccessTokenTracked(Box::new(StatusPlace { uri, index })))
 }
 
 /// Allocates the tenant's next slot. Returns the slot, and the allocation state that was stored.

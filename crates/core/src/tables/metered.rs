@@ -9,12 +9,12 @@ use crate::budget::{Budget, Work};
 
 /// A store wrapper that charges reads to a budget. Writes are charged in `Context`, because a
 /// transaction buffers them before they reach this wrapper.
-pub struct Metered<'a, R> {
+pub struct MeteredTables<'a, R> {
     tables: R,
     budget: &'a Budget,
 }
 
-impl<'a, R> Metered<'a, R> {
+impl<'a, R> MeteredTables<'a, R> {
     /// Wraps `tables`, a reference to a store, and charges its reads to `budget`.
     pub fn new(tables: R, budget: &'a Budget) -> Self {
         Self { tables, budget }
@@ -36,7 +36,7 @@ fn large_row_surcharge(key: &[u8], bytes: usize) -> Work {
     Work::read(SURCHARGE_FACTOR * bytes.saturating_sub(threshold_bytes))
 }
 
-impl<R: Deref<Target: ReadTables>> ReadTables for Metered<'_, R> {
+impl<R: Deref<Target: ReadTables>> ReadTables for MeteredTables<'_, R> {
     #[inline]
     fn get(&self, key: &[u8]) -> RowsResult<Option<Bytes>> {
         let value = self.tables.get(key)?;
@@ -57,7 +57,7 @@ impl<R: Deref<Target: ReadTables>> ReadTables for Metered<'_, R> {
     }
 }
 
-impl<R: DerefMut<Target: Tables>> Tables for Metered<'_, R> {
+impl<R: DerefMut<Target: Tables>> Tables for MeteredTables<'_, R> {
     fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
         self.tables.put(key, value);
     }

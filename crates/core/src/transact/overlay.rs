@@ -13,7 +13,7 @@ use crate::budget::{Budget, Work};
 use crate::context::{Context, TenantCache};
 use crate::error::Error;
 use crate::ids::{SubjectId, TenantId};
-use crate::reply::{Event, LoginEvent, Replies, Reply};
+use crate::reply::{ApplyObserver, Event, LoginEvent, Reply};
 use crate::revocation::feed::Change;
 use crate::tables::{ReadTables, RowsResult, Tables};
 
@@ -81,11 +81,11 @@ impl Tables for Overlay<'_> {
 #[derive(Default)]
 pub(super) struct CollectedEvents {
     events: Vec<Event>,
-    /// The buffered calls of [`Replies::login`].
+    /// The buffered calls of [`ApplyObserver::login`].
     logins: Vec<(TenantId, SubjectId, LoginEvent)>,
 }
 
-impl Replies for CollectedEvents {
+impl ApplyObserver for CollectedEvents {
     fn wants_replies(&self) -> bool {
         false
     }

@@ -4,7 +4,7 @@
 
 use jeton_core::command::Command;
 use jeton_core::local_checks::{LocalCheckSetting, invalidation_position};
-use jeton_core::reply::{Done, Event, EventKind, Reply};
+use jeton_core::reply::{Event, EventKind, Reply, Success};
 use jeton_core::{codec, inspect};
 
 /// Asserts that the reply to a revoking command would be delayed until all nodes have applied the
@@ -36,7 +36,7 @@ pub fn check_reply_waits(
     // eviction has revoked only expired families, whose tokens no node validates from its own state
     // alone.
     let is_exempt = command.operation.name().starts_with("sweep")
-        || matches!(&reply.outcome, Ok(Done::FamilyCreated(created)) if created.evicted.is_empty());
+        || matches!(&reply.outcome, Ok(Success::FamilyCreated(new)) if new.evicted.is_empty());
     assert!(
         !has_revocation_event || is_exempt || wait_position == Some(reply.position),
         "{command:?} must wait"

@@ -81,22 +81,22 @@ impl<S: Store> Story<S> {
             let flight = read::flight(&self.store, meta, &self.tenant, &lock, after.into());
             let flight = flight.map_err(unwrap_refusal);
             let label = match &flight {
-                Ok(Flight::Landed { .. }) => "Landed",
-                Ok(Flight::Flying(_)) => "Flying",
+                Ok(FlightState::Landed { .. }) => "Landed",
+                Ok(FlightState::Flying(_)) => "Flying",
                 _ => "Grounded",
             };
             self.coverage.record_read("Await", label, &flight);
 
             match flight {
-                Ok(Flight::Landed { fence, sealed }) => {
+                Ok(FlightState::Landed { fence, sealed }) => {
                     let result = String::from_utf8_lossy(&sealed);
                     writeln!(out, "landed {}: {result}", format_position(Position(fence.0)))
                         .unwrap();
                 }
-                Ok(Flight::Flying(held)) => {
+                Ok(FlightState::Flying(held)) => {
                     writeln!(out, "flying: {}", format_lease(&held)).unwrap();
                 }
-                Ok(Flight::Grounded) => writeln!(out, "grounded").unwrap(),
+                Ok(FlightState::Grounded) => writeln!(out, "grounded").unwrap(),
                 Err(refusal) => words::refusal(out, &refusal),
             }
             return;
@@ -122,19 +122,19 @@ fn format_lease(held: &HeldView) -> String {
 }
 
 /// Writes the result of a lock operation. Returns `false` for other results.
-pub fn write_result(out: &mut String, write_result: &Done) -> bool {
+pub fn write_result(out: &mut String, write_result: &Success) -> bool {
     match write_result {
-        Done::Granted(granted) => {
+        Success::Granted(granted) => {
             let wait_suffix = if granted.waited { ", after a wait" } else { "" };
             let fence = format_position(Position(granted.fence.0));
             writeln!(out, "GRANTED fence {fence} for {}{wait_suffix}", format_duration(granted.ttl))
         }
-        Done::Queued { asked } => writeln!(out, "QUEUED, asked at {}", format_position(*asked)),
-        Done::Renewed { lost } if lost.is_empty() => writeln!(out, "renewed"),
-        Done::Renewed { lost } => writeln!(out, "renewed, but LOST {lost:?}"),
-        Done::Released => writeln!(out, "released"),
-        Done::Published => writeln!(out, "published"),
-        Done::Withdrawn => writeln!(out, "withdrawn"),
+        Success::Queued { asked } => writeln!(out, "QUEUED, asked at {}", format_position(*asked)),
+        Success::Renewed { lost } if lost.is_empty() => writeln!(out, "renewed"),
+        Success::Renewed { lost } => writeln!(out, "renewed, but LOST {lost:?}"),
+        Success::Released => writeln!(out, "released"),
+        Success::Published => writeln!(out, "published"),
+        Success::Withdrawn => writeln!(out, "withdrawn"),
         _ => return false,
     }
     .unwrap();

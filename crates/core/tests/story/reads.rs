@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use jeton_core::feed::{self, Snapshot};
+use jeton_core::feed::{self, FeedSnapshotCursor};
 use jeton_core::ids::*;
 use jeton_core::read::{self, FamilyQuery};
 use jeton_core::reply::Refusal;
@@ -120,7 +120,7 @@ impl<S: Store> Story<S> {
 
     /// Writes the snapshot of the tenant's revocations, reading it in small parts.
     fn snapshot(&mut self, out: &mut String) {
-        let mut snapshot = Snapshot::default();
+        let mut snapshot = FeedSnapshotCursor::default();
         let mut is_last_part = false;
         while !is_last_part {
             let store = &self.store;

@@ -77,9 +77,9 @@ fn parse_put(words: &StoryCommand) -> PutRecord {
         kind: parse_record_kind(words),
         key: key(words),
         when: match words.get("when") {
-            Some("new") => PutWhen::Absent,
-            None | Some("any") => PutWhen::Always,
-            Some(version) => PutWhen::Version(version.parse().unwrap()),
+            Some("new") => PutCondition::Absent,
+            None | Some("any") => PutCondition::Always,
+            Some(version) => PutCondition::Version(version.parse().unwrap()),
         },
         value,
         lifetime: words.get("lifetime").map(parse_duration),
@@ -338,20 +338,20 @@ fn write_record_view(out: &mut String, write_record_view: &RecordView) {
 }
 
 /// Writes the result of a record operation. Returns `false` for other results.
-pub fn done(out: &mut String, done: &Done) -> bool {
-    match done {
-        Done::RecordPut { version } => writeln!(out, "put, version {version}"),
-        Done::RecordFound(found) => {
+pub fn write_success(out: &mut String, success: &Success) -> bool {
+    match success {
+        Success::RecordPut { version } => writeln!(out, "put, version {version}"),
+        Success::RecordFound(found) => {
             write!(out, "found ").unwrap();
             write_record_view(out, found);
             Ok(())
         }
-        Done::RecordDeleted { existed: true } => writeln!(out, "deleted"),
-        Done::RecordDeleted { existed: false } => writeln!(out, "nothing to delete"),
-        Done::Collected { count, more } => {
+        Success::RecordDeleted { existed: true } => writeln!(out, "deleted"),
+        Success::RecordDeleted { existed: false } => writeln!(out, "nothing to delete"),
+        Success::Collected { count, more } => {
             writeln!(out, "collected {count}{}", if *more { ", and there are more" } else { "" })
         }
-        Done::Consumed(consumed) => {
+        Success::Consumed(consumed) => {
             writeln!(
                 out,
                 "FIRST: {}, origin {}",
@@ -359,7 +359,7 @@ pub fn done(out: &mut String, done: &Done) -> bool {
                 format_position(consumed.origin)
             )
         }
-        Done::Fresh => writeln!(out, "FRESH"),
+        Success::Fresh => writeln!(out, "FRESH"),
         _ => return false,
     }
     .unwrap();

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use jeton_core::command::*;
 use jeton_core::ids::SubjectId;
 use jeton_core::redis;
-use jeton_core::reply::{KeyNotice, KeysRan, RedisAnswer};
+use jeton_core::reply::{KeyNotice, RedisReply, RunKeysResult};
 
 use super::words::{self, StoryCommand};
 use super::{Store, Story};
@@ -139,7 +139,7 @@ impl<S: Store> Story<S> {
 }
 
 /// Writes the result of a batch of Redis commands.
-pub fn ran(out: &mut String, ran: &KeysRan) -> std::fmt::Result {
+pub fn ran(out: &mut String, ran: &RunKeysResult) -> std::fmt::Result {
     if let Some(error) = &ran.refused {
         return writeln!(out, "refused whole: {error}");
     }
@@ -167,7 +167,7 @@ pub fn notice(notice: &KeyNotice) -> String {
     format!("subscribers of {} get {}\n", channel.escape_ascii(), text.escape_ascii())
 }
 
-fn write_replies(out: &mut String, replies: &[RedisAnswer]) {
+fn write_replies(out: &mut String, replies: &[RedisReply]) {
     let replies: Vec<_> = replies.iter().map(format_reply).collect();
     let joined_replies =
         if replies.is_empty() { "(nothing)".to_owned() } else { replies.join(" ; ") };
@@ -175,10 +175,10 @@ fn write_replies(out: &mut String, replies: &[RedisAnswer]) {
 }
 
 /// Formats a Redis reply compactly.
-pub fn format_reply(reply: &RedisAnswer) -> String {
+pub fn format_reply(reply: &RedisReply) -> String {
     let format_all =
-        |replies: &[RedisAnswer]| replies.iter().map(format_reply).collect::<Vec<_>>().join(" ");
-    let format_pairs = |format_pairs: &[(RedisAnswer, RedisAnswer)]| {
+        |replies: &[RedisReply]| replies.iter().map(format_reply).collect::<Vec<_>>().join(" ");
+    let format_pairs = |format_pairs: &[(RedisReply, RedisReply)]| {
         let pairs = format_pairs
             .iter()
             .map(|(key, value)| format!("{}: {}", format_reply(key), format_reply(value)));
@@ -186,18 +186,18 @@ pub fn format_reply(reply: &RedisAnswer) -> String {
     };
 
     match reply {
-        RedisAnswer::Ok => "OK".to_owned(),
-        RedisAnswer::Nil => "nil".to_owned(),
-        RedisAnswer::NilList => "no list".to_owned(),
-        RedisAnswer::Int(number) => number.to_string(),
-        RedisAnswer::Float(number) => format!("float {number}"),
-        RedisAnswer::Text(text) if text.len() > 60 => format!("({} bytes)", text.len()),
-        RedisAnswer::Text(text) => format!("{:?}", String::from_utf8_lossy(text)),
-        RedisAnswer::Word(word) => word.to_string(),
-        RedisAnswer::List(replies) => format!("[{}]", format_all(replies)),
-        RedisAnswer::Set(replies) => format!("{{{}}}", format_all(replies)),
-        RedisAnswer::Map(entries) => format!("{{{}}}", format_pairs(entries)),
-        RedisAnswer::Pairs(entries) => format!("[{}]", format_pairs(entries)),
-        RedisAnswer::Error(error) => error.to_string(),
+        RedisReply::Ok => "OK".to_owned(),
+        RedisReply::Nil => "nil".to_owned(),
+        RedisReply::NilList => "no list".to_owned(),
+        RedisReply::Int(number) => number.to_string(),
+        RedisReply::Float(number) => format!("float {number}"),
+        RedisReply::Text(text) if text.len() > 60 => format!("({} bytes)", text.len()),
+        RedisReply::Text(text) => format!("{:?}", String::from_utf8_lossy(text)),
+        RedisReply::Word(word) => word.to_string(),
+        RedisReply::List(replies) => format!("[{}]", format_all(replies)),
+        RedisReply::Set(replies) => format!("{{{}}}", format_all(replies)),
+        RedisReply::Map(entries) => format!("{{{}}}", format_pairs(entries)),
+        RedisReply::Pairs(entries) => format!("[{}]", format_pairs(entries)),
+        RedisReply::Error(error) => error.to_string(),
     }
 }

@@ -155,8 +155,8 @@ fn write_view(out: &mut String, view: &RevocationView) {
 }
 
 /// Formats the result of a revocation by criteria. Returns `None` for other results.
-pub fn done(done: &Done) -> Option<String> {
-    let Done::RevokedWhere(revoked) = done else { return None };
+pub fn format_success(success: &Success) -> Option<String> {
+    let Success::RevokedWhere(revoked) = success else { return None };
     let label = if revoked.predicate { "Predicate" } else { "Cut" };
     let exception_count = revoked.kept.families.len() + revoked.kept.sessions.len();
     Some(if exception_count > 0 {

@@ -176,18 +176,18 @@ fn write_session(out: &mut String, view: &SessionView) {
 }
 
 /// Formats the result of a session or suspension command. Returns `None` for other results.
-pub fn done(done: &Done) -> Option<String> {
-    Some(match done {
-        Done::SessionCreated(created) => {
+pub fn format_success(success: &Success) -> Option<String> {
+    Some(match success {
+        Success::SessionCreated(created) => {
             let expiry = words::format_time(created.expires_at);
             let idle_expiry = words::format_time(created.idle_expires_at);
             format!("session created, ends {expiry}, idle {idle_expiry}")
         }
-        Done::SessionTouched(touched) => {
+        Success::SessionTouched(touched) => {
             let idle_expiry = words::format_time(touched.idle_expires_at);
             format!("session touched, version {}, idle {idle_expiry}", touched.version)
         }
-        Done::SessionEnded(ended) => {
+        Success::SessionEnded(ended) => {
             let status = if ended.already { "was dead already" } else { "session ended" };
             let client_ids: Vec<_> = ended.clients.iter().map(ClientId::as_str).collect();
             let more_suffix = if ended.more { " and more" } else { "" };
@@ -195,10 +195,10 @@ pub fn done(done: &Done) -> Option<String> {
                 if client_ids.is_empty() { "nobody".to_owned() } else { client_ids.join(" ") };
             format!("{status}: notify {client_list}{more_suffix}")
         }
-        Done::Suspended { already: false } => "suspended".to_owned(),
-        Done::Suspended { already: true } => "was suspended already".to_owned(),
-        Done::Resumed { already: false } => "resumed".to_owned(),
-        Done::Resumed { already: true } => "was not suspended".to_owned(),
+        Success::Suspended { already: false } => "suspended".to_owned(),
+        Success::Suspended { already: true } => "was suspended already".to_owned(),
+        Success::Resumed { already: false } => "resumed".to_owned(),
+        Success::Resumed { already: true } => "was not suspended".to_owned(),
         _ => return None,
     })
 }

@@ -87,7 +87,7 @@ impl ReplyCoverage {
         self.outcome("Acquire", &reply.outcome);
     }
 
-    fn outcome(&mut self, operation: &str, outcome: &Result<Done, Refusal>) {
+    fn outcome(&mut self, operation: &str, outcome: &Result<Success, Refusal>) {
         match outcome {
             Ok(result) => self.insert(operation, success_label(result)),
             Err(reason) => self.record_refusal(operation, reason),
@@ -108,24 +108,24 @@ fn variant_name(value: &impl Debug) -> String {
 }
 
 /// Returns the label of a successful reply.
-fn success_label(done: &Done) -> String {
-    let qualifier = match done {
-        Done::Revoked { already: true }
-        | Done::Suspended { already: true }
-        | Done::Resumed { already: true } => "already",
-        Done::SessionEnded(ended) if ended.already => "already",
-        Done::Renewed { lost } if !lost.is_empty() => "lost",
-        Done::RecordDeleted { existed: false } => "nothing",
-        Done::RevokedWhere(revoked) if revoked.predicate => "predicate",
-        Done::Granted(granted) if granted.waited => "waited",
-        Done::Transacted(transacted)
+fn success_label(success: &Success) -> String {
+    let qualifier = match success {
+        Success::Revoked { already: true }
+        | Success::Suspended { already: true }
+        | Success::Resumed { already: true } => "already",
+        Success::SessionEnded(ended) if ended.already => "already",
+        Success::Renewed { lost } if !lost.is_empty() => "lost",
+        Success::RecordDeleted { existed: false } => "nothing",
+        Success::RevokedWhere(revoked) if revoked.predicate => "predicate",
+        Success::Granted(granted) if granted.waited => "waited",
+        Success::Transacted(transacted)
             if matches!(transacted.ran, TransactionRun::Stopped { .. }) =>
         {
             "stopped"
         }
-        _ => return variant_name(done),
+        _ => return variant_name(success),
     };
-    format!("{}({qualifier})", variant_name(done))
+    format!("{}({qualifier})", variant_name(success))
 }
 
 /// Returns the API code of a refusal.

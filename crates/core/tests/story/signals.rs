@@ -14,9 +14,9 @@ use std::sync::Arc;
 use jeton_core::access::AccessClaims;
 use jeton_core::command::*;
 use jeton_core::ids::*;
-use jeton_core::issuer::{self, Hidden, Issuer, SigningKey};
+use jeton_core::issuer::{self, Issuer, SecretBytes, SigningKey};
 use jeton_core::signal;
-use jeton_core::stream::{self, Acknowledged, Delivery, EventPosition, Status, Stream};
+use jeton_core::stream::{self, AcknowledgedEvents, Delivery, EventPosition, Status, Stream};
 use jeton_core::tables::ReadTables;
 use jeton_core::tracked;
 
@@ -42,7 +42,7 @@ pub fn parse_operation(words: &StoryCommand, tenant: &TenantId, now: UnixMs) -> 
         "acknowledge" => Operation::AcknowledgeEvents(Box::new(AcknowledgeEvents {
             tenant,
             id: StreamId::new(words.noun()).unwrap(),
-            acknowledged: Acknowledged {
+            acknowledged: AcknowledgedEvents {
                 through: EventPosition::last_in_command(words::parse_position(
                     words.get("through").unwrap(),
                 )),
@@ -72,7 +72,7 @@ fn parse_issuer(words: &StoryCommand, now: UnixMs) -> Issuer {
     let keys = words.get("keys").unwrap_or("k1").split(',').filter(|id| !id.is_empty());
     let key = |id: &str| SigningKey {
         id: id.into(),
-        private: Hidden(id_from_name(id).to_vec()),
+        private: SecretBytes(id_from_name(id).to_vec()),
         signs_from: now.plus(words.get("ahead").map_or(DurationMs(0), words::parse_duration)),
         ends_at: None,
     };

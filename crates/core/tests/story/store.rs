@@ -5,17 +5,17 @@ use bytes::Bytes;
 use jeton_core::command::Entry;
 use jeton_core::error::Error;
 use jeton_core::ids::LogIndex;
-use jeton_core::machine::{Machine, Meta};
-use jeton_core::reply::{Refusal, Replies};
+use jeton_core::machine::{Machine, StateMeta};
+use jeton_core::reply::{ApplyObserver, Refusal};
 use jeton_core::tables::{MemTables, ReadTables, TablesError};
 
 /// A state machine and its tables.
 pub trait Store: ReadTables {
     /// Returns the state machine's metadata.
-    fn meta(&self) -> &Meta;
+    fn meta(&self) -> &StateMeta;
 
     /// Applies the next entry and stores its changes.
-    fn apply<R: Replies>(&mut self, index: LogIndex, entry: &Entry, replies: &mut R);
+    fn apply<R: ApplyObserver>(&mut self, index: LogIndex, entry: &Entry, replies: &mut R);
 
     /// Runs after each command of a test script. A store on disk can use this hook to discard its
     /// in-memory state, as a restart would.
@@ -51,11 +51,11 @@ impl ReadTables for Memory {
 }
 
 impl Store for Memory {
-    fn meta(&self) -> &Meta {
+    fn meta(&self) -> &StateMeta {
         self.machine.meta()
     }
 
-    fn apply<R: Replies>(&mut self, index: LogIndex, entry: &Entry, replies: &mut R) {
+    fn apply<R: ApplyObserver>(&mut self, index: LogIndex, entry: &Entry, replies: &mut R) {
         self.machine.apply(&mut self.tables, index, entry, replies).unwrap();
     }
 }

@@ -167,15 +167,15 @@ pub fn reply(out: &mut String, reply: &Reply) {
 }
 
 /// Writes the result of a successful command.
-fn write_success_reply(out: &mut String, write_success_reply: &Done) {
-    let formatted = super::sessions::done(write_success_reply)
-        .or_else(|| super::revocations::done(write_success_reply));
+fn write_success_reply(out: &mut String, write_success_reply: &Success) {
+    let formatted = super::sessions::format_success(write_success_reply)
+        .or_else(|| super::revocations::format_success(write_success_reply));
     if let Some(text) = formatted {
         return writeln!(out, "{text}").unwrap();
     }
 
     match write_success_reply {
-        Done::FamilyCreated(created) => {
+        Success::FamilyCreated(created) => {
             let first_token = &created.first;
             let expiries =
                 (format_time(first_token.expires_at), format_time(first_token.idle_expires_at));
@@ -185,46 +185,46 @@ fn write_success_reply(out: &mut String, write_success_reply: &Done) {
             }
             writeln!(out, "{}", if created.over_soft_quota { ", over quota" } else { "" })
         }
-        Done::Rotated(rotated) => {
+        Success::Rotated(rotated) => {
             write!(out, "rotated: ").unwrap();
             write_rotation(out, rotated)
         }
-        Done::Replayed(replayed) => {
+        Success::Replayed(replayed) => {
             let seal = String::from_utf8_lossy(&replayed.seal);
             write!(out, "replayed, {seal}{}: ", origin_suffix(replayed.origin_match)).unwrap();
             write_rotation(out, &replayed.rotated)
         }
-        Done::Adopted(adopted) => {
+        Success::Adopted(adopted) => {
             write!(out, "adopted{}: ", origin_suffix(adopted.origin_match)).unwrap();
             write_rotation(out, &adopted.rotated)
         }
-        Done::Superseded { head } => writeln!(out, "superseded by generation {}", head.0),
-        Done::TenantSet { version } => writeln!(out, "set, version {version}"),
-        Done::TenantKeyRotated { kid } => writeln!(out, "key {} is new", kid.0),
-        Done::FamilyUpdated { version } => writeln!(out, "updated, version {version}"),
-        Done::Revoked { already: false } => writeln!(out, "revoked"),
-        Done::Revoked { already: true } => writeln!(out, "was dead already"),
-        Done::Swept { visited, reclaimed, more } => {
+        Success::Superseded { head } => writeln!(out, "superseded by generation {}", head.0),
+        Success::TenantSet { version } => writeln!(out, "set, version {version}"),
+        Success::TenantKeyRotated { kid } => writeln!(out, "key {} is new", kid.0),
+        Success::FamilyUpdated { version } => writeln!(out, "updated, version {version}"),
+        Success::Revoked { already: false } => writeln!(out, "revoked"),
+        Success::Revoked { already: true } => writeln!(out, "was dead already"),
+        Success::Swept { visited, reclaimed, more } => {
             let more_suffix = if *more { ", more to do" } else { "" };
             writeln!(out, "swept: visited {visited}, reclaimed {reclaimed}{more_suffix}")
         }
-        Done::Digest(_) => writeln!(out, "digest"),
-        Done::ClockSetBack(by) => writeln!(out, "clock set back by {}", format_duration(*by)),
-        Done::IdentitySet { version: 0 } => writeln!(out, "nobody any more"),
-        Done::IdentitySet { version } => writeln!(out, "known, version {version}"),
-        Done::OauthClientSet { version: 0 } => writeln!(out, "no client any more"),
-        Done::OauthClientSet { version } => writeln!(out, "a client, version {version}"),
-        Done::SubjectErased { next, erased, until } => {
+        Success::Digest(_) => writeln!(out, "digest"),
+        Success::ClockSetBack(by) => writeln!(out, "clock set back by {}", format_duration(*by)),
+        Success::IdentitySet { version: 0 } => writeln!(out, "nobody any more"),
+        Success::IdentitySet { version } => writeln!(out, "known, version {version}"),
+        Success::OauthClientSet { version: 0 } => writeln!(out, "no client any more"),
+        Success::OauthClientSet { version } => writeln!(out, "a client, version {version}"),
+        Success::SubjectErased { next, erased, until } => {
             let more_suffix = if next.is_some() { ", more to do" } else { "" };
             writeln!(out, "erased {erased} rows{more_suffix}, gone at {}", format_time(*until))
         }
-        Done::MemberNamed => writeln!(out, "named"),
-        Done::AuditNoted => writeln!(out, "noted"),
-        Done::LevelInForce(level) => writeln!(out, "level {level} in force"),
-        Done::Transacted(transacted) => super::transact::write_result(out, transacted),
-        Done::KeysRan(ran) => super::redis::ran(out, ran),
+        Success::MemberNamed => writeln!(out, "named"),
+        Success::AuditNoted => writeln!(out, "noted"),
+        Success::LevelInForce(level) => writeln!(out, "level {level} in force"),
+        Success::Transacted(transacted) => super::transact::write_result(out, transacted),
+        Success::KeysRan(ran) => super::redis::ran(out, ran),
         other if super::locks::write_result(out, other) => Ok(()),
-        other if super::records::done(out, other) => Ok(()),
+        other if super::records::write_success(out, other) => Ok(()),
         other => writeln!(out, "{other:?}"),
     }
     .unwrap();

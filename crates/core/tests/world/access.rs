@@ -6,7 +6,7 @@ use std::sync::Arc;
 use jeton_core::access::{Access, AccessClaims};
 use jeton_core::command::*;
 use jeton_core::ids::*;
-use jeton_core::issuer::{Hidden, Issuer, SigningKey};
+use jeton_core::issuer::{Issuer, SecretBytes, SigningKey};
 use jeton_core::level::Level;
 use jeton_core::status_list::StatusList;
 use jeton_core::{read, tracked};
@@ -74,7 +74,7 @@ impl StatusListChecker {
         for tenant in 0..2 {
             let key = SigningKey {
                 id: "k".into(),
-                private: Hidden(vec![1]),
+                private: SecretBytes(vec![1]),
                 signs_from: UnixMs(0),
                 ends_at: None,
             };

@@ -41,7 +41,7 @@ impl World {
                 };
                 self.families.insert(key, model);
             }
-            (Operation::RevokeAccessToken(operation), Ok(Done::Revoked { .. }))
+            (Operation::RevokeAccessToken(operation), Ok(Success::Revoked { .. }))
                 if reply.position == position =>
             {
                 let jti = Some(operation.jti.clone());
@@ -53,26 +53,29 @@ impl World {
             (Operation::RevokeWhere(operation), Ok(_)) if reply.position == position => {
                 self.apply_cutoff(step.tenant, &operation.matching, position);
             }
-            (Operation::RevokeFamily(_) | Operation::RevokeToken(_), Ok(Done::Revoked { .. }))
+            (
+                Operation::RevokeFamily(_) | Operation::RevokeToken(_),
+                Ok(Success::Revoked { .. }),
+            )
             | (_, Err(Refusal::Reused(Reuse { revoked: true, .. }))) => {
                 let model = self.families.get_mut(&key).unwrap();
                 model.revoked_position = model.revoked_position.or(Some(position));
             }
-            (Operation::Rotate(operation), Ok(Done::Rotated(rotated))) => {
+            (Operation::Rotate(operation), Ok(Success::Rotated(rotated))) => {
                 let model = self.families.get_mut(&key).unwrap();
                 assert_eq!(model.revoked_position, None, "a revoked family accepted a write");
                 assert_eq!(rotated.generation.0, model.tokens.len() as u64, "wrong generation");
                 model.tokens.push(operation.successor);
                 model.issued_position = position;
             }
-            (Operation::Rotate(_), Ok(Done::Replayed(replayed))) => {
+            (Operation::Rotate(_), Ok(Success::Replayed(replayed))) => {
                 let model = &self.families[&key];
                 assert_eq!(model.revoked_position, None, "a revoked family accepted a write");
                 let generation = replayed.rotated.generation.0 as usize;
                 assert_eq!(model.tokens[generation], replayed.successor, "a second successor");
                 assert_eq!(replayed.seal, replayed.successor.0[..], "the seal of another token");
             }
-            (Operation::Rotate(operation), Ok(Done::Adopted(adopted))) => {
+            (Operation::Rotate(operation), Ok(Success::Adopted(adopted))) => {
                 let model = self.families.get_mut(&key).unwrap();
                 assert_eq!(model.revoked_position, None, "a revoked family accepted a write");
                 let generation = adopted.rotated.generation.0;

@@ -98,7 +98,7 @@ impl World {
 
     /// Asserts that the cap is not exceeded, and marks evicted families as revoked in the model.
     pub(super) fn check_cap(&mut self, tenant: u8, command: &CreateFamily, reply: &Reply) {
-        let Ok(Done::FamilyCreated(created)) = &reply.outcome else { return };
+        let Ok(Success::FamilyCreated(created)) = &reply.outcome else { return };
         for family in &created.evicted {
             let evicted_family = self.families.get_mut(&(tenant, *family)).unwrap();
             assert_eq!(evicted_family.revoked_position, None, "only active families are evicted");

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::limits;
-use jeton_core::machine::Meta;
+use jeton_core::machine::StateMeta;
 use jeton_core::reply::*;
 
 use super::{Action, Step, World, name_from_bit};
@@ -54,7 +54,7 @@ pub fn retry_may_write(operation: &Operation) -> bool {
 impl LockModel {
     /// Checks a newly granted lease against the lock's previous lease, and stores it in the model.
     fn record_grant(&mut self, lock_key: &LockKey, holder: HolderId, reply: &Reply, now: LeaseMs) {
-        let Ok(Done::Granted(granted)) = &reply.outcome else { panic!("no grant: {reply:?}") };
+        let Ok(Success::Granted(granted)) = &reply.outcome else { panic!("no grant: {reply:?}") };
         let model = self.locks.entry(lock_key.clone()).or_default();
 
         assert!(granted.fence > model.last_fence, "the fence did not increase");
@@ -70,7 +70,12 @@ impl LockModel {
 
     /// Checks an entry's replies and lease notices against the model, and updates the model.
     /// Ignores entries that don't have exactly one command.
-    pub fn check_entry(&mut self, entry: &Entry, output: (&[Reply], &[LeaseNotice]), meta: &Meta) {
+    pub fn check_entry(
+        &mut self,
+        entry: &Entry,
+        output: (&[Reply], &[LeaseNotice]),
+        meta: &StateMeta,
+    ) {
         let now = meta.lease_clock;
         let [command] = &entry.commands[..] else { return };
         let reply = &output.0[0];
@@ -80,7 +85,7 @@ impl LockModel {
         // Process the command's reply before the lease notices. The reply may end a lease, and a
         // notice from the same log entry may then give the lock to the next waiter.
         match (&command.operation, &reply.outcome) {
-            (Operation::Renew(operation), Ok(Done::Renewed { lost })) => {
+            (Operation::Renew(operation), Ok(Success::Renewed { lost })) => {
                 for (index, lease) in (0..).zip(&operation.leases) {
                     let key = (tenant.clone().unwrap(), lease.lock.clone());
                     let held_lease =
@@ -135,7 +140,7 @@ impl LockModel {
                 // Record the new lease, unless the model already has it. That happens if a waiter
                 // retries its request in the same log entry that gives it the lock, because a lease
                 // notice has then reported the lease first.
-                Ok(Done::Granted(granted))
+                Ok(Success::Granted(granted))
                     if self
                         .locks
                         .get(&lock_key)
@@ -143,7 +148,7 @@ impl LockModel {
                 {
                     self.record_grant(&lock_key, operation.holder.clone(), reply, now);
                 }
-                Ok(Done::Queued { .. }) => {
+                Ok(Success::Queued { .. }) => {
                     let age = command.request.unwrap().age.0;
                     let deadline = now.plus(DurationMs(operation.wait.0 - age));
                     let model = self.locks.entry(lock_key.clone()).or_default();
@@ -232,7 +237,7 @@ impl World {
         let step = Step { action: Action::Release, ..Step::baseline() };
         let lock = LockName::new("long").unwrap();
         let mut fence = self.output.replies.iter().find_map(|reply| match &reply.outcome {
-            Ok(Done::Granted(granted)) => Some(granted.fence),
+            Ok(Success::Granted(granted)) => Some(granted.fence),
             _ => None,
         });
 
@@ -242,7 +247,7 @@ impl World {
             self.output.notices.clear();
             let command = self.command(&step, Operation::Release(Release { lease }));
             self.apply_unchecked(command);
-            assert_eq!(self.output.replies.last().unwrap().outcome, Ok(Done::Released));
+            assert_eq!(self.output.replies.last().unwrap().outcome, Ok(Success::Released));
 
             fence = self.output.notices.iter().find_map(|notice| match notice {
                 LeaseNotice::Settled { reply, .. } => Some(Fence(reply.position.0)),

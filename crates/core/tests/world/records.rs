@@ -130,9 +130,9 @@ impl World {
                 kind,
                 key,
                 when: match step.selector % 5 {
-                    0 => PutWhen::Always,
-                    1 | 2 => PutWhen::Absent,
-                    version => PutWhen::Version(u64::from(version) - 2),
+                    0 => PutCondition::Always,
+                    1 | 2 => PutCondition::Absent,
+                    version => PutCondition::Version(u64::from(version) - 2),
                 },
                 // Every value is unique, so a reply shows which write it returns.
                 value: Bytes::from(self.request_count.to_be_bytes().to_vec()),
@@ -160,20 +160,23 @@ impl World {
         let tenant = command.tenant.clone().unwrap();
 
         match (&command.operation, &reply.outcome) {
-            (Operation::PutRecord(operation), Ok(Done::RecordPut { version })) if is_new => {
+            (Operation::PutRecord(operation), Ok(Success::RecordPut { version })) if is_new => {
                 let key = (tenant, operation.kind.clone(), operation.key);
                 let model = self.records.records.entry(key).or_default();
                 assert!(*version == 1 || *version == model.version + 1, "unexpected version");
-                assert!(*version == 1 || operation.when != PutWhen::Absent, "record overwritten");
+                assert!(
+                    *version == 1 || operation.when != PutCondition::Absent,
+                    "record overwritten"
+                );
                 model.version = *version;
             }
-            (Operation::Consume(operation), Ok(Done::Consumed(consumed))) => {
+            (Operation::Consume(operation), Ok(Success::Consumed(consumed))) => {
                 let key = (tenant, operation.kind.clone(), operation.key);
                 let model = self.records.records.entry(key).or_default();
                 let is_first_use = model.consumed_values.insert(consumed.value.clone());
                 assert_eq!(is_first_use, is_new, "only a retry may return a consumed value again");
             }
-            (Operation::SeenOnce(operation), Ok(Done::Fresh)) if is_new => {
+            (Operation::SeenOnce(operation), Ok(Success::Fresh)) if is_new => {
                 // One-time proofs of different record kinds are independent. So include the kind in
                 // the model's lookup key, as the last character of `kind0` or `kind1`.
                 let mut proof_key = operation.key;
@@ -185,13 +188,13 @@ impl World {
                     "a one-time proof was accepted twice before it expired"
                 );
             }
-            (Operation::DeleteRecord(operation), Ok(Done::RecordDeleted { .. })) if is_new => {
+            (Operation::DeleteRecord(operation), Ok(Success::RecordDeleted { .. })) if is_new => {
                 let kind = &operation.kind;
                 let key = &operation.key;
                 let read = read::record(&self.tables, self.now, &tenant, kind, key);
                 assert!(read.is_err(), "a deleted record is still readable");
             }
-            (Operation::DeleteRecords(operation), Ok(Done::Cut)) if is_new => {
+            (Operation::DeleteRecords(operation), Ok(Success::Cut)) if is_new => {
                 let kind = &operation.kind;
                 let index = &operation.index;
                 let tables = &self.tables;

@@ -116,7 +116,7 @@ impl World {
                 let model = &self.sessions.by_id[&(tenant, operation.session.clone())];
                 assert!(!model.is_revoked, "a revoked session was touched");
             }
-            (Operation::EndSession(operation), Ok(Done::SessionEnded(ended)))
+            (Operation::EndSession(operation), Ok(Success::SessionEnded(ended)))
                 if is_new && !ended.already =>
             {
                 self.end_session(tenant, &operation.session, position);

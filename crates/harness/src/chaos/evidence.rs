@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 
 use crate::history::History;
-use crate::scratch::Scratch;
+use crate::scratch::ScratchDir;
 
 /// The violations, fault timeline and operation history of a run.
 pub(super) struct Evidence<'e> {
@@ -37,7 +37,12 @@ impl Evidence<'_> {
     /// Writes the evidence into `destination`, and copies the nodes' logs there from `run_dir`.
     /// Returns the path of `destination`, which is no longer removed automatically. The nodes'
     /// disks may hold gigabytes, so they are not copied.
-    pub fn save_to(&self, destination: Scratch, run_dir: &Path, nodes: &[&str]) -> Result<PathBuf> {
+    pub fn save_to(
+        &self,
+        destination: ScratchDir,
+        run_dir: &Path,
+        nodes: &[&str],
+    ) -> Result<PathBuf> {
         self.write(destination.path())?;
 
         for node in nodes {
@@ -75,7 +80,7 @@ mod tests {
     #[allow(clippy::disallowed_methods)] // the files belong to the test alone
     fn saved_history_and_node_logs_survive_removal_of_the_run_directory() {
         let parent = tempfile::tempdir().unwrap();
-        let run = Scratch::new_in(parent.path()).unwrap();
+        let run = ScratchDir::new_in(parent.path()).unwrap();
         std::fs::create_dir(run.path().join("node-1")).unwrap();
         std::fs::write(run.path().join("node-1/log"), "a warning").unwrap();
 
@@ -84,12 +89,12 @@ mod tests {
         let history = History { holds: vec![hold], ..History::default() };
         let evidence = Evidence { violations: &["lost".into()], faults: &[], history: &history };
 
-        let destination = Scratch::new_in(parent.path()).unwrap();
+        let destination = ScratchDir::new_in(parent.path()).unwrap();
         let destination = evidence.save_to(destination, run.path(), &["node-1"]).unwrap();
 
         // Remove the run's directory, and create a new scratch directory to trigger the cleanup of
         // abandoned directories. The saved files in `destination` must survive both.
-        drop((run, Scratch::new_in(parent.path()).unwrap()));
+        drop((run, ScratchDir::new_in(parent.path()).unwrap()));
 
         let read = |name| std::fs::read_to_string(destination.join(name)).unwrap();
         assert_eq!(read("violations.txt"), "lost\n");

@@ -7,7 +7,7 @@ use jeton_core::ids::ClusterId;
 use jeton_core::level::Level;
 
 use super::{OFFER_TIMEOUT, PROBE_TIMEOUT};
-use crate::peer::handler::Identity;
+use crate::peer::handler::NodeIdentity;
 use crate::peer::join_handler::{Offer, OfferPurpose, OfferResponse, ProbeResponse};
 use crate::peer::{Connector, JoinClient, PeerCallError};
 use crate::types::{Member, NodeId};
@@ -93,7 +93,7 @@ pub async fn offer_membership(
 
     let offer = Offer {
         purpose: OfferPurpose::Join { voter: invitation.voter },
-        identity: Identity { cluster: invitation.cluster, node },
+        identity: NodeIdentity { cluster: invitation.cluster, node },
         caller: invitation.leader_address.clone(),
         address: address.to_owned(),
         boot_id: response.boot_id,
@@ -127,7 +127,7 @@ fn check_target(
     // Compare the identity that the node has stored with the member listed at its address.
     let member = invitation.members.iter().find(|(_, member)| member.peer_addr == address);
     let listed_id = member.map(|(node, _)| *node);
-    let Some(Identity { cluster, node }) = response.identity else {
+    let Some(NodeIdentity { cluster, node }) = response.identity else {
         return match listed_id {
             Some(node) => Err(JoinError::LostDisk { address, node }),
             None => Ok(None),

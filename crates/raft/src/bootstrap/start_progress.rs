@@ -10,7 +10,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
 use super::{BootstrapFlags, sorted_addresses};
-use crate::peer::handler::Identity;
+use crate::peer::handler::NodeIdentity;
 
 /// The startup phase of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -32,7 +32,7 @@ pub struct StartState {
     /// The current startup phase.
     pub phase: StartupPhase,
     /// The node's id and cluster, once they are assigned.
-    pub identity: Option<Identity>,
+    pub identity: Option<NodeIdentity>,
     /// The peer addresses of the initial members, once this node has begun to form a cluster for an
     /// init request.
     pub forming: Option<Vec<String>>,
@@ -143,7 +143,7 @@ impl StartProgress {
     /// Describes what a node without a formed cluster waits for, and all known obstacles.
     fn waiting_reason(&self, state: StartState) -> String {
         let summary = match state.identity {
-            Some(Identity { cluster, node }) => {
+            Some(NodeIdentity { cluster, node }) => {
                 format!("it waits, as node {node}, for cluster {cluster} to be formed")
             }
             None if self.flags.expect > 0 => {
@@ -312,7 +312,7 @@ impl StartProgress {
         &self,
         members: &[String],
         in_progress: Option<&[String]>,
-        identity: Option<Identity>,
+        identity: Option<NodeIdentity>,
     ) -> Result<(), String> {
         if let Some(forming) = in_progress {
             if forming == members {
@@ -331,7 +331,7 @@ impl StartProgress {
                 self.flags.expect
             ));
         }
-        if let Some(Identity { cluster, node }) = identity {
+        if let Some(NodeIdentity { cluster, node }) = identity {
             return Err(already_has_identity_message(cluster, node));
         }
         Ok(())
@@ -376,7 +376,7 @@ impl StartProgress {
 
     /// Refuses the pending init request, if any, because this node has meanwhile accepted
     /// membership in a cluster that another node is forming.
-    pub(super) fn refuse_as_superseded(&self, identity: Identity) {
+    pub(super) fn refuse_as_superseded(&self, identity: NodeIdentity) {
         if self.request.lock().members.is_some() {
             self.refuse(already_has_identity_message(identity.cluster, identity.node));
         }

@@ -26,8 +26,8 @@ use tokio_stream::wrappers::TcpListenerStream;
 
 use super::{BootstrapError, BootstrapFlags, BootstrapOutcome, StartProgress, bootstrap_node};
 use crate::peer::handler::{
-    ClusterView, Forwarded, HealthReport, Identity, Introduction, IntroductionResponse,
-    IntroductionResult, PeerHandler, ReadIndexError, ReportResponse,
+    ClusterView, Forwarded, HealthReport, Introduction, IntroductionResponse, IntroductionResult,
+    NodeIdentity, PeerHandler, ReadIndexError, ReportResponse,
 };
 use crate::peer::join_handler::JoinHandler;
 use crate::peer::resolver::Resolver;
@@ -127,14 +127,14 @@ fn open_data_dir(disk: &MemDisk) -> DataDir {
 }
 
 /// Returns a disk with a stored `identity` but no log, as a crash during the bootstrap leaves it.
-fn stamped_disk(identity: Identity) -> MemDisk {
+fn stamped_disk(identity: NodeIdentity) -> MemDisk {
     let disk = MemDisk::new();
     open_data_dir(&disk).stamp(identity.cluster, identity.node).unwrap();
     disk
 }
 
-fn read_stamp(disk: &MemDisk) -> Option<Identity> {
-    open_data_dir(disk).current_stamp().map(|s| Identity { cluster: s.cluster, node: s.node })
+fn read_stamp(disk: &MemDisk) -> Option<NodeIdentity> {
+    open_data_dir(disk).current_stamp().map(|s| NodeIdentity { cluster: s.cluster, node: s.node })
 }
 
 /// A test node that serves only the bootstrap requests of the peer protocol.

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::HealthMonitor;
-use crate::types::trouble::{Trouble, TroubleKind};
+use crate::types::alarm::{Alarm, AlarmKind};
 
 /// How often the leader measures the backlog.
 const BACKLOG_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -86,7 +86,7 @@ impl BacklogMonitor {
         }
     }
 
-    pub(crate) fn trouble(&self) -> Option<Trouble> {
+    pub(crate) fn alarm(&self) -> Option<Alarm> {
         let state = *self.0.lock();
         let backlog = state.latest?;
         let behind_since = state.behind_since?;
@@ -107,7 +107,7 @@ impl BacklogMonitor {
             )
         };
         let advice = "check the load and the disks of the leader, or send fewer writes";
-        Some(Trouble::new(TroubleKind::SweepBacklog, message, advice))
+        Some(Alarm::new(AlarmKind::SweepBacklog, message, advice))
     }
 }
 
@@ -117,7 +117,7 @@ impl HealthMonitor {
     pub(crate) async fn run_backlog(&self) {
         loop {
             // Sweeps are deliberately suspended after a clock jump, so a backlog is expected then.
-            let is_sweeping = self.replica.leads() && self.replica.clock_jump().is_none();
+            let is_sweeping = self.replica.is_leader() && self.replica.clock_jump().is_none();
             let backlog = if is_sweeping {
                 // Ignore errors in reading the state here, because other components report them.
                 let result =
@@ -141,13 +141,13 @@ mod tests {
         let monitor = BacklogMonitor::default();
         let overdue_backlog = Some(Backlog { expiry: BACKLOG_AGE_MAX * 4, ..Backlog::default() });
         monitor.record(overdue_backlog);
-        assert_eq!(monitor.trouble(), None);
+        assert_eq!(monitor.alarm(), None);
 
         sleep(BACKLOG_AGE_MAX * 2).await;
         monitor.record(overdue_backlog);
-        assert!(monitor.trouble().unwrap().description.contains("expired 20 minutes ago"));
+        assert!(monitor.alarm().unwrap().description.contains("expired 20 minutes ago"));
 
         monitor.record(Some(Backlog::default()));
-        assert_eq!(monitor.trouble(), None);
+        assert_eq!(monitor.alarm(), None);
     }
 }

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use jeton_tls::{HandshakeRefusal, Port};
+use jeton_tls::{HandshakeRefusal, TlsPort};
 use tokio::time::{sleep, timeout};
 
 use super::HealthMonitor;
 use crate::types::NodeId;
-use crate::types::trouble::{Trouble, TroubleKind};
+use crate::types::alarm::{Alarm, AlarmKind};
 
 const HANDSHAKE_INTERVAL: Duration = Duration::from_secs(5);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -28,18 +28,18 @@ impl HealthMonitor {
                     handshakes.push(try_handshake(port, *node, member.peer_addr.clone()));
                 }
             }
-            let troubles = join_all(handshakes).await.into_iter().flatten().collect();
-            *self.refused_handshakes.lock() = troubles;
+            let alarms = join_all(handshakes).await.into_iter().flatten().collect();
+            *self.refused_handshakes.lock() = alarms;
         }
     }
 }
 
 /// Returns a problem if either side refuses the TLS handshake. A timeout is not reported.
-async fn try_handshake(port: &Port, node: NodeId, address: String) -> Option<Trouble> {
+async fn try_handshake(port: &TlsPort, node: NodeId, address: String) -> Option<Alarm> {
     let refusal = timeout(HANDSHAKE_TIMEOUT, HandshakeRefusal::probe(port, &address)).await.ok()?;
     let (kind, reason) = match refusal? {
-        HandshakeRefusal::ByMember(reason) => (TroubleKind::CertificateRefused, reason),
-        HandshakeRefusal::ByThisNode(reason) => (TroubleKind::RestartFails, reason),
+        HandshakeRefusal::ByMember(reason) => (AlarmKind::CertificateRefused, reason),
+        HandshakeRefusal::ByThisNode(reason) => (AlarmKind::RestartFails, reason),
     };
-    Some(Trouble::new(kind, format!("new connections to node {node} fail: {reason}"), ADVICE))
+    Some(Alarm::new(kind, format!("new connections to node {node} fail: {reason}"), ADVICE))
 }

@@ -16,8 +16,8 @@ use super::HealthMonitor;
 use super::status::MemberStatus;
 use super::symptoms::MemberObservation;
 use crate::peer::handler::{CallError, Candidacy, ClusterHealth, MemberHealth, ReportResponse};
+use crate::types::alarm::Alarm;
 use crate::types::leadership::{Leadership, NotLeader};
-use crate::types::trouble::Trouble;
 use crate::types::{Member, NodeId};
 
 /// How often a node without contact to a leader polls the other members.
@@ -31,7 +31,7 @@ impl HealthMonitor {
         ClusterHealth {
             writes_refused: self.disk_space.full_disk_node(),
             members: members.map(|(node, _)| self.member_health(*node, now)).collect(),
-            troubles: self.replica.liveness().troubles(),
+            alarms: self.replica.liveness().alarms(),
         }
     }
 
@@ -171,19 +171,19 @@ impl HealthMonitor {
     }
 
     /// Returns the problems that members have reported about themselves, starting with this node's.
-    pub(super) fn troubles(&self, leadership: &Leadership) -> Vec<(NodeId, Trouble)> {
+    pub(super) fn alarms(&self, leadership: &Leadership) -> Vec<(NodeId, Alarm)> {
         let liveness = self.replica.liveness();
-        let other_members_troubles = if leadership.is_leader() {
-            liveness.troubles()
+        let other_members_alarms = if leadership.is_leader() {
+            liveness.alarms()
         } else {
-            liveness.leader_report().map_or_else(Vec::new, |(_, cluster)| cluster.troubles)
+            liveness.leader_report().map_or_else(Vec::new, |(_, cluster)| cluster.alarms)
         };
 
         let own_id = self.replica.id();
-        let mut troubles: Vec<_> =
-            self.own_troubles().into_iter().map(|trouble| (own_id, trouble)).collect();
-        troubles.extend(other_members_troubles.into_iter().filter(|(node, _)| *node != own_id));
-        troubles
+        let mut alarms: Vec<_> =
+            self.own_alarms().into_iter().map(|alarm| (own_id, alarm)).collect();
+        alarms.extend(other_members_alarms.into_iter().filter(|(node, _)| *node != own_id));
+        alarms
     }
 
     /// Keeps the list of monitored members up to date. While no leader responds to this node, polls

@@ -35,8 +35,8 @@ use super::HealthMonitor;
 use crate::peer::JoinClient;
 use crate::peer::handler::ClusterView;
 use crate::peer::join_handler::ProbeResponse;
+use crate::types::alarm::{Alarm, AlarmKind};
 use crate::types::cluster_age::ClusterAge;
-use crate::types::trouble::{Trouble, TroubleKind};
 use evidence::{AddressOwner, Evidence, Relation};
 
 /// The interval at which the nodes listed in `--join` are asked which cluster they belong to.
@@ -86,25 +86,24 @@ impl HealthMonitor {
     }
 
     async fn search_for_other_clusters(&self, client: &JoinClient) {
-        let has_older_cluster = |troubles: &[Trouble]| {
-            troubles.iter().any(|trouble| trouble.kind == TroubleKind::OlderCluster)
-        };
+        let has_older_cluster =
+            |alarms: &[Alarm]| alarms.iter().any(|alarm| alarm.kind == AlarmKind::OlderCluster);
         let mut consecutive_misses = 0;
         loop {
-            let detected_troubles = self.probe_join_addresses(client).await;
+            let detected_alarms = self.probe_join_addresses(client).await;
             consecutive_misses =
-                if has_older_cluster(&detected_troubles) { 0 } else { consecutive_misses + 1 };
+                if has_older_cluster(&detected_alarms) { 0 } else { consecutive_misses + 1 };
 
             // Replace the reported problems with the result of this search. But if an older cluster
             // is being reported, keep that report until several consecutive searches have failed to
             // detect the cluster.
             {
-                let mut reported_troubles = self.other_clusters.lock();
+                let mut reported_alarms = self.other_clusters.lock();
                 if consecutive_misses == 0
                     || consecutive_misses >= MISSED_PROBES_MAX
-                    || !has_older_cluster(&reported_troubles)
+                    || !has_older_cluster(&reported_alarms)
                 {
-                    *reported_troubles = detected_troubles;
+                    *reported_alarms = detected_alarms;
                 }
             }
 
@@ -140,16 +139,16 @@ impl HealthMonitor {
     }
 
     /// Returns the older clusters that this node or other members have reported.
-    fn older_clusters(&self) -> Vec<Trouble> {
-        let all_troubles =
-            self.troubles(&self.replica.leadership()).into_iter().map(|(_, trouble)| trouble);
-        all_troubles.filter(|trouble| trouble.kind == TroubleKind::OlderCluster).collect()
+    fn older_clusters(&self) -> Vec<Alarm> {
+        let all_alarms =
+            self.alarms(&self.replica.leadership()).into_iter().map(|(_, alarm)| alarm);
+        all_alarms.filter(|alarm| alarm.kind == AlarmKind::OlderCluster).collect()
     }
 
     /// Refuses new logins if any older cluster has been detected, as listed in `older_clusters`. If
     /// this node or another member has concluded that this cluster is an accidental duplicate of an
     /// older one, also stores that conclusion on disk.
-    async fn refuse_logins_if_any(&self, older_clusters: &[Trouble], client: &JoinClient) {
+    async fn refuse_logins_if_any(&self, older_clusters: &[Alarm], client: &JoinClient) {
         if let Some(first) = older_clusters.first() {
             self.writes.refuse_logins(first.description.as_str().into());
             if self.replica.yield_state().older_cluster().is_none() {
@@ -212,7 +211,7 @@ impl HealthMonitor {
     }
 
     /// Returns a problem for each address in `--join` at which another cluster responds.
-    async fn probe_join_addresses(&self, client: &JoinClient) -> Vec<Trouble> {
+    async fn probe_join_addresses(&self, client: &JoinClient) -> Vec<Alarm> {
         let (join_list, members) =
             join(self.introductions.join_addresses(), self.introductions.member_addresses()).await;
         // Probe the members, too. If another cluster was recovered on a member's host, it must
@@ -222,7 +221,7 @@ impl HealthMonitor {
             join_all(addresses.iter().map(|address| client.probe(address, PROBE_TIMEOUT))).await;
 
         let mut found_clusters = BTreeMap::new();
-        let mut troubles = Vec::new();
+        let mut alarms = Vec::new();
         for (address, response) in addresses.into_iter().zip(responses) {
             let Ok(response) = response else { continue };
             let Some(identity) = response.identity else { continue };
@@ -242,14 +241,14 @@ impl HealthMonitor {
                 AddressOwner::Unknown
             };
             let relation = self.relation_to(cluster, owner, &response);
-            let trouble = self.evaluate_probe(address, cluster, relation, &response.view);
-            if relation == Relation::Double && trouble.kind == TroubleKind::OlderCluster {
+            let alarm = self.evaluate_probe(address, cluster, relation, &response.view);
+            if relation == Relation::Double && alarm.kind == AlarmKind::OlderCluster {
                 self.replica.yield_state().remember_double(cluster).await;
             }
-            troubles.push(trouble);
+            alarms.push(alarm);
         }
         self.sightings.lock().record(self.replica.cluster(), found_clusters);
-        troubles
+        alarms
     }
 
     /// Returns whether this cluster was restored or recovered from data that `other` also holds.
@@ -311,7 +310,7 @@ impl HealthMonitor {
         cluster: ClusterId,
         relation: Relation,
         other: &ClusterView,
-    ) -> Trouble {
+    ) -> Alarm {
         let must_yield = relation != Relation::Unrelated && self.must_yield_to(cluster, other);
         // Only a cluster that was neither restored nor recovered can be an accidental duplicate.
         let is_duplicate = must_yield
@@ -326,7 +325,7 @@ impl HealthMonitor {
             let message =
                 format!("{address}, listed in join, belongs to another cluster, {cluster}");
             let advice = "stop the unwanted cluster, or correct join";
-            return Trouble::new(TroubleKind::OtherCluster, message, advice);
+            return Alarm::new(AlarmKind::OtherCluster, message, advice);
         }
 
         let message = format!(
@@ -337,6 +336,6 @@ impl HealthMonitor {
             "stop the cluster that lacks your newest logins and logouts, which is the older one if \
              this one replaces it; to keep both, set other_clusters to {cluster}"
         );
-        Trouble::new(TroubleKind::OlderCluster, message, &advice)
+        Alarm::new(AlarmKind::OlderCluster, message, &advice)
     }
 }

@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_core::ids::{DurationMs, millis};
-use jeton_core::planted::Fault;
+use jeton_core::planted::PlantedFault;
 
-use super::status::{MemberStatus, Status};
+use super::status::{MemberStatus, NodeStatus};
 use crate::config::NodeConfig;
 use crate::types::NodeId;
-use crate::types::node_health::Health;
+use crate::types::alarm::{Alarm, AlarmKind};
+use crate::types::node_health::NodeHealth;
 use crate::types::severity::Severity;
-use crate::types::trouble::{Trouble, TroubleKind};
 
 /// A member's lag or broken link is a problem once it has lasted this many readiness timeouts. That
 /// is longer than a failover, a reconnection or a slow fsync takes.
@@ -37,7 +37,7 @@ const PLANNED_STOP_MAX: DurationMs = DurationMs::from_secs(24 * 3_600);
 /// A problem of this node or its cluster. Its `Display` describes it from the node's point of view.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum Problem {
+pub enum HealthProblem {
     /// The node is shutting down.
     #[error("it is stopping")]
     Stopping,
@@ -111,8 +111,8 @@ pub enum Problem {
     #[error("all {connections_max} client connections are in use, and more clients wait")]
     ConnectionsExhausted { connections_max: usize },
     /// A problem that a node has reported about itself. `node` is `None` for this node.
-    #[error("{}{trouble}", node.map(|node| format!("node {node}: ")).unwrap_or_default())]
-    SelfReported { node: Option<NodeId>, trouble: Trouble },
+    #[error("{}{alarm}", node.map(|node| format!("node {node}: ")).unwrap_or_default())]
+    SelfReported { node: Option<NodeId>, alarm: Alarm },
     /// The clocks of all hosts have jumped, but the cluster's clock has not. `ahead_ms` is the
     /// cluster's time minus the hosts' time, so it is negative if the cluster's clock is behind.
     #[error(
@@ -135,7 +135,7 @@ pub enum Problem {
 const READY: bool = true;
 const UNREADY: bool = false;
 
-impl Problem {
+impl HealthProblem {
     /// The problem's name, and whether a node that has it should receive traffic.
     fn name_and_readiness(&self) -> (&'static str, bool) {
         match self {
@@ -161,10 +161,10 @@ impl Problem {
             Self::FewVoters { .. } => ("few_voters", READY),
             Self::SettingsDiffer { .. } => ("settings_differ", READY),
             Self::ConnectionsExhausted { .. } => ("connections_exhausted", READY),
-            Self::SelfReported { trouble, .. } if trouble.kind == TroubleKind::OlderCluster => {
-                (trouble.kind.name(), UNREADY)
+            Self::SelfReported { alarm, .. } if alarm.kind == AlarmKind::OlderCluster => {
+                (alarm.kind.name(), UNREADY)
             }
-            Self::SelfReported { trouble, .. } => (trouble.kind.name(), READY),
+            Self::SelfReported { alarm, .. } => (alarm.kind.name(), READY),
             Self::ClocksApart { .. } => ("clocks_apart", READY),
             Self::ClockJumped(_) => ("clock_jumped", READY),
         }
@@ -185,8 +185,8 @@ impl Problem {
     /// How severe the problem is.
     #[must_use]
     pub fn severity(&self) -> Severity {
-        if let Self::SelfReported { trouble, .. } = self {
-            return trouble.kind.severity();
+        if let Self::SelfReported { alarm, .. } = self {
+            return alarm.kind.severity();
         }
         if self.makes_unready() || matches!(self, Self::WritesRefused(_) | Self::CommitsStalled) {
             Severity::Critical
@@ -271,7 +271,7 @@ impl Problem {
             Self::ConnectionsExhausted { .. } => {
                 "raise connections_max, or let clients close idle connections"
             }
-            Self::SelfReported { trouble, .. } => return trouble.advice.clone(),
+            Self::SelfReported { alarm, .. } => return alarm.advice.clone(),
             Self::ClocksApart { .. } => "check their time service",
             Self::ClockJumped(_) => {
                 "if the hosts' clocks were wrong, correct them within ten minutes, or run jeton \
@@ -283,10 +283,11 @@ impl Problem {
 }
 
 /// Returns all problems, the most severe first.
-pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem> {
+pub(crate) fn find_problems(status: &NodeStatus, config: &NodeConfig) -> Vec<HealthProblem> {
     let not_ready_problem = readiness_problem(status, config.timers.readiness_timeout());
-    if let Some(fatal @ (Problem::Removed | Problem::Failed(_) | Problem::Fenced(_))) =
-        not_ready_problem
+    if let Some(
+        fatal @ (HealthProblem::Removed | HealthProblem::Failed(_) | HealthProblem::Fenced(_)),
+    ) = not_ready_problem
     {
         // The node no longer takes part in the cluster, so its data on other members is stale.
         return vec![fatal];
@@ -295,25 +296,25 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
     let mut problems = Vec::new();
     let is_ready = not_ready_problem.is_none();
     problems.extend(not_ready_problem);
-    problems.extend(status.writes_refused.map(Problem::WritesRefused));
+    problems.extend(status.writes_refused.map(HealthProblem::WritesRefused));
     problems.extend(member_problems(status, config));
     // To a node that doesn't serve, its own failure can look like that of the other members.
-    if is_ready && !Fault::UnnoticedStall.is_planted() {
+    if is_ready && !PlantedFault::UnnoticedStall.is_planted() {
         add_partial_failures(&mut problems, status, config);
     }
 
-    for (node, trouble) in &status.troubles {
+    for (node, alarm) in &status.alarms {
         let node = if *node == status.node { None } else { Some(*node) };
-        problems.push(Problem::SelfReported { node, trouble: trouble.clone() });
+        problems.push(HealthProblem::SelfReported { node, alarm: alarm.clone() });
     }
 
     if let Some(ahead_ms) = status.cluster_clock_ahead_ms
         && ahead_ms.unsigned_abs() >= CLOCK_OFFSET_THRESHOLD_MS
     {
-        problems.push(Problem::ClocksApart { ahead_ms });
+        problems.push(HealthProblem::ClocksApart { ahead_ms });
     }
     if status.clock_jump > PLANNED_STOP_MAX {
-        problems.push(Problem::ClockJumped(status.clock_jump));
+        problems.push(HealthProblem::ClockJumped(status.clock_jump));
     }
 
     // Problems that make the node unready come first. The sort is stable.
@@ -322,7 +323,7 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
 }
 
 /// Returns the problems that the list of members shows.
-fn member_problems(status: &Status, config: &NodeConfig) -> Vec<Problem> {
+fn member_problems(status: &NodeStatus, config: &NodeConfig) -> Vec<HealthProblem> {
     let voters = || status.members.iter().filter(|member| member.voter);
     let voter_count = voters().count();
     let reachable_voters = voters().filter(|member| member.health.silent_ms.is_none());
@@ -334,34 +335,38 @@ fn member_problems(status: &Status, config: &NodeConfig) -> Vec<Problem> {
         if let Some(silent_ms) = member.health.silent_ms {
             let addr = member.member.peer_addr.clone();
             let silent = Duration::from_millis(silent_ms);
-            problems.push(Problem::MemberSilent { node, addr, silent, has_majority });
+            problems.push(HealthProblem::MemberSilent { node, addr, silent, has_majority });
         } else if let Some(skew_ms) = member.health.clock_skew_ms
             && skew_ms.unsigned_abs() > millis(config.clock_skew_max)
         {
-            problems.push(Problem::MemberClock { node, skew_ms });
+            problems.push(HealthProblem::MemberClock { node, skew_ms });
         }
     }
 
     for member in &status.members {
         // A full disk that blocks writes is already reported as `WritesRefused`.
         if member.health.disk_full == Some(true) && status.writes_refused != Some(member.id) {
-            problems.push(Problem::DiskFull(member.id));
+            problems.push(HealthProblem::DiskFull(member.id));
         }
     }
 
     let member_count = status.members.len();
     if member_count > 1 && voter_count < VOTERS_MIN {
-        problems.push(Problem::FewVoters { voters: voter_count, members: member_count });
+        problems.push(HealthProblem::FewVoters { voters: voter_count, members: member_count });
     }
     problems
 }
 
 /// Adds the problems of members that respond, but whose symptoms have lasted too long. Skips the
 /// members that `problems` already names, because their symptoms are only consequences.
-fn add_partial_failures(problems: &mut Vec<Problem>, status: &Status, config: &NodeConfig) {
+fn add_partial_failures(
+    problems: &mut Vec<HealthProblem>,
+    status: &NodeStatus,
+    config: &NodeConfig,
+) {
     let readiness_timeout = config.timers.readiness_timeout();
     let symptom_timeout = readiness_timeout * SYMPTOM_READINESS_TIMEOUTS;
-    let has_problem = |problems: &[Problem], node: NodeId| {
+    let has_problem = |problems: &[HealthProblem], node: NodeId| {
         problems.iter().any(|problem| problem.node() == Some(node))
     };
 
@@ -374,9 +379,9 @@ fn add_partial_failures(problems: &mut Vec<Problem>, status: &Status, config: &N
 
         let lag = Duration::from_millis(symptoms.lag_ms);
         if lag >= symptom_timeout {
-            problems.push(Problem::MemberBehind { node, lag });
+            problems.push(HealthProblem::MemberBehind { node, lag });
         } else if node != status.node && symptoms.unready_ms >= millis(readiness_timeout) {
-            problems.push(Problem::MemberNotReady(node));
+            problems.push(HealthProblem::MemberNotReady(node));
         }
     }
 
@@ -393,7 +398,7 @@ fn add_partial_failures(problems: &mut Vec<Problem>, status: &Status, config: &N
             let is_explained =
                 has_problem(problems, voter.id) || has_problem(problems, link.node_id);
             if link.broken_ms >= millis(symptom_timeout) && !is_explained {
-                problems.push(Problem::MemberCutOff { node: voter.id, peer: link.node_id });
+                problems.push(HealthProblem::MemberCutOff { node: voter.id, peer: link.node_id });
             }
         }
     }
@@ -402,20 +407,22 @@ fn add_partial_failures(problems: &mut Vec<Problem>, status: &Status, config: &N
     let is_behind = |voter: &MemberStatus| voter.lag().is_some_and(|lag| lag >= symptom_timeout);
     let behind_count = voters().filter(|voter| is_behind(voter)).count();
     if behind_count > 0 && behind_count * 2 >= voters().count() {
-        problems.push(Problem::CommitsStalled);
+        problems.push(HealthProblem::CommitsStalled);
     }
 }
 
 /// Returns why the node is not ready, or `None` if it is ready. The node must have served a
 /// linearizable read within `timeout`, which must be longer than a normal election.
-fn readiness_problem(status: &Status, timeout: Duration) -> Option<Problem> {
+fn readiness_problem(status: &NodeStatus, timeout: Duration) -> Option<HealthProblem> {
     match &status.health {
-        Health::Serving => {}
-        Health::ClockSkewed { skew_ms } => return Some(Problem::ClockSkewed { skew_ms: *skew_ms }),
-        Health::Fenced(reason) => return Some(Problem::Fenced(Arc::clone(reason))),
-        Health::Failed(reason) => return Some(Problem::Failed(Arc::clone(reason))),
-        Health::Stopping => return Some(Problem::Stopping),
-        Health::Removed(_) => return Some(Problem::Removed),
+        NodeHealth::Serving => {}
+        NodeHealth::ClockSkewed { skew_ms } => {
+            return Some(HealthProblem::ClockSkewed { skew_ms: *skew_ms });
+        }
+        NodeHealth::Fenced(reason) => return Some(HealthProblem::Fenced(Arc::clone(reason))),
+        NodeHealth::Failed(reason) => return Some(HealthProblem::Failed(Arc::clone(reason))),
+        NodeHealth::Stopping => return Some(HealthProblem::Stopping),
+        NodeHealth::Removed(_) => return Some(HealthProblem::Removed),
     }
 
     let is_recent = |age: Option<Duration>| age.is_some_and(|age| age < timeout);
@@ -424,23 +431,23 @@ fn readiness_problem(status: &Status, timeout: Duration) -> Option<Problem> {
     }
 
     // No linearizable read has succeeded recently. Find out which step of the read fails.
-    let Some(leader) = status.leader else { return Some(Problem::NoLeader) };
+    let Some(leader) = status.leader else { return Some(HealthProblem::NoLeader) };
     let has_served = status.read_proof_age.is_some();
     let problem = if !has_served && status.uptime < timeout {
-        Problem::CatchingUp
+        HealthProblem::CatchingUp
     } else if is_recent(status.leader_confirmation_age) {
         // A majority confirms the leader, so this node is the one that lags.
         if has_served {
-            Problem::Behind { disk_full: !status.log_has_capacity }
+            HealthProblem::Behind { disk_full: !status.log_has_capacity }
         } else {
-            Problem::CatchingUp
+            HealthProblem::CatchingUp
         }
     } else if leader == status.node {
-        Problem::NoMajority
+        HealthProblem::NoMajority
     } else if is_recent(status.leader_response_age) {
-        Problem::LeaderAlone(leader)
+        HealthProblem::LeaderAlone(leader)
     } else {
-        Problem::LeaderSilent(leader)
+        HealthProblem::LeaderSilent(leader)
     };
     Some(problem)
 }
@@ -450,80 +457,82 @@ mod tests {
     use super::*;
 
     /// Returns one problem of each kind.
-    fn one_of_each() -> Vec<Problem> {
+    fn one_of_each() -> Vec<HealthProblem> {
         // This match stops compiling when a variant is added. Add the variant to the list below
         // too.
-        let _exhaustiveness_check = |problem: &Problem| match problem {
-            Problem::Stopping
-            | Problem::Failed(_)
-            | Problem::Fenced(_)
-            | Problem::Removed
-            | Problem::NoLeader
-            | Problem::NoMajority
-            | Problem::LeaderAlone(_)
-            | Problem::LeaderSilent(_)
-            | Problem::CatchingUp
-            | Problem::Behind { .. }
-            | Problem::ClockSkewed { .. }
-            | Problem::WritesRefused(_)
-            | Problem::MemberSilent { .. }
-            | Problem::DiskFull(_)
-            | Problem::CommitsStalled
-            | Problem::MemberBehind { .. }
-            | Problem::MemberNotReady(_)
-            | Problem::MemberCutOff { .. }
-            | Problem::SettingsDiffer { .. }
-            | Problem::MemberClock { .. }
-            | Problem::FewVoters { .. }
-            | Problem::ConnectionsExhausted { .. }
-            | Problem::SelfReported { .. }
-            | Problem::ClocksApart { .. }
-            | Problem::ClockJumped(_) => {}
+        let _exhaustiveness_check = |problem: &HealthProblem| match problem {
+            HealthProblem::Stopping
+            | HealthProblem::Failed(_)
+            | HealthProblem::Fenced(_)
+            | HealthProblem::Removed
+            | HealthProblem::NoLeader
+            | HealthProblem::NoMajority
+            | HealthProblem::LeaderAlone(_)
+            | HealthProblem::LeaderSilent(_)
+            | HealthProblem::CatchingUp
+            | HealthProblem::Behind { .. }
+            | HealthProblem::ClockSkewed { .. }
+            | HealthProblem::WritesRefused(_)
+            | HealthProblem::MemberSilent { .. }
+            | HealthProblem::DiskFull(_)
+            | HealthProblem::CommitsStalled
+            | HealthProblem::MemberBehind { .. }
+            | HealthProblem::MemberNotReady(_)
+            | HealthProblem::MemberCutOff { .. }
+            | HealthProblem::SettingsDiffer { .. }
+            | HealthProblem::MemberClock { .. }
+            | HealthProblem::FewVoters { .. }
+            | HealthProblem::ConnectionsExhausted { .. }
+            | HealthProblem::SelfReported { .. }
+            | HealthProblem::ClocksApart { .. }
+            | HealthProblem::ClockJumped(_) => {}
         };
 
-        let self_reported = TroubleKind::ALL.map(|kind| Problem::SelfReported {
+        let self_reported = AlarmKind::ALL.map(|kind| HealthProblem::SelfReported {
             node: None,
-            trouble: Trouble::new(kind, String::new(), ""),
+            alarm: Alarm::new(kind, String::new(), ""),
         });
         let reason: Arc<str> = "why".into();
         let mut all_problems = vec![
-            Problem::Stopping,
-            Problem::Failed(Arc::clone(&reason)),
-            Problem::Fenced(reason),
-            Problem::Removed,
-            Problem::NoLeader,
-            Problem::NoMajority,
-            Problem::LeaderAlone(1),
-            Problem::LeaderSilent(1),
-            Problem::CatchingUp,
-            Problem::Behind { disk_full: true },
-            Problem::ClockSkewed { skew_ms: 1 },
-            Problem::WritesRefused(1),
-            Problem::CommitsStalled,
-            Problem::MemberSilent {
+            HealthProblem::Stopping,
+            HealthProblem::Failed(Arc::clone(&reason)),
+            HealthProblem::Fenced(reason),
+            HealthProblem::Removed,
+            HealthProblem::NoLeader,
+            HealthProblem::NoMajority,
+            HealthProblem::LeaderAlone(1),
+            HealthProblem::LeaderSilent(1),
+            HealthProblem::CatchingUp,
+            HealthProblem::Behind { disk_full: true },
+            HealthProblem::ClockSkewed { skew_ms: 1 },
+            HealthProblem::WritesRefused(1),
+            HealthProblem::CommitsStalled,
+            HealthProblem::MemberSilent {
                 node: 1,
                 addr: String::new(),
                 silent: Duration::ZERO,
                 has_majority: true,
             },
-            Problem::DiskFull(1),
-            Problem::MemberBehind { node: 1, lag: Duration::ZERO },
-            Problem::MemberNotReady(1),
-            Problem::MemberCutOff { node: 1, peer: 2 },
-            Problem::MemberClock { node: 1, skew_ms: 1 },
-            Problem::FewVoters { voters: 1, members: 3 },
-            Problem::SettingsDiffer { setting: String::new(), values: String::new() },
-            Problem::ConnectionsExhausted { connections_max: 1 },
+            HealthProblem::DiskFull(1),
+            HealthProblem::MemberBehind { node: 1, lag: Duration::ZERO },
+            HealthProblem::MemberNotReady(1),
+            HealthProblem::MemberCutOff { node: 1, peer: 2 },
+            HealthProblem::MemberClock { node: 1, skew_ms: 1 },
+            HealthProblem::FewVoters { voters: 1, members: 3 },
+            HealthProblem::SettingsDiffer { setting: String::new(), values: String::new() },
+            HealthProblem::ConnectionsExhausted { connections_max: 1 },
         ];
         all_problems.extend(self_reported);
-        all_problems
-            .extend([Problem::ClocksApart { ahead_ms: 1 }, Problem::ClockJumped(DurationMs(1))]);
+        all_problems.extend([
+            HealthProblem::ClocksApart { ahead_ms: 1 },
+            HealthProblem::ClockJumped(DurationMs(1)),
+        ]);
         all_problems
     }
 
     #[test]
     fn no_advice_erases_data() {
-        for advice in one_of_each().iter().map(Problem::advice) {
+        for advice in one_of_each().iter().map(HealthProblem::advice) {
             for verb in ["empty", "delete", "erase", "wipe"] {
                 assert!(!advice.contains(verb), "{advice}");
             }

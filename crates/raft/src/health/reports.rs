@@ -10,7 +10,7 @@
 //!   requests the turn, and learns whether another member has it.
 //! - Leader placement: a member reports its *candidacy* (how suitable it is as leader), and the
 //!   *chosen term* (the term whose leader an operator has chosen, or 0).
-//! - Status: a member reports its disk state, its *troubles* (problems that it has detected), and
+//! - Status: a member reports its disk state, its *alarms* (problems that it has detected), and
 //!   the highest feature *level* that it supports. It receives the health of all members.
 
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ use jeton_core::release;
 use tokio::time::Instant;
 
 use super::HealthMonitor;
-use super::problem::Problem;
+use super::problem::HealthProblem;
 use super::round_trips::RoundTrips;
 use crate::peer::handler::{HealthReport, ReportResponse};
 use crate::replica::digests::first_mismatch;
@@ -168,7 +168,7 @@ impl HealthMonitor {
     fn log_lagging_members(&self, logged: &mut BTreeSet<NodeId>) {
         let mut lagging = BTreeSet::new();
         for problem in self.status().problems {
-            let Problem::MemberBehind { node, .. } = problem else { continue };
+            let HealthProblem::MemberBehind { node, .. } = problem else { continue };
             if !logged.contains(&node) {
                 tracing::warn!(problem = problem.kind(), todo = problem.advice(), "{problem}");
             }
@@ -188,7 +188,7 @@ impl HealthMonitor {
         let own_status = status.members.into_iter().find(|member| member.id == self.replica.id());
         let server_details = own_status.map(|member| member.health.report).unwrap_or_default();
         let wall_time = self.replica.wall_clock();
-        let troubles = self.own_troubles();
+        let alarms = self.own_alarms();
         let applied_index = self.replica.applied_index();
 
         let digests = self.replica.progress().digests.lock();
@@ -205,7 +205,7 @@ impl HealthMonitor {
             incarnation: Some(self.introductions.incarnation()),
             certificate: None,
             release: release::name().to_owned(),
-            troubles,
+            alarms,
             report: server_details,
             candidacy,
             chosen_term: chosen_term.unwrap_or(0),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::HealthMonitor;
-use crate::types::trouble::{Trouble, TroubleKind};
+use crate::types::alarm::{Alarm, AlarmKind};
 
 /// How often the node samples its scheduling delay.
 const STALL_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -22,7 +22,7 @@ const STALL_PERCENT_MAX: u32 = 40;
 pub(crate) struct StallPercentage(AtomicU32);
 
 impl StallPercentage {
-    pub(crate) fn trouble(&self) -> Option<Trouble> {
+    pub(crate) fn alarm(&self) -> Option<Alarm> {
         let percent = self.0.load(Ordering::Relaxed);
         if percent <= STALL_PERCENT_MAX {
             return None;
@@ -31,7 +31,7 @@ impl StallPercentage {
         let message = format!("its host did not let it run for {percent} % of the last minutes");
         let advice = "check the load of that host; if this node leads, move leadership (jeton \
                       cluster transfer-leader)";
-        Some(Trouble::new(TroubleKind::HostStalls, message, advice))
+        Some(Alarm::new(AlarmKind::HostStalls, message, advice))
     }
 }
 

@@ -12,18 +12,18 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use super::HealthMonitor;
 use super::backlog::Backlog;
-use super::problem::{self, Problem};
+use super::problem::{self, HealthProblem};
 use super::tolerance;
 use crate::peer::handler::MemberHealth;
 use crate::read::local_checks::LocalCheckStatus;
+use crate::types::alarm::Alarm;
 use crate::types::durations::StageLatencies;
-use crate::types::node_health::Health;
-use crate::types::trouble::Trouble;
+use crate::types::node_health::NodeHealth;
 use crate::types::{Member, NodeId};
 
 /// The status of a node, and of its cluster as this node sees it.
 #[derive(Debug, Clone)]
-pub struct Status {
+pub struct NodeStatus {
     /// The node's cluster.
     pub cluster: ClusterId,
     /// The node's id.
@@ -52,14 +52,14 @@ pub struct Status {
     /// The most recent digests of the whole state, in ascending order of position.
     pub digests: Vec<(Position, StateDigest)>,
     /// Whether the node may serve.
-    pub health: Health,
+    pub health: NodeHealth,
     /// Problems of the node and its cluster, the most severe first.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<HealthProblem>,
     /// How many more voters can fail before the cluster stops. `None` if this node is not ready, or
     /// has no recent information from a leader.
     pub failure_tolerance: Option<u32>,
     /// Problems that members have reported about themselves, this node's first.
-    pub troubles: Vec<(NodeId, Trouble)>,
+    pub alarms: Vec<(NodeId, Alarm)>,
     /// How long this process has been running the node.
     pub uptime: Duration,
     /// The time since this node was last able to serve a linearizable read, or `None` if it has not
@@ -148,7 +148,7 @@ pub struct MemberStatus {
     /// The member's health as the leader knows it, including how long it has been unreachable.
     pub health: MemberHealth,
     /// Whether the cluster can rely on the member when another one fails. It is known whenever
-    /// [`Status::failure_tolerance`] is.
+    /// [`NodeStatus::failure_tolerance`] is.
     pub healthy: Option<bool>,
 }
 
@@ -160,11 +160,11 @@ impl MemberStatus {
     }
 }
 
-impl Status {
+impl NodeStatus {
     /// Returns the problem that makes the node unready, or `None` while the node serves
     /// linearizable reads and revocations.
     #[must_use]
-    pub fn why_not_ready(&self) -> Option<&Problem> {
+    pub fn why_not_ready(&self) -> Option<&HealthProblem> {
         self.problems.iter().find(|problem| problem.makes_unready())
     }
 
@@ -177,7 +177,7 @@ impl Status {
 }
 
 impl HealthMonitor {
-    pub(crate) fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> NodeStatus {
         let leadership = self.replica.leadership();
         let (last_log, committed) = {
             let metrics = self.replica.raft().metrics();
@@ -207,7 +207,7 @@ impl HealthMonitor {
         let (bases, base_time) = self.compaction.bases_built();
         let local_checks = self.writes.local_checks().status();
 
-        let mut status = Status {
+        let mut status = NodeStatus {
             cluster: self.replica.cluster(),
             node: self.replica.id(),
             leader: leadership.role.leader(self.replica.id()),
@@ -224,7 +224,7 @@ impl HealthMonitor {
             health,
             problems: Vec::new(),
             failure_tolerance: None,
-            troubles: self.troubles(&leadership),
+            alarms: self.alarms(&leadership),
             uptime: self.replica.liveness().uptime(),
             read_proof_age: last_read_at.map(|instant| instant.elapsed()),
             leader_confirmation_age: leader_confirmed_at.map(|instant| instant.elapsed()),

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use super::problem::Problem;
-use super::status::Status;
+use super::problem::HealthProblem;
+use super::status::NodeStatus;
 use crate::types::NodeId;
-use crate::types::trouble::TroubleKind;
+use crate::types::alarm::AlarmKind;
 
 /// Derives from the problems in `status` which members are healthy, and the failure tolerance.
-pub(super) fn assess(status: &mut Status, voter_sets: &[BTreeSet<NodeId>]) {
+pub(super) fn assess(status: &mut NodeStatus, voter_sets: &[BTreeSet<NodeId>]) {
     let mut unhealthy = BTreeSet::new();
     for problem in &status.problems {
         if makes_member_unhealthy(problem) {
@@ -24,18 +24,18 @@ pub(super) fn assess(status: &mut Status, voter_sets: &[BTreeSet<NodeId>]) {
 }
 
 /// Whether the cluster can't rely on the member with this problem when another member fails.
-fn makes_member_unhealthy(problem: &Problem) -> bool {
+fn makes_member_unhealthy(problem: &HealthProblem) -> bool {
     match problem {
-        Problem::MemberSilent { .. }
-        | Problem::MemberBehind { .. }
-        | Problem::MemberNotReady(_)
-        | Problem::MemberCutOff { .. }
-        | Problem::MemberClock { .. }
-        | Problem::DiskFull(_)
-        | Problem::WritesRefused(_) => true,
+        HealthProblem::MemberSilent { .. }
+        | HealthProblem::MemberBehind { .. }
+        | HealthProblem::MemberNotReady(_)
+        | HealthProblem::MemberCutOff { .. }
+        | HealthProblem::MemberClock { .. }
+        | HealthProblem::DiskFull(_)
+        | HealthProblem::WritesRefused(_) => true,
         // Open connections still work, but a change of leader needs new ones.
-        Problem::SelfReported { trouble, .. } => {
-            matches!(trouble.kind, TroubleKind::CertificateEnded | TroubleKind::CertificateRefused)
+        HealthProblem::SelfReported { alarm, .. } => {
+            matches!(alarm.kind, AlarmKind::CertificateExpired | AlarmKind::CertificateRefused)
         }
         _ => false,
     }

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use jeton_core::planted::Fault;
+use jeton_core::planted::PlantedFault;
 use jeton_core::reply::Reply;
 use openraft::async_runtime::instant::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -38,7 +38,7 @@ use crate::peer::handler::{CallError, ForwardSink};
 use crate::replica::Replica;
 use crate::types::errors::ProposeError;
 use crate::types::leadership::{Leadership, Role};
-use crate::types::node_health::Health;
+use crate::types::node_health::NodeHealth;
 use crate::types::{Member, NodeId, Vote};
 
 /// After the leader has failed, the voter that is best suited to lead waits this long before it
@@ -99,7 +99,7 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
                 && let Some((vote, elected_at)) = own_election
                 && let Some(timeout) = replica.config().timers.failover_timeout()
                 && elected_at.elapsed() < timeout
-                && !Fault::IdleWinner.is_planted()
+                && !PlantedFault::IdleWinner.is_planted()
             {
                 campaign_again(replica, &current_leadership, vote).await;
                 own_election = None;
@@ -246,7 +246,7 @@ async fn campaign_again(replica: &Replica, current: &Leadership, deposed_vote: V
     });
     join(join_all(release_requests), sleep(round_trip)).await;
 
-    if replica.health() != Health::Stopping {
+    if replica.health() != NodeHealth::Stopping {
         tracing::info!("this node was deposed just after its election: it campaigns again");
         // This fails only if consensus has stopped.
         let _ = replica.raft().trigger().elect(WITH_PRE_VOTE).await;

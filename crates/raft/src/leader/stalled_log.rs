@@ -15,7 +15,7 @@ mod timers;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use jeton_core::planted::Fault;
+use jeton_core::planted::PlantedFault;
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, sleep};
@@ -103,7 +103,7 @@ impl LogWatchdog<'_> {
     async fn check_leader(&mut self, elapsed: Duration) {
         let metrics = self.replica.raft().metrics().borrow_watched().clone();
         let successors = successors::find_all(self.replica, &metrics);
-        if successors.is_empty() || Fault::StuckLeader.is_planted() {
+        if successors.is_empty() || PlantedFault::StuckLeader.is_planted() {
             self.commits = StallTimer::default();
             self.followers = FollowerTimers::default();
             return;

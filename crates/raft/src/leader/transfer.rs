@@ -10,12 +10,12 @@ use jeton_core::ids::millis;
 use tokio::time::{Instant, timeout_at};
 
 use crate::health::reports::REPORT_INTERVAL;
-use crate::read::Reads;
+use crate::read::ReadCoordinator;
 use crate::replica::Replica;
 use crate::time::backoff::Backoff;
 use crate::types::NodeId;
-use crate::types::errors::{MembersError, MembersResult};
-use crate::types::node_health::Health;
+use crate::types::errors::{MembershipError, MembershipResult};
+use crate::types::node_health::NodeHealth;
 use crate::write::disk_space::DiskSpace;
 
 /// Timeout of a transfer of leadership.
@@ -29,7 +29,7 @@ const STEP_DOWN_BACKOFF_MAX: Duration = Duration::from_secs(16);
 /// Transfers leadership to another voter: on request, at shutdown, or when this node is unhealthy.
 pub(crate) struct LeaderTransfer {
     replica: Arc<Replica>,
-    reads: Arc<Reads>,
+    reads: Arc<ReadCoordinator>,
     disk_space: Arc<DiskSpace>,
     /// Keeps the leadership from swinging if stepping down fails, or the successor is unfit too.
     pub(super) step_down_backoff: Backoff,
@@ -39,7 +39,11 @@ pub(crate) struct LeaderTransfer {
 }
 
 impl LeaderTransfer {
-    pub(crate) fn new(replica: &Arc<Replica>, reads: &Arc<Reads>, space: &Arc<DiskSpace>) -> Self {
+    pub(crate) fn new(
+        replica: &Arc<Replica>,
+        reads: &Arc<ReadCoordinator>,
+        space: &Arc<DiskSpace>,
+    ) -> Self {
         Self {
             replica: Arc::clone(replica),
             reads: Arc::clone(reads),
@@ -50,7 +54,11 @@ impl LeaderTransfer {
     }
 
     /// Transfers leadership to the node that an operator has chosen, and waits until it leads.
-    pub(crate) async fn choose_leader(&self, node: NodeId, deadline: Instant) -> MembersResult<()> {
+    pub(crate) async fn choose_leader(
+        &self,
+        node: NodeId,
+        deadline: Instant,
+    ) -> MembershipResult<()> {
         let current = self.replica.require_leader()?;
         if current.is_voter(node) {
             // Record the operator's choice before the transfer, so that this node's first health
@@ -63,42 +71,42 @@ impl LeaderTransfer {
     }
 
     /// Transfers leadership to `node`, and waits until it leads.
-    async fn transfer_leader(&self, node: NodeId, deadline: Instant) -> MembersResult<()> {
+    async fn transfer_leader(&self, node: NodeId, deadline: Instant) -> MembershipResult<()> {
         let mut leadership = self.replica.watch_leadership();
         let current = self.replica.require_leader()?;
         if node == self.replica.id() {
             return Ok(());
         }
         if !current.is_voter(node) {
-            return Err(MembersError::Unknown(node));
+            return Err(MembershipError::Unknown(node));
         }
 
         let timeout = self.replica.config().timers.election_max;
         let responders =
             self.replica.responsive_members(timeout, |responders| responders.contains(&node)).await;
         if !responders.contains(&node) {
-            return Err(MembersError::Unreachable(node));
+            return Err(MembershipError::Unreachable(node));
         }
 
         // A healthy leader refuses to transfer the leadership to a voter whose disk is full. An
         // unhealthy leader allows the transfer, because it must step down and there may be no
         // better voter.
-        let is_healthy = self.replica.health() == Health::Serving
+        let is_healthy = self.replica.health() == NodeHealth::Serving
             && !self.disk_space.is_full()
             && !self.reads.has_lost_readiness();
         if is_healthy && self.replica.liveness().disk_full(node) == Some(true) {
-            return Err(MembersError::DiskFull(node));
+            return Err(MembershipError::DiskFull(node));
         }
 
         let trigger_result = self.replica.raft().trigger().transfer_leader(node).await;
-        trigger_result.map_err(MembersError::refused)?;
+        trigger_result.map_err(MembershipError::refused)?;
         let transfer_deadline = deadline.min(Instant::now() + TRANSFER_TIMEOUT);
         let wait_result =
             timeout_at(transfer_deadline, leadership.wait_for(|current| current.follows(node)))
                 .await?;
         // The wait fails only if this node is stopping. It then can't know whether `node` took
         // over.
-        wait_result.map(drop).map_err(|_| MembersError::InDoubt)
+        wait_result.map(drop).map_err(|_| MembershipError::InDoubt)
     }
 
     /// Returns the best voter to take over the leadership, among those that respond within two
@@ -110,7 +118,7 @@ impl LeaderTransfer {
     /// also have free space. Neither condition applies if this node is shutting down: a leader with
     /// a skewed clock is better than no leader, because timestamps are derived from a majority's
     /// clocks.
-    pub(crate) async fn transfer_target(&self) -> MembersResult<NodeId> {
+    pub(crate) async fn transfer_target(&self) -> MembershipResult<NodeId> {
         let voters = self.replica.require_leader()?.voters();
         let timeout = self.replica.config().timers.heartbeat * 2;
         let responsive = self
@@ -120,7 +128,7 @@ impl LeaderTransfer {
 
         let own_id = self.replica.id();
         let skew_max = millis(self.replica.config().clock_skew_max);
-        let is_stopping = self.replica.health() == Health::Stopping;
+        let is_stopping = self.replica.health() == NodeHealth::Stopping;
         let has_space = |node: NodeId| self.replica.liveness().disk_full(node) == Some(false);
         let is_eligible = |node: NodeId| {
             let skew = self.replica.timestamp_source().skew(node);
@@ -139,7 +147,7 @@ impl LeaderTransfer {
         other_voters
             .filter(|node| is_stopping || is_eligible(*node))
             .min_by_key(sort_key)
-            .ok_or(MembersError::NoTransferTarget)
+            .ok_or(MembershipError::NoTransferTarget)
     }
 
     /// Transfers leadership to the best eligible voter. Does nothing if there is none.
@@ -166,7 +174,7 @@ impl LeaderTransfer {
 
         // A leader with a skewed clock still serves, so it stays if its successor would cut a
         // voter off.
-        let still_serves = self.replica.leads_and_serves()
+        let still_serves = self.replica.is_serving_leader()
             && !self.disk_space.is_full()
             && !self.reads.has_lost_readiness();
         let candidates = self.replica.candidates();
@@ -202,8 +210,8 @@ impl LeaderTransfer {
             // clock skew was measured by the previous leader.
             let time_as_leader = leader_since.elapsed();
             let is_unhealthy = match *health.borrow_and_update() {
-                Health::Fenced(_) => true,
-                Health::ClockSkewed { .. } => time_as_leader >= REPORT_INTERVAL,
+                NodeHealth::Fenced(_) => true,
+                NodeHealth::ClockSkewed { .. } => time_as_leader >= REPORT_INTERVAL,
                 _ => time_as_leader >= timeout && self.reads.has_lost_readiness(),
             };
             if is_leader && (is_unhealthy || self.disk_space.is_full()) {

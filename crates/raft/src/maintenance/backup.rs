@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use jeton_core::backup::{self, Header};
+use jeton_core::backup::{self, BackupHeader};
 use jeton_storage::background;
 use jeton_storage::disk::{Disk, DiskFile, check_free_space};
 use jeton_storage::encrypted_backup::Passphrase;
-use jeton_storage::state::{Marker, write_backup};
+use jeton_storage::state::{StateMarker, write_backup};
 use tokio::sync::mpsc;
 
 use crate::host::worker;
@@ -34,7 +34,7 @@ static NEXT_BACKUP_ID: AtomicU64 = AtomicU64::new(0);
 /// A backup that is ready to be sent.
 pub struct Backup {
     /// The backup's header, but with a row count of 0. Only the header in the file has the count.
-    pub header: Header,
+    pub header: BackupHeader,
     /// The size of the backup in bytes.
     pub bytes: u64,
     file: Arc<dyn DiskFile>,
@@ -122,11 +122,12 @@ pub(crate) async fn create(replica: &Replica, encrypt: bool) -> io::Result<Backu
     let create_file = move || {
         // A backup's header is built from the base file's metadata (its marker) and the number of
         // rows.
-        let header_for = |marker: &Marker, rows| {
+        let header_for = |marker: &StateMarker, rows| {
             build_header(marker, Path::new("base"), identity, created_at, rows)
         };
-        let encode_header =
-            |marker: &Marker, rows: u64| header_for(marker, rows).map(|header| header.encode());
+        let encode_header = |marker: &StateMarker, rows: u64| {
+            header_for(marker, rows).map(|header| header.encode())
+        };
 
         let disk = disk.as_ref();
         let encryption_change = disk.encryption().and_then(|encrypted| encrypted.change());

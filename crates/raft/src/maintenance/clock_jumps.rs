@@ -13,15 +13,15 @@
 
 use std::time::Duration;
 
-use jeton_core::clock::{self, Jump};
+use jeton_core::clock::{self, ClockJump};
 use jeton_core::command::{Command, Operation, SetClockBack};
 use jeton_core::ids::{DurationMs, UnixMs};
-use jeton_core::reply::Done;
+use jeton_core::reply::Success;
 use tokio::time::Instant;
 
 use crate::replica::Replica;
-use crate::types::errors::{MembersError, MembersResult, ProposeError};
-use crate::write::Writes;
+use crate::types::errors::{MembershipError, MembershipResult, ProposeError};
+use crate::write::WriteCoordinator;
 
 /// How often the clocks are checked.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,12 +42,12 @@ const REVERT_TIMEOUT: Duration = Duration::from_secs(600);
 #[derive(Default)]
 struct LoggedClockWarnings {
     has_offset: bool,
-    jump: Option<Jump>,
+    jump: Option<ClockJump>,
 }
 
 /// Periodically logs clock problems. On the leader, also reverts a jump of the cluster's clock once
 /// the hosts' clocks have been corrected.
-pub(crate) async fn run(replica: &Replica, writes: &Writes) {
+pub(crate) async fn run(replica: &Replica, writes: &WriteCoordinator) {
     let mut logged_warnings = LoggedClockWarnings::default();
     let mut corrected_since = None;
     loop {
@@ -78,7 +78,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     }
 }
 
-fn log_clocks(replica: &Replica, logged: &mut LoggedClockWarnings, jump: Option<Jump>) {
+fn log_clocks(replica: &Replica, logged: &mut LoggedClockWarnings, jump: Option<ClockJump>) {
     let ahead_ms = replica.timestamp_source().cluster_ahead_ms().unwrap_or_default();
     let has_offset = ahead_ms.unsigned_abs() >= CLOCK_OFFSET_THRESHOLD_MS;
     if has_offset && !logged.has_offset {
@@ -110,8 +110,8 @@ fn log_clocks(replica: &Replica, logged: &mut LoggedClockWarnings, jump: Option<
 /// Returns the current time according to the voters' host clocks, if those clocks have been
 /// corrected since they caused `jump` in the cluster's clock. Returns `None` otherwise, or if this
 /// node is not the leader.
-fn corrected_host_time(replica: &Replica, jump: &Jump) -> Option<UnixMs> {
-    let is_serving_leader = replica.leads_and_serves();
+fn corrected_host_time(replica: &Replica, jump: &ClockJump) -> Option<UnixMs> {
+    let is_serving_leader = replica.is_serving_leader();
     let (now, host_time) = replica.timestamp_source().cluster_and_voter_time()?;
     if !is_serving_leader {
         return None;
@@ -128,18 +128,18 @@ fn corrected_host_time(replica: &Replica, jump: &Jump) -> Option<UnixMs> {
 /// that the cluster would have without the jump.
 pub(crate) async fn set_clock_back(
     replica: &Replica,
-    writes: &Writes,
-) -> MembersResult<DurationMs> {
+    writes: &WriteCoordinator,
+) -> MembershipResult<DurationMs> {
     replica.require_leader()?;
 
     // The state records a clock jump only when it applies the next entry. So first commit a
     // harmless command, which only computes a digest of the state.
-    writes.propose_internal(Operation::DigestAt).await.map_err(MembersError::refused)?;
-    let jump = replica.with_view(|view, _| Jump::last(view)).and_then(|jump| jump);
-    let jump = jump.map_err(MembersError::refused)?;
+    writes.propose_internal(Operation::DigestAt).await.map_err(MembershipError::refused)?;
+    let jump = replica.with_view(|view, _| ClockJump::last(view)).and_then(|jump| jump);
+    let jump = jump.map_err(MembershipError::refused)?;
     let times = replica.timestamp_source().cluster_and_voter_time();
     let (Some(jump), Some((now, _))) = (jump, times) else {
-        return Err(MembersError::refused(
+        return Err(MembershipError::refused(
             "the clock has not jumped since it was last set back: there is nothing to undo",
         ));
     };
@@ -151,7 +151,7 @@ pub(crate) async fn set_clock_back(
         None if jump.is_doubted(now) => {
             revert_jump(replica, writes, jump.time_without_jump(now)).await
         }
-        None => Err(MembersError::refused(
+        None => Err(MembershipError::refused(
             "the clock has not jumped within ten minutes, and the hosts' clocks agree with it: \
              if they are wrong, correct them first",
         )),
@@ -159,9 +159,13 @@ pub(crate) async fn set_clock_back(
 }
 
 /// Sets the cluster's clock back to the time `to`, and returns how far it went back.
-async fn revert_jump(replica: &Replica, writes: &Writes, to: UnixMs) -> MembersResult<DurationMs> {
+async fn revert_jump(
+    replica: &Replica,
+    writes: &WriteCoordinator,
+    to: UnixMs,
+) -> MembershipResult<DurationMs> {
     if !replica.timestamp_source().set_back(to) {
-        return Err(MembersError::InProgress);
+        return Err(MembershipError::InProgress);
     }
 
     let operation = Operation::SetClockBack(SetClockBack { to });
@@ -170,9 +174,9 @@ async fn revert_jump(replica: &Replica, writes: &Writes, to: UnixMs) -> MembersR
     replica.timestamp_source().finish_set_back();
 
     match reply.map(|reply| reply.outcome) {
-        Ok(Ok(Done::ClockSetBack(by))) => Ok(by),
-        Ok(Err(refusal)) => Err(MembersError::Refused(format!("{refusal:?}"))),
-        Err(ProposeError::DeadlineExceeded { .. }) => Err(MembersError::DeadlineExceeded),
-        Ok(Ok(_)) | Err(_) => Err(MembersError::InDoubt),
+        Ok(Ok(Success::ClockSetBack(by))) => Ok(by),
+        Ok(Err(refusal)) => Err(MembershipError::Refused(format!("{refusal:?}"))),
+        Err(ProposeError::DeadlineExceeded { .. }) => Err(MembershipError::DeadlineExceeded),
+        Ok(Ok(_)) | Err(_) => Err(MembershipError::InDoubt),
     }
 }

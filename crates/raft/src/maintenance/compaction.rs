@@ -31,7 +31,7 @@ use super::state_repair;
 use crate::host::worker;
 use crate::peer::parse_snapshot_index;
 use crate::replica::Replica;
-use crate::types::node_health::Health;
+use crate::types::node_health::NodeHealth;
 use crate::write::disk_space::{DiskFullPeriod, DiskSpace};
 
 /// The interval at which the node checks whether a compaction is due.
@@ -108,7 +108,7 @@ impl Compaction {
             }
 
             // A removed node receives no more entries, so there is nothing left to compact.
-            if matches!(self.replica.health(), Health::Removed(_)) {
+            if matches!(self.replica.health(), NodeHealth::Removed(_)) {
                 return;
             }
 

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::compaction::Compaction;
 use crate::host::worker;
 use crate::replica::Replica;
-use crate::types::trouble::{Trouble, TroubleKind};
+use crate::types::alarm::{Alarm, AlarmKind};
 
 /// The interval at which a node checks that its files still exist.
 const PRESENCE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -74,12 +74,12 @@ impl IntactBase {
 /// Verifies the files, and keeps the problems that remain after the repairs.
 #[derive(Default)]
 pub(crate) struct FileChecks {
-    troubles: Mutex<Vec<Trouble>>,
+    alarms: Mutex<Vec<Alarm>>,
 }
 
 impl FileChecks {
-    pub(crate) fn troubles(&self) -> Vec<Trouble> {
-        self.troubles.lock().clone()
+    pub(crate) fn alarms(&self) -> Vec<Alarm> {
+        self.alarms.lock().clone()
     }
 
     /// Verifies the files once a day, when one is missing, and when a member has refused the base
@@ -98,7 +98,7 @@ impl FileChecks {
             let was_refused = refusal.is_some();
             let base_index = replica.state().base().map(|base| base.marker.index);
             if !schedule.is_due(base_index, was_refused) && has_all_files(replica).await {
-                *self.troubles.lock() = Vec::from_iter(refusal);
+                *self.alarms.lock() = Vec::from_iter(refusal);
                 continue;
             }
 
@@ -110,12 +110,12 @@ impl FileChecks {
             schedule.record_result(base_index, was_refused, damage.as_ref());
 
             let is_beyond_repair =
-                damage.as_ref().is_some_and(|damage| damage.kind == TroubleKind::RestartFails);
-            if was_refused && is_beyond_repair && replica.leads() {
+                damage.as_ref().is_some_and(|damage| damage.kind == AlarmKind::RestartFails);
+            if was_refused && is_beyond_repair && replica.is_leader() {
                 transfer_leadership().await;
             }
 
-            *self.troubles.lock() = damage.into_iter().chain(refusal).collect();
+            *self.alarms.lock() = damage.into_iter().chain(refusal).collect();
             sleep(pause.min(VERIFICATION_PAUSE_MAX)).await;
         }
     }
@@ -143,7 +143,7 @@ impl VerificationSchedule {
         &mut self,
         base_index: Option<u64>,
         was_refused: bool,
-        damage: Option<&Trouble>,
+        damage: Option<&Alarm>,
     ) {
         let now = Instant::now();
         self.intact_base = None;
@@ -159,10 +159,10 @@ impl VerificationSchedule {
     }
 }
 
-fn take_snapshot_refusal(replica: &Replica) -> Option<Trouble> {
+fn take_snapshot_refusal(replica: &Replica) -> Option<Alarm> {
     let reason = replica.peers().take_snapshot_refusal()?;
     let advice = "if this lasts, check the disk and the log of the receiving node";
-    Some(Trouble::new(TroubleKind::SnapshotRefused, reason, advice))
+    Some(Alarm::new(AlarmKind::SnapshotRefused, reason, advice))
 }
 
 async fn has_all_files(replica: &Replica) -> bool {
@@ -178,7 +178,7 @@ async fn verify_and_repair(
     replica: &Replica,
     compaction: &Compaction,
     log_repair_at: &mut Instant,
-) -> io::Result<Option<Trouble>> {
+) -> io::Result<Option<Alarm>> {
     let state_damage = compaction.repair_state().await?;
     let log = replica.log().clone();
     let verify_log = move || {
@@ -196,7 +196,7 @@ async fn verify_and_repair(
         }
     }
 
-    let trouble = match (state_damage, log_damage) {
+    let alarm = match (state_damage, log_damage) {
         (None, None) => return Ok(None),
         (None, Some(error)) => restart_would_fail(&error, LOG_ADVICE),
         (Some(UnrepairedDamage::Base(error)), _) => restart_would_fail(&error, BASE_ADVICE),
@@ -204,15 +204,15 @@ async fn verify_and_repair(
             restart_would_fail(&error, REPLACEMENT_ADVICE)
         }
         (Some(UnrepairedDamage::Redo(error)), None) => {
-            Trouble::new(TroubleKind::FileDamaged, error_chain(&error), REDO_ADVICE)
+            Alarm::new(AlarmKind::FileDamaged, error_chain(&error), REDO_ADVICE)
         }
     };
-    Ok(Some(trouble))
+    Ok(Some(alarm))
 }
 
-fn restart_would_fail(error: &dyn std::error::Error, advice: &'static str) -> Trouble {
+fn restart_would_fail(error: &dyn std::error::Error, advice: &'static str) -> Alarm {
     let description = format!("its next start would fail: {}", error_chain(error));
-    Trouble::new(TroubleKind::RestartFails, description, advice)
+    Alarm::new(AlarmKind::RestartFails, description, advice)
 }
 
 #[cfg(test)]

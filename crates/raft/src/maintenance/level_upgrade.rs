@@ -24,14 +24,14 @@ use crate::membership::Membership;
 use crate::replica::Replica;
 use crate::types::errors::ProposeError;
 use crate::types::{Member, NodeId};
-use crate::write::Writes;
+use crate::write::WriteCoordinator;
 
 /// The interval at which the leader checks whether a level upgrade with an unknown outcome has been
 /// applied.
 const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Raises the active level whenever this node leads and all members support a higher level.
-pub(crate) async fn run(replica: &Replica, writes: &Writes, membership: &Membership) {
+pub(crate) async fn run(replica: &Replica, writes: &WriteCoordinator, membership: &Membership) {
     loop {
         // Every health report wakes this loop, including the leader's own report once a second.
         replica.progress().levels.level_reported.notified().await;
@@ -39,7 +39,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes, membership: &Members
     }
 }
 
-async fn raise_level(replica: &Replica, writes: &Writes, membership: &Membership) {
+async fn raise_level(replica: &Replica, writes: &WriteCoordinator, membership: &Membership) {
     let levels = &replica.progress().levels;
     // If a membership change is in progress, don't raise the level now. The next health report
     // triggers another attempt.
@@ -88,11 +88,11 @@ fn common_level(
 mod tests {
     use super::*;
     use crate::peer::handler::HealthReport;
-    use crate::replica::liveness::Liveness;
+    use crate::replica::liveness::MemberLiveness;
 
     #[test]
     fn common_feature_level_is_unknown_until_all_members_report() {
-        let liveness = Liveness::default();
+        let liveness = MemberLiveness::default();
         let now = Instant::now();
         let report_level = |node, level, reported_at| {
             liveness.record_report(

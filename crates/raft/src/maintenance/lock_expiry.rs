@@ -19,7 +19,7 @@ use jeton_core::{limits, read};
 use tokio::time::Instant;
 
 use crate::replica::Replica;
-use crate::write::Writes;
+use crate::write::WriteCoordinator;
 
 /// Delay before retrying a failed proposal. It is short, because a leader change takes
 /// milliseconds.
@@ -29,7 +29,7 @@ const NO_EXPIRY: u64 = u64::MAX;
 
 /// While this node is the leader, proposes an entry whenever a lock lease or waiter is due to
 /// expire.
-pub(crate) async fn run(replica: &Replica, writes: &Writes) {
+pub(crate) async fn run(replica: &Replica, writes: &WriteCoordinator) {
     let mut leadership = replica.watch_leadership();
     let mut leader_term = None;
     loop {

@@ -32,11 +32,11 @@ use tokio::time::{Instant, sleep};
 use super::state_repair::{download_path, remove_download};
 use crate::config::NodeConfig;
 use crate::host::worker;
-use crate::peer::handler::Identity;
+use crate::peer::handler::NodeIdentity;
 use crate::peer::{JoinClient, Peers, resolver};
-use crate::replica::seams::Seams;
+use crate::replica::dependencies::NodeDependencies;
 use crate::store::log_store::LogStore;
-use crate::store::state_machine::MarkerForm;
+use crate::store::state_machine::MarkerMetadata;
 use crate::store::stores::{self, Stores};
 use crate::types::NodeId;
 use crate::types::errors::StartError;
@@ -51,11 +51,19 @@ const PROBE_REFUSAL_TIME_MAX: Duration = Duration::from_millis(500);
 /// Opens the log and the state. If the state is lost, asks the other members for a base file.
 pub(crate) async fn open_or_repair(
     config: &NodeConfig,
-    seams: &Seams,
+    dependencies: &NodeDependencies,
     dir: &Arc<DataDir>,
 ) -> Result<Stores, StartError> {
-    let log = stores::open_log(config, &seams.disk, dir).await?;
-    let open = || stores::open_state(config, &seams.disk, dir, log.clone(), seams.index_bytes_min);
+    let log = stores::open_log(config, &dependencies.disk, dir).await?;
+    let open = || {
+        stores::open_state(
+            config,
+            &dependencies.disk,
+            dir,
+            log.clone(),
+            dependencies.index_bytes_min,
+        )
+    };
     let damage = match open().await {
         Err(error) if is_state_lost(&error) => error,
         result => return result,
@@ -65,9 +73,11 @@ pub(crate) async fn open_or_repair(
     let Some(stamp) = dir.current_stamp() else { return Err(damage) };
     let Some(incarnation) = stamp.incarnation else { return Err(damage) };
 
-    let state = stores::claim_lost_state(config, &seams.disk, dir, &log, incarnation).await?;
-    let identity = Identity { cluster: stamp.cluster, node: stamp.node };
-    let repair = StartupRepair { config, seams, identity, log: &log, state: Arc::new(state) };
+    let state =
+        stores::claim_lost_state(config, &dependencies.disk, dir, &log, incarnation).await?;
+    let identity = NodeIdentity { cluster: stamp.cluster, node: stamp.node };
+    let repair =
+        StartupRepair { config, dependencies, identity, log: &log, state: Arc::new(state) };
     if let Err(error) = repair.run().await {
         if error.kind() == io::ErrorKind::Unsupported {
             return Err(StartError::State(error.into()));
@@ -89,8 +99,8 @@ fn is_state_lost(error: &StartError) -> bool {
 
 struct StartupRepair<'a> {
     config: &'a NodeConfig,
-    seams: &'a Seams,
-    identity: Identity,
+    dependencies: &'a NodeDependencies,
+    identity: NodeIdentity,
     log: &'a RaftLog,
     state: Arc<LostState>,
 }
@@ -127,7 +137,7 @@ impl StartupRepair<'_> {
                 are_all_too_old &= error.kind() == io::ErrorKind::Unsupported;
                 let error = error_chain(&error);
                 tracing::warn!(peer, error, "the repair from a member has failed");
-                remove_download(&self.seams.disk, &path).await?;
+                remove_download(&self.dependencies.disk, &path).await?;
                 continue;
             }
 
@@ -154,12 +164,12 @@ impl StartupRepair<'_> {
     /// `--join` or in the state's remaining files.
     async fn find_members(&self) -> io::Result<BTreeMap<NodeId, String>> {
         let mut addresses =
-            resolver::resolve_all(&*self.seams.resolver, &self.config.join).await.addresses;
+            resolver::resolve_all(&*self.dependencies.resolver, &self.config.join).await.addresses;
         let state = Arc::clone(&self.state);
         addresses.extend(worker::run("jeton-repair", move || stored_addresses(&state)).await?);
         addresses.remove(&self.config.peer_addr);
 
-        let client = JoinClient::new(Arc::clone(&self.seams.connector));
+        let client = JoinClient::new(Arc::clone(&self.dependencies.connector));
         let probes = addresses.iter().map(|address| client.probe(address, PROBE_TIMEOUT));
         let responses = futures::future::join_all(probes).await;
 
@@ -199,13 +209,14 @@ impl StartupRepair<'_> {
     ) -> io::Result<()> {
         let purged_index = self.log.state().purged.map(|(index, _)| index);
         let index_min = purged_index.max(self.state.base_index()).unwrap_or(0);
-        let disk = Arc::clone(&self.seams.disk);
-        let peers = Peers::new(Arc::clone(&self.seams.connector), self.identity, Arc::clone(&disk));
+        let disk = Arc::clone(&self.dependencies.disk);
+        let peers =
+            Peers::new(Arc::clone(&self.dependencies.connector), self.identity, Arc::clone(&disk));
         peers.fetch_base(peer, address, index_min, path, self.config.segment_bytes).await?;
 
         let path = path.to_owned();
         let metadata = worker::run("jeton-verify", move || verify(disk.as_ref(), &path)).await??;
-        metadata.level().check_supported(self.seams.level).map_err(io::Error::other)?;
+        metadata.level().check_supported(self.dependencies.level).map_err(io::Error::other)?;
         let Some(base_id) = metadata.applied().filter(|id| id.index() >= index_min) else {
             return Err(io::Error::other(format!("its base file ends before entry {index_min}")));
         };
@@ -215,14 +226,14 @@ impl StartupRepair<'_> {
 
 /// Returns the members' peer addresses from the newest file header that can still be read.
 fn stored_addresses(state: &LostState) -> Vec<String> {
-    let metadata = MarkerForm::from_marker(state.last_readable_marker().as_ref());
+    let metadata = MarkerMetadata::from_marker(state.last_readable_marker().as_ref());
     let Ok(stored) = metadata.and_then(|metadata| metadata.membership()) else { return Vec::new() };
     stored.membership().nodes().map(|(_, member)| member.peer_addr.clone()).collect()
 }
 
 /// Reads a whole base file, checks its digest, and returns its metadata.
-fn verify(disk: &dyn Disk, path: &Path) -> io::Result<MarkerForm> {
+fn verify(disk: &dyn Disk, path: &Path) -> io::Result<MarkerMetadata> {
     BaseReader::verify(disk, path).map_err(io::Error::other)?;
     let base = BaseReader::open(disk, path).map_err(io::Error::other)?;
-    MarkerForm::decode(&base.marker().opaque).map_err(io::Error::other)
+    MarkerMetadata::decode(&base.marker().opaque).map_err(io::Error::other)
 }

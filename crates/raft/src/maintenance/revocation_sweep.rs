@@ -17,7 +17,7 @@ use jeton_core::read::{self, DueSweep};
 use super::steps::{self, StepOutcome};
 use super::sweeps::has_spent_budget;
 use crate::replica::Replica;
-use crate::write::Writes;
+use crate::write::WriteCoordinator;
 
 /// The delay after a sweep step is the step's work time multiplied by this factor, if clients are
 /// writing or if the step processed large rows.
@@ -36,12 +36,12 @@ enum PauseReason {
 
 /// While this node is the leader, marks the families that revocations by predicate have revoked.
 /// The tenants take turns, and each tenant's oldest predicate is swept first.
-pub(crate) async fn run(replica: &Replica, writes: &Writes) {
+pub(crate) async fn run(replica: &Replica, writes: &WriteCoordinator) {
     let mut tenant_cursor = None;
     let mut checked_index = None;
     loop {
         let applied_index = replica.applied_index();
-        let is_serving_leader = replica.leads_and_serves();
+        let is_serving_leader = replica.is_serving_leader();
         // No new predicate can exist unless an entry has been applied since the last check.
         if !is_serving_leader || checked_index == Some(applied_index) {
             tokio::time::sleep(PREDICATE_POLL_INTERVAL).await;
@@ -75,7 +75,7 @@ fn next_due(
     })?;
 
     let Some(due_sweep) = next else { return Err(PauseReason::NoWork) };
-    if !replica.leads_and_serves() {
+    if !replica.is_serving_leader() {
         return Err(PauseReason::NoWork);
     }
     *tenant_cursor = Some(due_sweep.tenant.clone());
@@ -85,7 +85,7 @@ fn next_due(
 /// Proposes one step of the revocation sweep that `due_sweep` identifies.
 async fn sweep_step(
     replica: &Replica,
-    writes: &Writes,
+    writes: &WriteCoordinator,
     due_sweep: Result<DueSweep, PauseReason>,
 ) -> StepOutcome<PauseReason> {
     let DueSweep { tenant, revocation, crowded: has_many_pending } = match due_sweep {

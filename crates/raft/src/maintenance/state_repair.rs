@@ -24,7 +24,7 @@ use crate::host::worker;
 use crate::replica::Replica;
 use crate::store::stores::state_dir;
 use crate::types::NodeId;
-use crate::types::node_health::Health;
+use crate::types::node_health::NodeHealth;
 
 const CHUNK_BYTES: u64 = 256 << 10;
 /// How long a node waits until it has applied the entries that a downloaded base file covers.
@@ -159,7 +159,7 @@ fn check_may_send(replica: &Replica, to: NodeId) -> io::Result<()> {
         return Err(io::Error::other(reason.to_string()));
     }
     // `Stopping` replaces the previous health value, so it may hide that the node was fenced.
-    if matches!(replica.health(), Health::Stopping) {
+    if matches!(replica.health(), NodeHealth::Stopping) {
         return Err(io::Error::other("it is shutting down"));
     }
     Ok(())

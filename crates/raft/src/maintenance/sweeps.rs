@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use jeton_core::command::{Operation, Sweep};
-use jeton_core::reply::{Done, Reply};
+use jeton_core::reply::{Reply, Success};
 use jeton_core::{limits, read};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::steps::{self, StepOutcome};
 use crate::replica::Replica;
 use crate::replica::distances::REMOTE_ROUND_TRIP_MIN;
-use crate::write::Writes;
+use crate::write::WriteCoordinator;
 
 /// After a sweep that removed nothing, the next sweep waits for this many sweep intervals, unless a
 /// row expires earlier.
@@ -38,7 +38,7 @@ const STEP_REVIEW_INTERVAL: Duration = Duration::from_secs(45);
 
 /// While this node is the leader, periodically makes all members compute a digest of their state,
 /// if any entry has been applied since the last digest.
-pub(crate) async fn run_digests(replica: &Replica, writes: &Writes) {
+pub(crate) async fn run_digests(replica: &Replica, writes: &WriteCoordinator) {
     let interval = replica.config().digest_interval;
     let mut next_digest_at = Instant::now() + interval;
     let mut digested_index = 0;
@@ -49,7 +49,7 @@ pub(crate) async fn run_digests(replica: &Replica, writes: &Writes) {
         next_digest_at = Instant::now() + interval;
 
         let applied_index = replica.applied_index();
-        if replica.leads_and_serves() && applied_index > digested_index {
+        if replica.is_serving_leader() && applied_index > digested_index {
             let result = writes.propose_internal(Operation::DigestAt).await;
             // The digest command takes a log entry itself. Count that entry as covered, or it would
             // trigger another digest even in an idle cluster.
@@ -59,7 +59,7 @@ pub(crate) async fn run_digests(replica: &Replica, writes: &Writes) {
 }
 
 /// While this node is the leader, periodically proposes sweeps that remove expired rows.
-pub(crate) async fn run(replica: &Replica, writes: &Writes) {
+pub(crate) async fn run(replica: &Replica, writes: &WriteCoordinator) {
     let period = replica.config().sweep_interval;
     let mut delay = period;
     let mut deferrals = 0;
@@ -85,7 +85,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
 }
 
 /// Runs one sweep, step by step. Returns the delay before the next sweep.
-async fn sweep_expired_rows(replica: &Replica, writes: &Writes) -> Duration {
+async fn sweep_expired_rows(replica: &Replica, writes: &WriteCoordinator) -> Duration {
     let read_expiry_growth = || replica.state().view().expiry_growth();
     let mut size = SweepStepSize::new(proposed_commands(writes), read_expiry_growth());
     let next_step = || {
@@ -102,7 +102,7 @@ async fn sweep_expired_rows(replica: &Replica, writes: &Writes) -> Duration {
 }
 
 /// Returns the number of commands that this node has proposed since it started.
-fn proposed_commands(writes: &Writes) -> u64 {
+fn proposed_commands(writes: &WriteCoordinator) -> u64 {
     let [_, commands, _] = writes.proposal_counts();
     commands
 }
@@ -194,24 +194,28 @@ impl SweepStepSize {
 }
 
 /// Proposes one step of the expiry sweep. When the sweep is finished or can't continue, returns
-/// `Done` with the delay before the next sweep.
-async fn sweep_step(replica: &Replica, writes: &Writes, plan: StepPlan) -> StepOutcome<Duration> {
+/// `StepOutcome::Done` with the delay before the next sweep.
+async fn sweep_step(
+    replica: &Replica,
+    writes: &WriteCoordinator,
+    plan: StepPlan,
+) -> StepOutcome<Duration> {
     let StepPlan { rows_max, are_clients_writing } = plan;
     let period = replica.config().sweep_interval;
-    if !replica.leads_and_serves() {
+    if !replica.is_serving_leader() {
         return StepOutcome::Done(period);
     }
 
     let result = writes.propose_internal(Operation::Sweep(Sweep { rows_max })).await;
     let Ok(reply) = result else { return StepOutcome::Done(period) };
     match reply.outcome {
-        Ok(Done::Swept { more: true, .. }) => {
+        Ok(Success::Swept { more: true, .. }) => {
             let should_pause =
                 has_spent_budget(&reply, rows_max) || are_clients_writing || writes.is_busy();
             let delay_factor = if should_pause { SWEEP_DELAY_FACTOR } else { 0 };
             StepOutcome::Continue { delay_factor }
         }
-        Ok(Done::Swept { reclaimed: 0, .. }) => StepOutcome::Done(period * SWEEP_IDLE_FACTOR),
+        Ok(Success::Swept { reclaimed: 0, .. }) => StepOutcome::Done(period * SWEEP_IDLE_FACTOR),
         _ => StepOutcome::Done(period),
     }
 }
@@ -219,7 +223,7 @@ async fn sweep_step(replica: &Replica, writes: &Writes, plan: StepPlan) -> StepO
 /// Returns whether a sweep step stopped before visiting `rows_max` rows, because large rows used up
 /// its work budget.
 pub(crate) fn has_spent_budget(reply: &Reply, rows_max: u32) -> bool {
-    matches!(reply.outcome, Ok(Done::Swept { visited, more: true, .. }) if visited < rows_max)
+    matches!(reply.outcome, Ok(Success::Swept { visited, more: true, .. }) if visited < rows_max)
 }
 
 #[cfg(test)]

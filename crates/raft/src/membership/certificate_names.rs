@@ -15,7 +15,7 @@ use crate::peer::member_names::MemberNames;
 use crate::replica::Replica;
 use crate::types::NodeId;
 use crate::types::errors::{StartError, boxed};
-use crate::write::Writes;
+use crate::write::WriteCoordinator;
 
 /// The interval at which a node reloads the members' certificate names, and the leader stores
 /// missing ones.
@@ -23,7 +23,7 @@ const NAME_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Periodically loads the members' certificate names from the state. On the leader, also stores the
 /// names that are missing.
-pub(crate) async fn run(replica: &Replica, writes: &Writes, names: &MemberNames) {
+pub(crate) async fn run(replica: &Replica, writes: &WriteCoordinator, names: &MemberNames) {
     loop {
         if let Ok(Ok(stored_names)) = replica.with_view(|rows, _| member_names(rows)) {
             names.set_stored(stored_names, replica.id());
@@ -56,7 +56,7 @@ pub(crate) async fn record_own_name(node: NodeId, names: Arc<MemberNames>, dir: 
 
 /// On the leader, registers the names of members that have presented a certificate but have no
 /// stored name.
-async fn store_missing_names(replica: &Replica, writes: &Writes, names: &MemberNames) {
+async fn store_missing_names(replica: &Replica, writes: &WriteCoordinator, names: &MemberNames) {
     let leadership = replica.leadership();
     let cluster_supports_names = replica.progress().levels.in_force() >= Level::OF_IDENTITIES;
     if !leadership.is_leader() {

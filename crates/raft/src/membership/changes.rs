@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Membership;
 use crate::bootstrap::{Invitation, JoinError, node_id_at, offer_membership};
-use crate::types::errors::{MembersError, MembersResult};
+use crate::types::errors::{MembershipError, MembershipResult};
 use crate::types::leadership::Leadership;
 use crate::types::{Member, NodeId, TypeConfig};
 
@@ -54,29 +54,29 @@ where
 }
 
 impl Membership {
-    fn convert_write_error(&self, error: WriteError) -> MembersError {
+    fn convert_write_error(&self, error: WriteError) -> MembershipError {
         // A fatal error means that Raft has stopped on this node. The change may already have been
         // replicated, so its outcome is unknown.
-        let RaftError::APIError(error) = error else { return MembersError::InDoubt };
+        let RaftError::APIError(error) = error else { return MembershipError::InDoubt };
         match error {
             ClientWriteError::ChangeMembershipError(error) => match error {
-                ChangeMembershipError::InProgress(_) => MembersError::InProgress,
+                ChangeMembershipError::InProgress(_) => MembershipError::InProgress,
                 ChangeMembershipError::LearnerNotFound(missing) => {
-                    MembersError::Unknown(missing.node_id)
+                    MembershipError::Unknown(missing.node_id)
                 }
-                other => MembersError::refused(other),
+                other => MembershipError::refused(other),
             },
             // Prefer the leader named in the error, because this node's cached leadership is
             // updated slightly later.
             ClientWriteError::ForwardToLeader(forward) => {
                 let names_this_node = forward.leader_id == Some(self.replica.id());
                 match forward.leader_node {
-                    Some(leader) if !names_this_node => MembersError::not_leader(Some(leader)),
+                    Some(leader) if !names_this_node => MembershipError::not_leader(Some(leader)),
                     _ => self.replica.not_leader_error(),
                 }
             }
-            ClientWriteError::LogEntryDiscarded(_) => MembersError::InDoubt,
-            other => MembersError::refused(other),
+            ClientWriteError::LogEntryDiscarded(_) => MembershipError::InDoubt,
+            other => MembershipError::refused(other),
         }
     }
 
@@ -91,7 +91,7 @@ impl Membership {
     async fn lock_changes(
         &self,
         deadline: Instant,
-    ) -> MembersResult<(tokio::sync::MutexGuard<'_, ()>, Leadership)> {
+    ) -> MembershipResult<(tokio::sync::MutexGuard<'_, ()>, Leadership)> {
         let guard = timeout_at(deadline, self.change_lock.lock()).await?;
         let mut leadership = self.replica.watch_leadership();
         let current = self.replica.require_leader()?;
@@ -104,7 +104,7 @@ impl Membership {
         let wait_for_completion = leadership
             .wait_for(|current| !current.is_leader() || !current.is_membership_changing());
         let current = timeout_at(deadline, wait_for_completion).await?;
-        let current = current.map_err(|_| MembersError::DeadlineExceeded)?.clone();
+        let current = current.map_err(|_| MembershipError::DeadlineExceeded)?.clone();
         if current.is_leader() {
             Ok((guard, current))
         } else {
@@ -120,13 +120,13 @@ impl Membership {
         member: Member,
         voter: bool,
         deadline: Instant,
-    ) -> MembersResult<NodeId> {
+    ) -> MembershipResult<NodeId> {
         let levels = &self.replica.progress().levels;
         let (_guard, leadership) = self.lock_changes(deadline).await?;
 
         // Catch up before reading the feature level: an earlier leader may have raised it in an
         // entry that this node has not applied yet.
-        self.reads.linearizable_point(deadline).await.map_err(MembersError::refused)?;
+        self.reads.linearizable_point(deadline).await.map_err(MembershipError::refused)?;
         let invitation = Invitation {
             cluster: self.replica.cluster(),
             leader_address: self.replica.config().peer_addr.clone(),
@@ -148,7 +148,7 @@ impl Membership {
                 }
                 return Ok(node);
             }
-            result => result.map_err(MembersError::refused)?,
+            result => result.map_err(MembershipError::refused)?,
         };
 
         // Prefer the client address that the new node advertises to the one in the request.
@@ -178,7 +178,7 @@ impl Membership {
     }
 
     /// Makes a learner a voter, if it has caught up.
-    pub(crate) async fn promote(&self, node: NodeId, deadline: Instant) -> MembersResult<()> {
+    pub(crate) async fn promote(&self, node: NodeId, deadline: Instant) -> MembershipResult<()> {
         let (_guard, leadership) = self.lock_changes(deadline).await?;
         self.promote_locked(&leadership, node, deadline).await
     }
@@ -189,9 +189,9 @@ impl Membership {
         current: &Leadership,
         node: NodeId,
         deadline: Instant,
-    ) -> MembersResult<()> {
+    ) -> MembershipResult<()> {
         if !current.has_member(node) {
-            return Err(MembersError::Unknown(node));
+            return Err(MembershipError::Unknown(node));
         }
         if current.is_voter(node) {
             return Ok(());
@@ -199,7 +199,7 @@ impl Membership {
 
         let lag = if node == self.replica.id() { Some(0) } else { self.replica.lag(node) };
         if lag.is_none_or(|lag| lag > PROMOTE_LAG_MAX) {
-            return Err(MembersError::Lagging { node, lag: lag.unwrap_or(u64::MAX) });
+            return Err(MembershipError::Lagging { node, lag: lag.unwrap_or(u64::MAX) });
         }
 
         let mut new_voters = current.voters();
@@ -210,16 +210,16 @@ impl Membership {
 
     /// Removes a voter or learner from the cluster. The removed node can't rejoin with its data
     /// directory.
-    pub(crate) async fn remove(&self, node: NodeId, deadline: Instant) -> MembersResult<()> {
+    pub(crate) async fn remove(&self, node: NodeId, deadline: Instant) -> MembershipResult<()> {
         let (_guard, leadership) = self.lock_changes(deadline).await?;
         let Some((_, member)) = leadership.members.iter().find(|(id, _)| *id == node) else {
-            return Err(MembersError::Unknown(node));
+            return Err(MembershipError::Unknown(node));
         };
 
         let mut new_voters = leadership.voters();
         let is_voter = new_voters.remove(&node);
         if new_voters.is_empty() {
-            return Err(MembersError::refused("it is the last voter"));
+            return Err(MembershipError::refused("it is the last voter"));
         }
         self.replica.check_quorum(&leadership, &new_voters).await?;
 
@@ -232,7 +232,7 @@ impl Membership {
     }
 
     /// Leaves the joint configuration, which completes a change of voters.
-    pub(super) async fn finish_change(&self, deadline: Instant) -> MembersResult<()> {
+    pub(super) async fn finish_change(&self, deadline: Instant) -> MembershipResult<()> {
         // Proposing an empty change makes openraft move from the joint configuration to the new
         // voters.
         self.commit_change(ChangeMembers::AddVoterIds(BTreeSet::new()), deadline).await
@@ -242,7 +242,7 @@ impl Membership {
         &self,
         change: ChangeMembers<NodeId, Member>,
         deadline: Instant,
-    ) -> MembersResult<()> {
+    ) -> MembershipResult<()> {
         let keep_former_voters_as_learners = false;
         let commit = propose_when_ready(|| {
             self.replica.raft().change_membership(change.clone(), keep_former_voters_as_learners)
@@ -251,7 +251,7 @@ impl Membership {
             Ok(_) => Ok(()),
             // A change may take two log entries, and leadership may have been lost after the first.
             // So the outcome is unknown.
-            Err(MembersError::NotLeader { .. }) => Err(MembersError::InDoubt),
+            Err(MembershipError::NotLeader { .. }) => Err(MembershipError::InDoubt),
             Err(error) => Err(error),
         }
     }

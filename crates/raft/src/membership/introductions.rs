@@ -30,7 +30,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use jeton_core::planted::Fault;
+use jeton_core::planted::PlantedFault;
 use jeton_storage::boot_history::{BootHistory, PeerBoot};
 use jeton_storage::data_dir::{DataDir, Incarnation};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -39,14 +39,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::host::worker;
 use crate::peer::handler::{
-    CallError, Identity, Introduction, IntroductionResponse, IntroductionResult, ReportResponse,
+    CallError, Introduction, IntroductionResponse, IntroductionResult, NodeIdentity, ReportResponse,
 };
 use crate::peer::join_handler::JoinHandler;
 use crate::peer::resolver::{self, Resolver};
 use crate::peer::{Connector, JoinClient};
-use crate::read::Reads;
+use crate::read::ReadCoordinator;
 use crate::replica::Replica;
-use crate::replica::seams::Seams;
+use crate::replica::dependencies::NodeDependencies;
 use crate::types::leadership::Role;
 use crate::types::{Member, NodeId};
 
@@ -68,7 +68,7 @@ const QUORUM_TIMEOUT_ELECTIONS: u32 = 3;
 /// announcements.
 pub(crate) struct Introductions {
     replica: Arc<Replica>,
-    reads: Arc<Reads>,
+    reads: Arc<ReadCoordinator>,
     connector: Arc<dyn Connector>,
     resolver: Arc<dyn Resolver>,
     own_member: Member,
@@ -87,8 +87,8 @@ impl Introductions {
     /// Creates the component. `boot_history` must already include the current boot.
     pub(crate) fn new(
         replica: &Arc<Replica>,
-        reads: &Arc<Reads>,
-        seams: &Seams,
+        reads: &Arc<ReadCoordinator>,
+        dependencies: &NodeDependencies,
         join_handler: &JoinHandler,
         boot_history: BootHistory,
     ) -> Arc<Self> {
@@ -96,8 +96,8 @@ impl Introductions {
         Arc::new(Self {
             replica: Arc::clone(replica),
             reads: Arc::clone(reads),
-            connector: Arc::clone(&seams.connector),
-            resolver: Arc::clone(&seams.resolver),
+            connector: Arc::clone(&dependencies.connector),
+            resolver: Arc::clone(&dependencies.resolver),
             own_member: join_handler.member().clone(),
             incarnation: incarnation.unwrap_or(Incarnation([0; 16])),
             boot_history: Mutex::new(boot_history),
@@ -304,7 +304,7 @@ impl Introductions {
     /// Verifies that `peer` is the member that it claims to be, and records its address. Fails with
     /// the reason otherwise.
     async fn accept_peer(&self, peer: &Introduction) -> Result<(), String> {
-        let Identity { cluster, node } = peer.identity;
+        let NodeIdentity { cluster, node } = peer.identity;
         let member = &peer.member;
         if cluster != self.replica.cluster() {
             return Err(format!("it belongs to cluster {cluster}"));
@@ -359,7 +359,7 @@ impl Introductions {
     }
 
     async fn check_caller(&self, caller: &Introduction) -> IntroductionResult {
-        let Identity { cluster, node } = caller.identity;
+        let NodeIdentity { cluster, node } = caller.identity;
         let introduction = self.introduction();
         if cluster != introduction.identity.cluster {
             let address = introduction.member.peer_addr;
@@ -388,7 +388,7 @@ impl Introductions {
             // The caller is not in this node's member list, but that list may be stale. So only the
             // leader responds that the caller was removed, and only after it has confirmed its
             // leadership with a quorum and checked the list again.
-            let is_confirmed_leader = self.replica.leads()
+            let is_confirmed_leader = self.replica.is_leader()
                 && self.reads.linearizable_point(Instant::now() + CONFIRM_TIMEOUT).await.is_ok();
             if !is_confirmed_leader {
                 let reason = format!("node {} has no member {node}", self.replica.id());
@@ -418,7 +418,7 @@ impl Introductions {
     /// could elect a leader that lacks those entries, which would undo acknowledged writes.
     pub(crate) async fn stop_as_outdated(&self) {
         // Only tests inject this fault. `record_outdated` returns `false` on repeated calls.
-        if Fault::UnfencedRollback.is_planted() || !self.replica.record_outdated() {
+        if PlantedFault::UnfencedRollback.is_planted() || !self.replica.record_outdated() {
             return;
         }
         let reason = old_copy_message(self.replica.id());
@@ -447,7 +447,7 @@ impl Introductions {
 
     /// Marks this node as removed from its cluster, which stops its calls to the other members.
     async fn mark_as_removed(&self) {
-        let Identity { cluster, node } = self.replica.identity();
+        let NodeIdentity { cluster, node } = self.replica.identity();
         let reason = format!(
             "node {node} was removed from cluster {cluster}: stop it. To use this machine again, \
              move its data aside, start the node, and add it as a new member (jeton cluster \

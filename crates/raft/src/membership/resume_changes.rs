@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Membership;
 use crate::host::worker;
-use crate::types::errors::{MembersError, MembersResult};
+use crate::types::errors::{MembershipError, MembershipResult};
 use crate::types::leadership::Leadership;
 
 /// How often the leader checks for unfinished changes.
@@ -41,14 +41,15 @@ impl Membership {
             if leadership.is_leader() && self.replica.not_serving_reason().is_none() {
                 match self.resume_next_change(&leadership).await {
                     // The learner lags, or another change is not committed yet: try again soon.
-                    Ok(()) | Err(MembersError::InProgress | MembersError::Lagging { .. }) => {}
+                    Ok(()) | Err(MembershipError::InProgress | MembershipError::Lagging { .. }) => {
+                    }
                     Err(error) => tracing::debug!(%error, "a change of members is unfinished"),
                 }
             }
         }
     }
 
-    async fn resume_next_change(&self, leadership: &Leadership) -> MembersResult<()> {
+    async fn resume_next_change(&self, leadership: &Leadership) -> MembershipResult<()> {
         // If another task is changing the membership, do nothing. That task completes any
         // interrupted change before it makes its own.
         let Some(_guard) = self.try_lock_changes() else { return Ok(()) };

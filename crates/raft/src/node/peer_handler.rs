@@ -15,18 +15,18 @@ use jeton_storage::state::{BaseReader, StateError};
 use tokio::time::Instant;
 
 use super::NodeComponents;
-use crate::health::status::Status;
+use crate::health::status::NodeStatus;
 use crate::host::worker;
 use crate::maintenance::state_repair;
 use crate::peer::handler::{
     ClusterView, Forwarded, HealthReport, Introduction, IntroductionResponse, PeerHandler,
     ReadIndexError, ReportResponse,
 };
-use crate::store::state_machine::MarkerForm;
+use crate::store::state_machine::MarkerMetadata;
 use crate::store::{Raft, Snapshot, stores};
 use crate::types::errors::ReadError;
 use crate::types::leadership::{ConfirmedIndex, LeadershipId, NotLeader};
-use crate::types::node_health::Health;
+use crate::types::node_health::NodeHealth;
 use crate::types::reply_sink::ReplySink;
 use crate::types::{LogId, NodeId, Vote};
 
@@ -35,7 +35,7 @@ use crate::types::{LogId, NodeId, Vote};
 pub trait RelayHandler: Send + Sync {
     /// Encodes the details that the server layer reports about this node. The caller adds the
     /// returned bytes to `status`.
-    fn report(&self, status: &Status) -> Bytes;
+    fn report(&self, status: &NodeStatus) -> Bytes;
 
     /// Serves one encoded read. Returns `None` if that isn't possible before the deadline.
     fn handle_read(&self, read: Bytes, deadline: Instant) -> BoxFuture<'static, Option<Bytes>>;
@@ -53,7 +53,7 @@ impl PeerHandler for NodeComponents {
 
     fn persisted_vote(&self) -> Result<Option<Vote>, ReadIndexError> {
         match self.replica.health() {
-            Health::Stopping => Err(ReadIndexError::Stopping),
+            NodeHealth::Stopping => Err(ReadIndexError::Stopping),
             _ => Ok(self.replica.persisted_vote()),
         }
     }
@@ -172,7 +172,7 @@ impl PeerHandler for NodeComponents {
 
         // The snapshot must use a supported feature level, and match the leader's metadata.
         let decoded_marker =
-            MarkerForm::decode(&marker.opaque).map_err(|error| error.to_string())?;
+            MarkerMetadata::decode(&marker.opaque).map_err(|error| error.to_string())?;
         let membership = decoded_marker.membership().map_err(|error| error.to_string())?;
         if let Err(unsupported) =
             decoded_marker.level().check_supported(self.replica.progress().levels.highest_supported)

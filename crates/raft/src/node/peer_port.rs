@@ -15,7 +15,7 @@ use super::NodeComponents;
 use crate::config::NodeConfig;
 use crate::peer::PeerServer;
 use crate::peer::member_names::MemberNames;
-use crate::replica::seams::Seams;
+use crate::replica::dependencies::NodeDependencies;
 use crate::types::errors::StartError;
 
 /// Backoff after a failed accept (usually out of file descriptors), so that the loop doesn't spin.
@@ -33,12 +33,12 @@ const UNIDENTIFIED_BYTES_MAX: usize = 32 << 20;
 
 type ConnectionStream = BoxStream<'static, std::io::Result<IncomingConnection>>;
 
-/// Binds the peer port, unless `seams` provides a listener that is already bound.
+/// Binds the peer port, unless `dependencies` provides a listener that is already bound.
 pub(super) async fn listen(
     config: &NodeConfig,
-    seams: &mut Seams,
+    dependencies: &mut NodeDependencies,
 ) -> Result<TcpListener, StartError> {
-    match seams.peer_listener.take() {
+    match dependencies.peer_listener.take() {
         Some(listener) => Ok(listener),
         None => TcpListener::bind(config.peer_listen)
             .await

@@ -29,19 +29,19 @@ use crate::membership::{Membership, certificate_names};
 use crate::peer::join_handler::JoinHandler;
 use crate::peer::member_names::MemberNames;
 use crate::peer::{PeerServer, RunningNode};
-use crate::read::Reads;
+use crate::read::ReadCoordinator;
 use crate::replica::Replica;
-use crate::replica::seams::{Incoming, Seams};
+use crate::replica::dependencies::{IncomingPeerConnections, NodeDependencies};
 use crate::store::Raft;
 use crate::types::errors::{StartError, boxed};
 use crate::types::{Member, NodeId};
-use crate::write::Writes;
+use crate::write::WriteCoordinator;
 use crate::write::disk_space::{self, DiskSpace};
 
 /// The source of incoming peer connections.
 enum ConnectionSource {
     Tcp(TcpListener),
-    Simulated(Incoming),
+    Simulated(IncomingPeerConnections),
 }
 
 /// A starting node that has locked its data directory and opened its peer port, but runs no tasks
@@ -49,7 +49,7 @@ enum ConnectionSource {
 pub(super) struct OpenedNode {
     config: NodeConfig,
     /// The dependencies that tests can replace, such as the disk, the network and the clock.
-    pub(super) seams: Seams,
+    pub(super) dependencies: NodeDependencies,
     dir: Arc<DataDir>,
     connection_source: ConnectionSource,
     pub(super) progress: Arc<StartProgress>,
@@ -58,13 +58,13 @@ pub(super) struct OpenedNode {
 /// Validates the configuration, locks the data directory and opens the peer port.
 pub(super) async fn open_node(
     config: NodeConfig,
-    mut seams: Seams,
+    mut dependencies: NodeDependencies,
 ) -> Result<OpenedNode, StartError> {
     validate_config(&config)?;
 
     let flags = BootstrapFlags { expect: config.bootstrap_expect, join: config.join.clone() };
-    let (dir, disk) = open_dir(&config, &seams).await?;
-    seams.disk = disk;
+    let (dir, disk) = open_dir(&config, &dependencies).await?;
+    dependencies.disk = disk;
 
     // A node that is already a member ignores the bootstrap flags. Its `STAMP` file contains an
     // incarnation: the id that a data directory gets when it first takes part in consensus.
@@ -73,27 +73,27 @@ pub(super) async fn open_node(
     }
 
     let progress = StartProgress::new(config.peer_addr.clone(), flags);
-    let connection_source = match seams.peer_connections.take() {
+    let connection_source = match dependencies.peer_connections.take() {
         Some(connections) => ConnectionSource::Simulated(connections),
-        None => ConnectionSource::Tcp(peer_port::listen(&config, &mut seams).await?),
+        None => ConnectionSource::Tcp(peer_port::listen(&config, &mut dependencies).await?),
     };
-    Ok(OpenedNode { config, seams, dir, connection_source, progress })
+    Ok(OpenedNode { config, dependencies, dir, connection_source, progress })
 }
 
 impl OpenedNode {
     /// Completes the start: forms or joins a cluster, replays the log, and spawns the background
     /// tasks on the caller's Tokio runtime.
     pub(super) async fn finish(self) -> Result<(Arc<NodeComponents>, NodeResources), StartError> {
-        let Self { config, mut seams, dir, connection_source, progress } = self;
-        let names = MemberNames::new(seams.tls.take());
+        let Self { config, mut dependencies, dir, connection_source, progress } = self;
+        let names = MemberNames::new(dependencies.tls.take());
         if let Some(connector) = names.connector() {
-            seams.connector = connector;
+            dependencies.connector = connector;
         }
 
         // If the data directory already has a cluster id and a node id, it may contain a log. Open
         // the log now, because a node with a log must refuse offers of membership.
         let opened_stores = match dir.current_stamp() {
-            Some(_) => Some(lost_state::open_or_repair(&config, &seams, &dir).await?),
+            Some(_) => Some(lost_state::open_or_repair(&config, &dependencies, &dir).await?),
             None => None,
         };
 
@@ -105,7 +105,7 @@ impl OpenedNode {
         let boot_id = random().map(u64::from_ne_bytes).map_err(StartError::Thread)?;
         let join_handler = Arc::new(
             JoinHandler::new(Arc::clone(&dir), local_member, is_formed, boot_id)
-                .with_level(seams.level),
+                .with_level(dependencies.level),
         );
 
         let server =
@@ -119,13 +119,13 @@ impl OpenedNode {
 
         // Wait until this node belongs to a cluster.
         let bootstrap_result = {
-            let connector = seams.connector.clone();
-            let resolver = seams.resolver.clone();
+            let connector = dependencies.connector.clone();
+            let resolver = dependencies.resolver.clone();
             bootstrap::bootstrap_node(
                 &join_handler,
                 connector,
                 resolver,
-                seams.clock.clone(),
+                dependencies.clock.clone(),
                 &progress,
             )
             .await
@@ -144,7 +144,7 @@ impl OpenedNode {
 
         let stores = match opened_stores {
             Some(stores) => stores,
-            None => lost_state::open_or_repair(&config, &seams, &dir).await?,
+            None => lost_state::open_or_repair(&config, &dependencies, &dir).await?,
         };
 
         // Mark the log and the state as belonging to this node. Only then may the node vote.
@@ -156,9 +156,15 @@ impl OpenedNode {
         let watchdog = stores.watchdog.clone();
 
         let (replica, checkpointer) =
-            Replica::start(config, &seams, identity, stores, &names).await?;
-        let components =
-            assemble_components(replica, log_full, &seams, &join_handler, boot_history, names);
+            Replica::start(config, &dependencies, identity, stores, &names).await?;
+        let components = assemble_components(
+            replica,
+            log_full,
+            &dependencies,
+            &join_handler,
+            boot_history,
+            names,
+        );
         certificate_names::check_required_tls(&components.replica, &components.member_names, &dir)
             .await?;
 
@@ -211,9 +217,9 @@ fn validate_config(config: &NodeConfig) -> Result<(), StartError> {
 /// state must be accessed, which encrypts them if the directory is encrypted.
 async fn open_dir(
     config: &NodeConfig,
-    seams: &Seams,
+    dependencies: &NodeDependencies,
 ) -> Result<(Arc<DataDir>, Arc<dyn Disk>), StartError> {
-    let disk = Arc::clone(&seams.disk);
+    let disk = Arc::clone(&dependencies.disk);
     let path = config.data_dir.clone();
     let keys = config.encryption_keys.clone();
 
@@ -252,17 +258,18 @@ async fn record_boot(dir: &Arc<DataDir>, boot_id: u64) -> Result<BootHistory, St
 fn assemble_components(
     replica: Arc<Replica>,
     log_full: watch::Sender<bool>,
-    seams: &Seams,
+    dependencies: &NodeDependencies,
     join_handler: &JoinHandler,
     boot_history: BootHistory,
     member_names: Arc<MemberNames>,
 ) -> Arc<NodeComponents> {
-    let reads = Reads::new(&replica);
+    let reads = ReadCoordinator::new(&replica);
     let disk_space = DiskSpace::new(&replica, log_full);
-    let writes = Writes::new(&replica, &reads, &disk_space);
-    let membership = Membership::new(&replica, &reads, &seams.connector, join_handler);
-    let introductions = Introductions::new(&replica, &reads, seams, join_handler, boot_history);
-    let compaction = Compaction::new(&replica, &disk_space, seams.permit_bytes_min);
+    let writes = WriteCoordinator::new(&replica, &reads, &disk_space);
+    let membership = Membership::new(&replica, &reads, &dependencies.connector, join_handler);
+    let introductions =
+        Introductions::new(&replica, &reads, dependencies, join_handler, boot_history);
+    let compaction = Compaction::new(&replica, &disk_space, dependencies.permit_bytes_min);
     let monitor = HealthMonitor::new(
         &replica,
         &reads,

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use jeton_core::command::{
-    CreateFamily, CreateTenant, KeyMaterial, Operation, Origin, PresentedToken, RequestName,
+    CreateFamily, CreateTenant, KeyMaterial, Operation, Origin, PresentedNativeToken, RequestName,
     Rotate, TenantSettings,
 };
 use jeton_core::ids::{
@@ -13,7 +13,7 @@ use jeton_core::ids::{
     UnixMs,
 };
 use jeton_core::level::Level;
-use jeton_core::reply::Done;
+use jeton_core::reply::Success;
 use jeton_core::tables::ReadTables;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -72,7 +72,7 @@ fn create_family() -> Operation {
 
 /// Returns a rotation that presents the first token of the family from [`create_family`].
 fn rotate_operation() -> Operation {
-    let token = PresentedToken {
+    let token = PresentedNativeToken {
         kid: Kid(1),
         family: FamilyId([1; 16]),
         generation: Generation(0),
@@ -107,8 +107,9 @@ async fn node_with_rotated_token() -> (tempfile::TempDir, Node, Arc<ManualClock>
     // Run the node at an old level that doesn't detect clock jumps. Otherwise sweeps would be
     // suspended whenever a test advances the clock.
     let level = Level::OF_LEVELS;
-    let seams = Seams { clock: Arc::clone(&clock) as _, level, ..Seams::default() };
-    let node = Node::start(config, seams).await.unwrap();
+    let dependencies =
+        NodeDependencies { clock: Arc::clone(&clock) as _, level, ..NodeDependencies::default() };
+    let node = Node::start(config, dependencies).await.unwrap();
     node.wait_ready(Instant::now() + TEST_TIMEOUT).await.unwrap();
 
     let settings = TenantSettings::default();
@@ -165,7 +166,7 @@ async fn queueing_delay_does_not_turn_a_replay_into_reuse() {
     );
 
     let reply = replies.recv().await.unwrap().unwrap();
-    assert!(matches!(reply.outcome, Ok(Done::Replayed(_))), "{reply:?}");
+    assert!(matches!(reply.outcome, Ok(Success::Replayed(_))), "{reply:?}");
     node.shutdown().await;
 }
 
@@ -230,7 +231,10 @@ async fn leader_completes_a_joint_membership_that_it_finds_in_the_log() {
         config.timers = crate::Timers::REGIONS;
         config.bootstrap_expect = 2;
         config.join.clone_from(&join);
-        Node::start(config, Seams { peer_listener: Some(listener), ..Seams::default() })
+        Node::start(
+            config,
+            NodeDependencies { peer_listener: Some(listener), ..NodeDependencies::default() },
+        )
     });
     let nodes = futures::future::try_join_all(starts).await.unwrap();
     for node in &nodes {
@@ -238,7 +242,7 @@ async fn leader_completes_a_joint_membership_that_it_finds_in_the_log() {
     }
 
     let mut replicas = nodes.iter().map(|node| &node.inner.components.replica);
-    let leader = replicas.find(|replica| replica.leads()).unwrap();
+    let leader = replicas.find(|replica| replica.is_leader()).unwrap();
     let members: BTreeMap<_, _> = leader.leadership().members.iter().cloned().collect();
     let voter_sets = vec![leader.leadership().voters(), BTreeSet::from([leader.id()])];
     let joint = RaftMembership::new(voter_sets, members).unwrap();

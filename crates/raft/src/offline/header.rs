@@ -2,25 +2,25 @@
 
 use std::path::Path;
 
-use jeton_core::backup::Header;
+use jeton_core::backup::BackupHeader;
 use jeton_core::ids::UnixMs;
-use jeton_storage::state::{Marker, StateError};
+use jeton_storage::state::{StateError, StateMarker};
 
-use crate::peer::handler::Identity;
-use crate::store::state_machine::MarkerForm;
+use crate::peer::handler::NodeIdentity;
+use crate::store::state_machine::MarkerMetadata;
 
 /// Builds the header for a backup of a base file, from that file's `marker`. Fails if the marker
 /// can't be decoded. `path` is only used in the error.
 pub(crate) fn build_header(
-    marker: &Marker,
+    marker: &StateMarker,
     path: &Path,
-    identity: Identity,
+    identity: NodeIdentity,
     made_at: UnixMs,
     rows: u64,
-) -> Result<Header, StateError> {
-    let decoded_marker = MarkerForm::decode(&marker.opaque)
+) -> Result<BackupHeader, StateError> {
+    let decoded_marker = MarkerMetadata::decode(&marker.opaque)
         .map_err(|error| StateError::Damaged { path: path.into(), reason: error.to_string() })?;
-    Ok(Header {
+    Ok(BackupHeader {
         cluster: identity.cluster,
         node: identity.node,
         meta: decoded_marker.meta().clone(),

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jeton_core::ids::{TenantId, UnixMs};
-use jeton_core::machine::Meta;
+use jeton_core::machine::StateMeta;
 use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{ReadTables as _, TablesError};
 use jeton_core::text::error_chain;
@@ -24,11 +24,13 @@ use jeton_storage::disk::{Disk, RealDisk};
 use jeton_storage::encryption::{self, EncryptionError, OperatorKeys};
 use jeton_storage::log::{LogError, LogOptions, LogReport, RaftLog};
 use jeton_storage::ownership::{NodeDirs, OwnershipError};
-use jeton_storage::state::{BaseReader, Checkpointer, Finding, State, StateError, StateOptions};
+use jeton_storage::state::{
+    BaseReader, Checkpointer, RecoveryAnomaly, State, StateError, StateOptions,
+};
 
 use crate::host::random::random;
 use crate::store::skipped_commands::{SkippedCommands, is_placeholder};
-use crate::store::state_machine::MarkerForm;
+use crate::store::state_machine::MarkerMetadata;
 use crate::store::{applier, stores};
 pub use crate::types::command_id::{CommandId, CommandSummary};
 use crate::types::encoding::{FormatError, decode_log_id, decode_record, decode_vote};
@@ -175,7 +177,7 @@ pub struct CommandInfo {
 #[derive(Debug)]
 pub struct StateInfo {
     /// The counters of the state machine.
-    pub meta: Meta,
+    pub meta: StateMeta,
     /// The index of the newest checkpoint or, after [`Inspection::replay`], of the last applied
     /// entry.
     pub applied: Option<u64>,
@@ -354,12 +356,13 @@ impl Inspection {
     }
 
     /// Returns whether `finding` is damage that has cost no data.
-    fn is_repaired(&self, finding: &Finding) -> bool {
+    fn is_repaired(&self, finding: &RecoveryAnomaly) -> bool {
         match finding {
-            Finding::RowsDamaged { .. } => true,
+            RecoveryAnomaly::RowsDamaged { .. } => true,
             // The damaged file held the state up to log entry `index`, and the log was fsynced that
             // far before the file was written. No data is lost if the log still reaches that entry.
-            Finding::RedoDamaged { index, .. } | Finding::BaseDamaged { index, .. } => {
+            RecoveryAnomaly::RedoDamaged { index, .. }
+            | RecoveryAnomaly::BaseDamaged { index, .. } => {
                 let Some(log) = self.log.as_ref().map(RaftLog::state) else { return false };
                 let purged_index = log.purged.map(|(index, _)| index);
                 log.last.max(purged_index).is_some_and(|last| last >= *index)
@@ -369,23 +372,23 @@ impl Inspection {
     }
 
     /// Describes `finding` as a problem if it is damage, and otherwise as a note.
-    fn record_finding(&mut self, finding: &Finding) {
+    fn record_finding(&mut self, finding: &RecoveryAnomaly) {
         match finding {
-            Finding::CheckpointFinished { index } => self.notes.push(format!(
+            RecoveryAnomaly::CheckpointFinished { index } => self.notes.push(format!(
                 "a checkpoint at index {index} was interrupted: the next start finishes it"
             )),
-            Finding::BaseAhead { base, rows } => self.notes.push(format!(
+            RecoveryAnomaly::BaseAhead { base, rows } => self.notes.push(format!(
                 "the base file is at index {base}, ahead of the rows ({rows:?}): the next \
                  start rebuilds the rows from it"
             )),
-            Finding::RowsDamaged { reason } => self.problems.push(format!(
+            RecoveryAnomaly::RowsDamaged { reason } => self.problems.push(format!(
                 "the rows are damaged: {reason}; the next start rebuilds them from the base \
                  file and the log. Shown here are the rebuilt ones"
             )),
-            Finding::RedoDamaged { index, reason } => self
+            RecoveryAnomaly::RedoDamaged { index, reason } => self
                 .problems
                 .push(format!("redo-{index} is damaged: {reason}; the log still has its content")),
-            Finding::BaseDamaged { index, reason } => {
+            RecoveryAnomaly::BaseDamaged { index, reason } => {
                 self.problems.push(format!("base-{index} is damaged: {reason}"));
             }
             other => self.problems.push(format!("{other:?}")),
@@ -603,7 +606,7 @@ impl Inspection {
     /// Returns [`InspectError::Form`] if the state's metadata can't be decoded.
     pub fn state(&self) -> Result<Option<StateInfo>, InspectError> {
         let Some(state) = &self.state else { return Ok(None) };
-        let decoded_marker = MarkerForm::from_marker(state.marker().as_ref())?;
+        let decoded_marker = MarkerMetadata::from_marker(state.marker().as_ref())?;
         let membership = decoded_marker.membership()?;
         let membership = membership.membership();
 

@@ -9,7 +9,7 @@ use jeton_core::command::{
 use jeton_core::ids::{IssuerId, KeyDigest, RecordKind, RequestId, UnixMs};
 use jeton_core::level::Level;
 use jeton_core::machine::Machine;
-use jeton_core::reply::{Event, Replies, Reply};
+use jeton_core::reply::{ApplyObserver, Event, Reply};
 use jeton_core::tables::ReadTables as _;
 use jeton_core::tables::digest::row_digest;
 use jeton_storage::data_dir::Stamp;
@@ -38,7 +38,7 @@ impl Clock for RestoreClock {
 
 struct AssertSuccess;
 
-impl Replies for AssertSuccess {
+impl ApplyObserver for AssertSuccess {
     fn wants_replies(&self) -> bool {
         true
     }
@@ -96,18 +96,18 @@ fn create_backup() -> BackupInput {
         let level = Level::FIRST;
         let applied_log_id = log_id(1, 7, index);
         let (rows, form) =
-            MarkerForm::for_restored_state(meta, level, applied_log_id, &membership());
-        changes.commit(Marker { index, rows, opaque: form.encode() });
+            MarkerMetadata::for_restored_state(meta, level, applied_log_id, &membership());
+        changes.commit(StateMarker { index, rows, opaque: form.encode() });
     }
 
     // Write a backup of the resulting state.
     state.checkpoint(&|_| Ok(())).unwrap();
     let base = state.build_base().unwrap().unwrap();
-    let build_header = |marker: &Marker, rows: u64| {
-        let meta = MarkerForm::decode(&marker.opaque).unwrap().meta().clone();
+    let build_header = |marker: &StateMarker, rows: u64| {
+        let meta = MarkerMetadata::decode(&marker.opaque).unwrap().meta().clone();
         let cluster = ClusterId([1; 16]);
         let release = "test".to_owned();
-        Ok(Header { cluster, node: 7, meta, made_at: NOW, rows, release }.encode())
+        Ok(BackupHeader { cluster, node: 7, meta, made_at: NOW, rows, release }.encode())
     };
 
     let path = Path::new("/operator/made");
@@ -176,7 +176,7 @@ impl RestoreHost {
             .unwrap();
         assert!(log.state().vote.is_some(), "the log must contain a vote");
 
-        let decoded_marker = MarkerForm::from_marker(state.marker().as_ref()).unwrap();
+        let decoded_marker = MarkerMetadata::from_marker(state.marker().as_ref()).unwrap();
         assert_eq!(decoded_marker.meta().base, RestoreClock.wall().0 * 1_000);
         let rows = state.view().scan(&[], &[0xff], usize::MAX).unwrap();
         let digests = rows.iter().map(|(key, value)| row_digest(key, value));
@@ -223,8 +223,8 @@ fn inspect_and_retry_restore(target: RestoreHost, source: &BackupInput) -> Resto
 const LOSSES: [CrashLoss; 4] = [
     CrashLoss::Unsynced,
     CrashLoss::Nothing,
-    CrashLoss::Some(0x5a5a),
-    CrashLoss::Some(0xdead_beef),
+    CrashLoss::RandomSubset(0x5a5a),
+    CrashLoss::RandomSubset(0xdead_beef),
 ];
 
 #[test]

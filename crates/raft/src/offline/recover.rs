@@ -32,13 +32,13 @@ use bytes::Bytes;
 use jeton_core::ids::{ClusterId, Position, UnixMs};
 use jeton_core::tables::TablesError;
 use jeton_core::{backup, inspect};
-use jeton_storage::state::{Marker, write_backup};
+use jeton_storage::state::{StateMarker, write_backup};
 
 use super::file::BackupInput;
 use super::header::build_header;
 use super::inspect::Inspection;
 use super::{OfflineError, RestoreOptions, RestoreReport, RestoreTarget, restore_to_target};
-use crate::peer::handler::Identity;
+use crate::peer::handler::NodeIdentity;
 use crate::time::clock::{Clock, SystemClock};
 use crate::types::NodeId;
 
@@ -107,8 +107,8 @@ pub fn recover(
 
     // Convert the base file into a temporary backup.
     let clock = SystemClock;
-    let identity = Identity { cluster: stamp.cluster, node: stamp.node };
-    let encode_header = |marker: &Marker, rows: u64| {
+    let identity = NodeIdentity { cluster: stamp.cluster, node: stamp.node };
+    let encode_header = |marker: &StateMarker, rows: u64| {
         build_header(marker, &base.path, identity, clock.wall(), rows).map(|header| header.encode())
     };
     let path = scratch.join("survived");

@@ -31,14 +31,14 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::addresses::MemberAddresses;
-use super::convert::health::{health_from_pb, trouble_to_pb};
+use super::convert::health::{alarm_to_pb, health_from_pb};
 use super::convert::{
     append_result_from_pb, digests_from_pb, digests_to_pb, introduction_response_from_pb,
     introduction_to_pb, leadership_to_pb, log_id_from_pb, not_leader_from_pb, offer_to_pb,
     probe_response_from_pb, required, vote_to_pb,
 };
 use super::handler::{
-    CallError, ForwardSink, HealthReport, Identity, Introduction, IntroductionResponse,
+    CallError, ForwardSink, HealthReport, Introduction, IntroductionResponse, NodeIdentity,
     ReportResponse,
 };
 use super::headers::request_with_headers;
@@ -79,7 +79,7 @@ pub struct Peers {
     recipients: Arc<LogRecipients>,
     acknowledgements: Arc<Acknowledgements>,
     vote_streams: Arc<VoteStreams>,
-    identity: Identity,
+    identity: NodeIdentity,
     disk: Arc<dyn Disk>,
     /// Tracks whether any request is waiting for followers to apply entries.
     waiters: Arc<FollowerWaiters>,
@@ -95,7 +95,7 @@ impl Peers {
     /// Creates the peer client of the node `identity`. Connections are opened on first use.
     /// Snapshots for other nodes are read from `disk`.
     #[must_use]
-    pub fn new(connector: Arc<dyn Connector>, identity: Identity, disk: Arc<dyn Disk>) -> Self {
+    pub fn new(connector: Arc<dyn Connector>, identity: NodeIdentity, disk: Arc<dyn Disk>) -> Self {
         Self {
             connections: Arc::new(Connections::new(connector)),
             addresses: Arc::default(),
@@ -176,7 +176,7 @@ impl Peers {
     /// Wraps a message in a request whose headers identify the cluster, this node and the receiver
     /// `to`.
     pub(super) fn request_to<T>(&self, message: T, to: NodeId) -> Request<T> {
-        let Identity { cluster, node } = self.identity;
+        let NodeIdentity { cluster, node } = self.identity;
         request_with_headers(message, cluster, node, to)
     }
 
@@ -459,9 +459,9 @@ impl Peers {
                 .map_or_else(Vec::new, |incarnation| incarnation.0.to_vec())
                 .into(),
             troubles: report
-                .troubles
+                .alarms
                 .into_iter()
-                .map(|trouble| trouble_to_pb(report.node, trouble))
+                .map(|alarm| alarm_to_pb(report.node, alarm))
                 .collect(),
             release: report.release,
             report: report.report,

@@ -13,7 +13,7 @@ use jeton_storage::data_dir::Incarnation;
 use openraft::raft::{AppendError, ConflictHint, TransferLeaderError};
 
 use super::handler::{
-    ClusterView, Identity, Introduction, IntroductionResponse, IntroductionResult,
+    ClusterView, Introduction, IntroductionResponse, IntroductionResult, NodeIdentity,
 };
 use super::join_handler::{Offer, OfferPurpose, ProbeResponse};
 use super::pb;
@@ -341,9 +341,9 @@ pub(crate) fn digests_from_pb(
     digests.into_iter().map(from_pb).collect()
 }
 
-fn identity_from_pb(cluster: &[u8], node: NodeId) -> DecodeResult<Identity> {
+fn identity_from_pb(cluster: &[u8], node: NodeId) -> DecodeResult<NodeIdentity> {
     let cluster = ClusterId::from_slice(cluster).map_err(MalformedMessage::new)?;
-    Ok(Identity { cluster, node })
+    Ok(NodeIdentity { cluster, node })
 }
 
 pub(crate) fn probe_response_to_pb(probe: &ProbeResponse) -> pb::ProbeResponse {

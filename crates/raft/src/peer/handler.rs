@@ -13,7 +13,7 @@ use jeton_core::ids::{ClusterId, Position, UnixMs};
 use jeton_core::level::Level;
 use jeton_core::reply::{Reply, StateDigest};
 use jeton_storage::data_dir::Incarnation;
-use jeton_tls::Names;
+use jeton_tls::SubjectAltNames;
 use tokio::time::Instant;
 
 /// How well a member is suited to lead. `peer.proto` describes the fields.
@@ -27,10 +27,10 @@ pub use super::pb::RoundTrip;
 /// The signs of a member's partial failure. `peer.proto` describes the fields.
 pub use super::pb::{BrokenLink, Symptoms};
 use crate::store::{Raft, Snapshot};
+use crate::types::alarm::Alarm;
 use crate::types::errors::ProposeError;
 use crate::types::leadership::{ConfirmedIndex, LeadershipId, NotLeader};
 use crate::types::reply_sink::{CommandLocation, ReplySink};
-use crate::types::trouble::Trouble;
 use crate::types::{LogId, Member, NodeId, Vote};
 
 /// The operations that the peer server needs from its node in order to serve RPCs.
@@ -133,7 +133,7 @@ pub trait PeerHandler: Send + Sync + 'static {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Introduction {
     /// The node's id and its cluster.
-    pub identity: Identity,
+    pub identity: NodeIdentity,
     /// The random id that the member's data directory received when the node first used it.
     pub incarnation: Incarnation,
     /// The random ids of the process starts that the data directory has recorded. The last id is
@@ -170,7 +170,7 @@ pub enum IntroductionResult {
 
 /// A node's id and its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Identity {
+pub struct NodeIdentity {
     /// The cluster.
     pub cluster: ClusterId,
     /// The node's id in the cluster.
@@ -241,11 +241,11 @@ pub struct HealthReport {
     /// The random id of the member's data directory. `None` if the member runs an older release.
     pub incarnation: Option<Incarnation>,
     /// The names in the TLS certificate that the member presented, if it presented one.
-    pub certificate: Option<Names>,
+    pub certificate: Option<SubjectAltNames>,
     /// The version of Jeton that the member runs. Empty if that release is too old to report it.
     pub release: String,
     /// Problems that only the member itself can detect.
-    pub troubles: Vec<Trouble>,
+    pub alarms: Vec<Alarm>,
     /// The member's status for operators: see [`crate::RelayHandler::report`].
     pub report: Bytes,
     /// The data that determines how well the member is suited to lead. `None` if the member's
@@ -288,7 +288,7 @@ pub struct ClusterHealth {
     /// All members.
     pub members: Vec<MemberHealth>,
     /// Problems that members have reported about themselves.
-    pub troubles: Vec<(NodeId, Trouble)>,
+    pub alarms: Vec<(NodeId, Alarm)>,
 }
 
 /// Receives the replies to commands that were forwarded to the leader. Its methods must not block.

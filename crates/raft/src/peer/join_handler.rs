@@ -16,7 +16,7 @@ use jeton_storage::init_plan::InitPlan;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::handler::{ClusterView, Identity};
+use super::handler::{ClusterView, NodeIdentity};
 use crate::host::worker;
 use crate::types::{Member, NodeId};
 
@@ -24,7 +24,7 @@ use crate::types::{Member, NodeId};
 #[derive(Debug, Clone)]
 pub struct ProbeResponse {
     /// The node's identity, or `None` if it belongs to no cluster yet.
-    pub identity: Option<Identity>,
+    pub identity: Option<NodeIdentity>,
     /// Whether the node has a log or a vote, which shows that its cluster has been formed.
     pub formed: bool,
     /// The addresses that the node advertises.
@@ -43,7 +43,7 @@ pub struct Offer {
     /// Whether the offer bootstraps a cluster or extends one.
     pub purpose: OfferPurpose,
     /// The cluster id and node id that the receiver is assigned.
-    pub identity: Identity,
+    pub identity: NodeIdentity,
     /// Peer address of the node that makes the offer.
     pub caller: String,
     /// The receiver's peer address.
@@ -89,13 +89,13 @@ pub enum OfferRefused {
     Starting,
     /// The node is already a member of the offering cluster.
     #[error("this node is node {} of that cluster already", .0.node)]
-    Member(Identity),
+    Member(NodeIdentity),
     /// The node already has a different identity.
     #[error(
         "its data directory belongs to node {} of cluster {}: if that cluster was never formed, \
          empty the directory; nothing was stored in it yet", .0.node, .0.cluster
     )]
-    Taken(Identity),
+    Taken(NodeIdentity),
     /// The node's bootstrap flags list different initial members than the offer.
     #[error("it was started to form a cluster of {own:?}, not of {offered:?}: use the same flags")]
     OtherFlags { own: Vec<String>, offered: Vec<String> },
@@ -150,7 +150,7 @@ pub struct JoinHandler {
     /// An existing cluster that this node has discovered, and the peer address that reported it.
     foreign_cluster: Mutex<Option<(ClusterId, String)>>,
     view_source: Mutex<Option<ClusterViewCallback>>,
-    stored_identity: watch::Sender<Option<Identity>>,
+    stored_identity: watch::Sender<Option<NodeIdentity>>,
 }
 
 impl JoinHandler {
@@ -161,7 +161,7 @@ impl JoinHandler {
         // unreadable directory.
         let wants_vote = dir.wants_vote().unwrap_or(false);
         let identity_on_disk =
-            dir.current_stamp().map(|s| Identity { cluster: s.cluster, node: s.node });
+            dir.current_stamp().map(|s| NodeIdentity { cluster: s.cluster, node: s.node });
         Self {
             member,
             boot_id,
@@ -193,12 +193,12 @@ impl JoinHandler {
     }
 
     /// Returns this node's cluster id and node id, or `None` if it has not been assigned any yet.
-    pub fn identity(&self) -> Option<Identity> {
+    pub fn identity(&self) -> Option<NodeIdentity> {
         *self.stored_identity.borrow()
     }
 
     /// Waits until an identity is stored in the data directory, and returns it.
-    pub async fn wait_for_identity(&self) -> Identity {
+    pub async fn wait_for_identity(&self) -> NodeIdentity {
         let mut receiver = self.stored_identity.subscribe();
         let identity = receiver.wait_for(Option::is_some).await.ok().and_then(|identity| *identity);
         // The wait can't fail, because `self` owns the sender of the watch channel.
@@ -369,8 +369,8 @@ impl JoinHandler {
     /// Returns the identity that the directory now contains.
     pub(crate) async fn stamp_initiator(
         self: Arc<Self>,
-        identity: Identity,
-    ) -> io::Result<Result<Identity, DataDirError>> {
+        identity: NodeIdentity,
+    ) -> io::Result<Result<NodeIdentity, DataDirError>> {
         let job = worker::run("stamp", move || {
             let _guard = self.offer_lock.lock();
             match self.identity() {
@@ -381,7 +381,7 @@ impl JoinHandler {
         job.await
     }
 
-    fn store_identity(&self, identity: Identity) -> Result<(), DataDirError> {
+    fn store_identity(&self, identity: NodeIdentity) -> Result<(), DataDirError> {
         self.dir.stamp(identity.cluster, identity.node)?;
         self.stored_identity.send_replace(Some(identity));
         Ok(())

@@ -19,7 +19,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use jeton_core::command::NameMember;
-use jeton_tls::{Dialer, Handshake, IncomingConnection, Mode, Names, PeerVerifier, Port};
+use jeton_tls::{
+    Dialer, Handshake, IncomingConnection, PeerVerifier, SubjectAltNames, TlsMode, TlsPort,
+};
 use parking_lot::{Mutex, RwLock};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
@@ -35,11 +37,11 @@ type StoredNames = BTreeMap<NodeId, Arc<str>>;
 #[derive(Default)]
 pub(crate) struct MemberNames {
     /// The TLS settings and the certificate of the peer port, or `None` if TLS is off.
-    port: Option<Arc<Port>>,
+    port: Option<Arc<TlsPort>>,
     /// The certificate name of each member, as stored in the replicated state.
     stored_names: RwLock<StoredNames>,
     /// The names in the certificates that members have presented while this node was the leader.
-    presented_names: Mutex<BTreeMap<NodeId, Names>>,
+    presented_names: Mutex<BTreeMap<NodeId, SubjectAltNames>>,
     /// The members whose certificate contains only names that belong to other members, and about
     /// which a warning has already been logged.
     warned_members: Mutex<BTreeSet<NodeId>>,
@@ -48,7 +50,7 @@ pub(crate) struct MemberNames {
 
 impl MemberNames {
     /// Creates an empty registry. If `port` is `None`, TLS is off and every caller is accepted.
-    pub(crate) fn new(port: Option<Arc<Port>>) -> Arc<Self> {
+    pub(crate) fn new(port: Option<Arc<TlsPort>>) -> Arc<Self> {
         Arc::new(Self { port, ..Self::default() })
     }
 
@@ -62,7 +64,7 @@ impl MemberNames {
     }
 
     /// Returns the TLS settings of the peer port, or `None` if TLS is off.
-    pub(crate) fn port(&self) -> Option<&Port> {
+    pub(crate) fn port(&self) -> Option<&TlsPort> {
         self.port.as_deref()
     }
 
@@ -96,7 +98,7 @@ impl MemberNames {
         self.check_names(node, &certificate.names)
     }
 
-    fn check_names(&self, node: NodeId, names: &Names) -> Result<(), String> {
+    fn check_names(&self, node: NodeId, names: &SubjectAltNames) -> Result<(), String> {
         if !self.is_certificate_required() {
             return Ok(());
         }
@@ -106,17 +108,17 @@ impl MemberNames {
 
     /// Whether callers need a certificate.
     pub(crate) fn is_certificate_required(&self) -> bool {
-        self.port.as_ref().is_some_and(|port| port.mode() == Mode::Require)
+        self.port.as_ref().is_some_and(|port| port.mode() == TlsMode::Require)
     }
 
     /// Records the names in a member's certificate. The member must already have proved its
     /// identity with the id of its data directory.
-    pub(crate) fn record_presented(&self, node: NodeId, names: Names) {
+    pub(crate) fn record_presented(&self, node: NodeId, names: SubjectAltNames) {
         self.presented_names.lock().insert(node, names);
     }
 
     /// The names in this node's own certificate.
-    pub(crate) fn local_names(&self) -> Option<Names> {
+    pub(crate) fn local_names(&self) -> Option<SubjectAltNames> {
         self.port.as_ref().map(|port| port.certificate().names)
     }
 
@@ -199,7 +201,7 @@ fn host(member: &Member) -> &str {
 }
 
 /// Chooses an unused name from a member's certificate, preferably its host name.
-fn choose_name(stored: &StoredNames, names: &Names, member: &Member) -> Option<Arc<str>> {
+fn choose_name(stored: &StoredNames, names: &SubjectAltNames, member: &Member) -> Option<Arc<str>> {
     let host = host(member);
     let is_free = |name: &str| stored.values().all(|taken| &**taken != name);
     let is_dns_name = host.parse::<std::net::IpAddr>().is_err();
@@ -211,12 +213,13 @@ fn choose_name(stored: &StoredNames, names: &Names, member: &Member) -> Option<A
 
 /// Checks that a certificate with `names` may act as `node`. The error describes the mismatch.
 ///
-/// `Names::covers` also matches through a wildcard, whereas `Names::has` doesn't.
+/// `SubjectAltNames::covers` also matches through a wildcard, whereas `SubjectAltNames::has`
+/// doesn't.
 fn check_identity(
     stored: &StoredNames,
     find_member: impl Fn(NodeId) -> Option<Member>,
     node: NodeId,
-    names: &Names,
+    names: &SubjectAltNames,
 ) -> Result<(), String> {
     if let Some(name) = stored.get(&node) {
         return if names.covers(name) {
@@ -264,7 +267,7 @@ fn check_identity(
 }
 
 impl PeerVerifier for MemberNames {
-    fn admit(&self, member: Option<NodeId>, names: &Names) -> Result<(), String> {
+    fn admit(&self, member: Option<NodeId>, names: &SubjectAltNames) -> Result<(), String> {
         // If the connection was not opened to a specific member, there is no name to check yet. The
         // called node identifies itself later.
         let Some(member) = member else { return Ok(()) };
@@ -276,8 +279,11 @@ impl PeerVerifier for MemberNames {
 mod tests {
     use super::*;
 
-    fn names(dns: &[&str]) -> Names {
-        Names { dns: dns.iter().map(|name| (*name).to_owned()).collect(), ..Names::default() }
+    fn names(dns: &[&str]) -> SubjectAltNames {
+        SubjectAltNames {
+            dns: dns.iter().map(|name| (*name).to_owned()).collect(),
+            ..SubjectAltNames::default()
+        }
     }
 
     fn member_at(address: &str) -> Member {
@@ -342,11 +348,11 @@ mod tests {
         let stored = [(1, "a.example"), (2, "b.example"), (4, "gone.example")];
         let stored_names = StoredNames::from(stored.map(|(node, name)| (node, name.into())));
         let find_member = |host| move |node| (node <= 3).then(|| member_at(host));
-        let check_at = |host, node, names: &Names| {
+        let check_at = |host, node, names: &SubjectAltNames| {
             check_identity(&stored_names, find_member(host), node, names)
         };
         let check_identity =
-            |_: &StoredNames, node, names: &Names| check_at("10.0.0.3:7402", node, names);
+            |_: &StoredNames, node, names: &SubjectAltNames| check_at("10.0.0.3:7402", node, names);
 
         assert!(check_identity(&stored_names, 1, &names(&["a.example"])).is_ok());
         assert!(check_identity(&stored_names, 1, &names(&["*.example"])).is_ok());

@@ -33,7 +33,7 @@ use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::client::connect::{PING_INTERVAL, PING_TIMEOUT};
-use super::convert::health::{health_to_pb, trouble_from_pb};
+use super::convert::health::{alarm_from_pb, health_to_pb};
 use super::convert::{
     append_from_pb, append_result_to_pb, digests_from_pb, digests_to_pb, introduction_from_pb,
     introduction_response_to_pb, leadership_from_pb, log_id_to_pb, not_leader_to_pb, offer_from_pb,
@@ -470,7 +470,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
             incarnation: (&*report.incarnation).try_into().ok().map(Incarnation),
             certificate,
             release: report.release,
-            troubles: report.troubles.into_iter().filter_map(trouble_from_pb).collect(),
+            alarms: report.troubles.into_iter().filter_map(alarm_from_pb).collect(),
             report: report.report,
             candidacy: report.candidacy,
             chosen_term: report.chosen_term,

@@ -32,18 +32,18 @@ use tokio_stream::wrappers::TcpListenerStream;
 
 use super::client::connect::TcpConnector;
 use super::handler::{
-    Candidacy, ClusterHealth, ClusterView, Forwarded, HealthReport, Identity, Introduction,
-    IntroductionResponse, IntroductionResult, MemberHealth, PeerHandler, ReadIndexError,
-    ReportResponse, RoundTrip,
+    Candidacy, ClusterHealth, ClusterView, Forwarded, HealthReport, Introduction,
+    IntroductionResponse, IntroductionResult, MemberHealth, NodeIdentity, PeerHandler,
+    ReadIndexError, ReportResponse, RoundTrip,
 };
 use super::server::openraft_calls::{AppendRequests, AppendResults, ConsensusStopped, RaftRpc};
 use super::{PeerServer, Peers, RunningNode};
 use crate::peer::join_handler::JoinHandler;
 use crate::store::snapshot::SnapshotFile;
 use crate::store::{Raft, Snapshot};
+use crate::types::alarm::{Alarm, AlarmKind};
 use crate::types::leadership::{ConfirmedIndex, LeadershipId, NotLeader};
 use crate::types::reply_sink::ReplySink;
-use crate::types::trouble::{Trouble, TroubleKind};
 use crate::types::{
     Entry, LogId, Member, NodeId, Payload, Proposal, SnapshotMeta, TypeConfig, Vote, log_id,
 };
@@ -70,12 +70,11 @@ fn full_cluster_health(node: NodeId) -> ClusterHealth {
         }),
     };
     let unknown_health = MemberHealth { node_id: 99, ..MemberHealth::default() };
-    let trouble =
-        Trouble::new(TroubleKind::DiskLow, "its disk has 3 MiB left".to_owned(), "tidy up");
+    let alarm = Alarm::new(AlarmKind::DiskLow, "its disk has 3 MiB left".to_owned(), "tidy up");
     ClusterHealth {
         writes_refused: Some(3),
         members: vec![detailed_health, unknown_health],
-        troubles: vec![(99, trouble)],
+        alarms: vec![(99, alarm)],
     }
 }
 
@@ -372,7 +371,7 @@ fn peers() -> Peers {
 }
 
 fn peers_in_cluster(cluster: ClusterId, disk: &MemDisk) -> Peers {
-    let identity = Identity { cluster, node: CLIENT };
+    let identity = NodeIdentity { cluster, node: CLIENT };
     Peers::new(Arc::new(TcpConnector), identity, Arc::new(disk.clone()))
 }
 

@@ -17,10 +17,10 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use jeton_core::planted::Fault;
+use jeton_core::planted::PlantedFault;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::Reads;
+use super::ReadCoordinator;
 use crate::replica::quorum::LeaderState;
 use crate::types::{Member, NodeId, Vote};
 
@@ -48,7 +48,7 @@ struct Voter<'a> {
     response_time: Duration,
 }
 
-impl Reads {
+impl ReadCoordinator {
     /// Returns this node's vote, membership and read index, or `None` if it is not the leader.
     pub(super) async fn leader_state(&self) -> Option<LeaderState> {
         match self.replica.idle_leader_state() {
@@ -102,7 +102,7 @@ impl Reads {
         let is_already_counted = |node: &NodeId| [local_id, leader].contains(node);
         // `UncountedVotes` is a deliberate bug that tests can enable.
         if leader_state.is_quorum(is_already_counted)
-            || local_id != leader && Fault::UncountedVotes.is_planted()
+            || local_id != leader && PlantedFault::UncountedVotes.is_planted()
         {
             return VoteCheck::Confirmed;
         }

@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use crate::read::{ReadPoint, Reads};
+use crate::read::{ReadCoordinator, ReadPoint};
 use crate::replica::Replica;
 use crate::types::NodeId;
 
@@ -41,7 +41,7 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 /// the revocation.
 pub struct LocalChecks {
     replica: Arc<Replica>,
-    reads: Arc<Reads>,
+    reads: Arc<ReadCoordinator>,
     /// The newest read-index round whose index this node has applied: the host's uptime when the
     /// round was sent, and the cluster's time that it returned.
     latest_round: Mutex<Option<(Duration, UnixMs)>>,
@@ -89,7 +89,7 @@ impl LocalChecks {
     /// knows.
     pub const EXPIRY_MARGIN: DurationMs = DurationMs::from_secs(2);
 
-    pub(crate) fn new(replica: &Arc<Replica>, reads: &Arc<Reads>) -> Arc<Self> {
+    pub(crate) fn new(replica: &Arc<Replica>, reads: &Arc<ReadCoordinator>) -> Arc<Self> {
         Arc::new(Self {
             replica: Arc::clone(replica),
             reads: Arc::clone(reads),

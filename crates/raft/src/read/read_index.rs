@@ -13,11 +13,11 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::confirm_leader::VoteCheck;
-use super::{ConfirmedRound, Reads};
+use super::{ConfirmedRound, ReadCoordinator};
 use crate::replica::quorum::LeaderState;
 use crate::types::errors::ReadError;
 use crate::types::leadership::{ConfirmedIndex, Leadership, LeadershipId, Role};
-use crate::types::node_health::Health;
+use crate::types::node_health::NodeHealth;
 use crate::types::{Member, NodeId};
 
 /// Number of concurrent requests for a read index that a node may always have in flight. The limit
@@ -46,7 +46,7 @@ pub(super) enum VoteCounter {
     Leader,
 }
 
-impl Reads {
+impl ReadCoordinator {
     /// Waits for a read index that a quorum confirms after this call began. Doesn't wait for the
     /// index to be applied.
     pub(super) async fn new_round(
@@ -69,7 +69,7 @@ impl Reads {
         deadline: Instant,
     ) -> Result<ConfirmedIndex, ReadError> {
         if let Some(follower_confirms) = follower_confirms
-            && self.replica.health() != Health::Stopping
+            && self.replica.health() != NodeHealth::Stopping
             && let Some(leader_state) = self.leader_state().await
             && leader_state.id() == follower_confirms
             && let Some(index) = self.leader_read_index(&leader_state)
@@ -118,7 +118,7 @@ impl Reads {
     ) -> Result<ConfirmedRound, ReadError> {
         // `vote_counter` selects whether the reading node or the leader queries the voters. On the
         // leader that makes no difference, so all reads share one queue.
-        let is_shared = vote_counter == VoteCounter::Reader || self.replica.leads();
+        let is_shared = vote_counter == VoteCounter::Reader || self.replica.is_leader();
         let vote_counter = if is_shared { VoteCounter::Reader } else { vote_counter };
 
         let (sender, receiver) = oneshot::channel();
@@ -204,7 +204,7 @@ impl Reads {
             // node can't.
             vote_counter = VoteCounter::Leader;
             readers.retain(|reader| !reader.is_closed());
-            if readers.is_empty() || self.replica.health() == Health::Stopping {
+            if readers.is_empty() || self.replica.health() == NodeHealth::Stopping {
                 return;
             }
 

@@ -7,13 +7,13 @@ use futures::future::join_all;
 use jeton_core::ids::Position;
 use tokio::time::Instant;
 
-use super::Reads;
+use super::ReadCoordinator;
 use crate::types::{Member, NodeId};
 
 /// Backoff before retrying an unreachable member.
 const APPLIED_QUERY_BACKOFF: Duration = Duration::from_millis(100);
 
-impl Reads {
+impl ReadCoordinator {
     /// Waits until every member has applied `position`. Returns the members that did not confirm it
     /// before the deadline.
     pub(crate) async fn wait_for_all(

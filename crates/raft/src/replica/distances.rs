@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
-use jeton_core::planted::Fault;
+use jeton_core::planted::PlantedFault;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
@@ -104,7 +104,7 @@ impl RoundTripTimes {
         let mut round_trips = Vec::new();
         for node_id in nodes {
             // `StaleLinks` is a deliberate bug that tests can enable.
-            let is_reached = self.responds(node_id) || Fault::StaleLinks.is_planted();
+            let is_reached = self.responds(node_id) || PlantedFault::StaleLinks.is_planted();
             if is_reached && let Some(round_trip) = self.round_trip_to(node_id) {
                 round_trips.push(RoundTrip { node_id, micros: micros(round_trip) });
             }

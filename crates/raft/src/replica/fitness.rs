@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use jeton_core::planted::Fault;
+use jeton_core::planted::PlantedFault;
 
 use super::Replica;
 use crate::peer::handler::Candidacy;
@@ -37,7 +37,7 @@ impl LeaderFitness {
     /// Records that this node gives up the leadership because its log makes no progress.
     pub(crate) fn record_stalled_leadership(&self) {
         // `HastyReturn` is a deliberate bug that tests can enable.
-        if !Fault::HastyReturn.is_planted() {
+        if !PlantedFault::HastyReturn.is_planted() {
             self.stall_backoff.start();
         }
     }

@@ -13,14 +13,14 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::peer::handler::{ClusterHealth, HealthReport};
-use crate::types::trouble::Trouble;
+use crate::types::alarm::Alarm;
 use crate::types::{Member, NodeId};
 
 /// How long a member counts as reachable after its last contact, and how long reports stay valid.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The last contact time and the last health report of each member.
-pub(crate) struct Liveness {
+pub(crate) struct MemberLiveness {
     /// When this node started.
     started_at: Instant,
     inner: Mutex<LivenessState>,
@@ -43,13 +43,13 @@ struct LivenessState {
     leader_is_back: bool,
 }
 
-impl Default for Liveness {
+impl Default for MemberLiveness {
     fn default() -> Self {
         Self { started_at: Instant::now(), inner: Mutex::default() }
     }
 }
 
-impl Liveness {
+impl MemberLiveness {
     /// Returns the time since this node started.
     pub(crate) fn uptime(&self) -> Duration {
         self.started_at.elapsed()
@@ -95,12 +95,10 @@ impl Liveness {
     }
 
     /// Returns the problems in the members' recent health reports.
-    pub(crate) fn troubles(&self) -> Vec<(NodeId, Trouble)> {
+    pub(crate) fn alarms(&self) -> Vec<(NodeId, Alarm)> {
         let reports =
-            self.recent_reports(Instant::now(), |report| report.troubles.clone()).into_iter();
-        reports
-            .flat_map(|(node, all)| all.into_iter().map(move |trouble| (node, trouble)))
-            .collect()
+            self.recent_reports(Instant::now(), |report| report.alarms.clone()).into_iter();
+        reports.flat_map(|(node, all)| all.into_iter().map(move |alarm| (node, alarm))).collect()
     }
 
     /// Records a leader's response. `cluster` is `None` if the leader runs an older release.
@@ -201,7 +199,7 @@ mod tests {
 
     #[test]
     fn reachability_of_other_followers_is_unknown_if_the_leader_runs_an_older_release() {
-        let liveness = Liveness::default();
+        let liveness = MemberLiveness::default();
         let started_at = Instant::now();
         liveness.set_members(&[(1, Member::default()), (2, Member::default())], started_at);
 

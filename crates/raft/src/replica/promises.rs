@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{Stream, StreamExt as _};
-use jeton_core::planted::Fault;
+use jeton_core::planted::PlantedFault;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{RaftMetrics, ServerState};
 use parking_lot::Mutex;
@@ -58,7 +58,7 @@ impl CommitPromises {
     pub(super) fn newest_index(&self, vote: &Vote) -> Option<u64> {
         let newest = (*self.newest_promised_entry.lock())?;
         // `IgnoredPromise` is a deliberate bug that tests can enable.
-        if Fault::IgnoredPromise.is_planted() || !is_proposed_by(&newest, vote) {
+        if PlantedFault::IgnoredPromise.is_planted() || !is_proposed_by(&newest, vote) {
             return None;
         }
         Some(newest.index())
@@ -200,7 +200,7 @@ impl Replica {
         loop {
             let vote = Vote { leader_id: *promised_log_id.committed_leader_id(), committed: true };
             // Rule 3. `UnsyncedPromise` is a deliberate bug with which tests break it.
-            let synced_log_id = if Fault::UnsyncedPromise.is_planted() {
+            let synced_log_id = if PlantedFault::UnsyncedPromise.is_planted() {
                 Some(promised_log_id)
             } else {
                 log.get()

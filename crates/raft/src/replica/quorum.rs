@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Replica;
 use crate::peer::Peers;
-use crate::types::errors::{MembersError, MembersResult};
+use crate::types::errors::{MembershipError, MembershipResult};
 use crate::types::leadership::{Leadership, LeadershipId, is_majority};
 use crate::types::{Member, NodeId, StoredMembership, TypeConfig, Vote};
 
@@ -233,7 +233,7 @@ impl Replica {
         &self,
         leadership: &Leadership,
         new_voters: &BTreeSet<NodeId>,
-    ) -> MembersResult<()> {
+    ) -> MembershipResult<()> {
         let has_majority = |voters: &BTreeSet<NodeId>, responders: &BTreeSet<NodeId>| {
             is_majority(voters, |node| responders.contains(node))
         };
@@ -257,8 +257,8 @@ impl Replica {
         let unresponsive =
             |voters: &BTreeSet<NodeId>| voters.difference(&responders).copied().collect();
         match leadership.voter_sets.iter().find(|voters| !has_majority(voters, &responders)) {
-            Some(voters) => Err(MembersError::NoMajority { silent: unresponsive(voters) }),
-            None => Err(MembersError::WouldStop {
+            Some(voters) => Err(MembershipError::NoMajority { silent: unresponsive(voters) }),
+            None => Err(MembershipError::WouldStop {
                 silent: unresponsive(new_voters),
                 voters: new_voters.len(),
             }),

@@ -8,9 +8,9 @@ use tokio::sync::watch;
 
 use super::Replica;
 use crate::peer::join_handler::JoinHandler;
-use crate::types::errors::{MembersError, MembersResult};
+use crate::types::errors::{MembershipError, MembershipResult};
 use crate::types::leadership::{Leadership, Role};
-use crate::types::node_health::Health;
+use crate::types::node_health::NodeHealth;
 use crate::types::{Member, NodeId, Vote};
 
 impl Replica {
@@ -23,24 +23,24 @@ impl Replica {
         self.leadership.subscribe()
     }
 
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.leadership.borrow().is_leader()
     }
 
     /// Returns whether this node is the leader and is healthy enough to serve calls.
-    pub(crate) fn leads_and_serves(&self) -> bool {
-        self.leads() && self.not_serving_reason().is_none()
+    pub(crate) fn is_serving_leader(&self) -> bool {
+        self.is_leader() && self.not_serving_reason().is_none()
     }
 
     /// Returns the error for an admin request that needs the leader.
-    pub(crate) fn not_leader_error(&self) -> MembersError {
+    pub(crate) fn not_leader_error(&self) -> MembershipError {
         let leader = self.leadership().role.not_leader().leader;
-        MembersError::not_leader(leader.map(|(_, member)| member))
+        MembershipError::not_leader(leader.map(|(_, member)| member))
     }
 
     /// Returns the current role, term and members. Fails with a "not the leader" error unless this
     /// node leads.
-    pub(crate) fn require_leader(&self) -> MembersResult<Leadership> {
+    pub(crate) fn require_leader(&self) -> MembershipResult<Leadership> {
         let current = self.leadership();
         if current.is_leader() { Ok(current) } else { Err(self.not_leader_error()) }
     }
@@ -84,7 +84,7 @@ impl Replica {
         // report that cause instead of openraft's less specific error.
         let reason = self.progress.levels.unsupported().map_or(reason, |error| error.to_string());
 
-        if matches!(self.health(), Health::Removed(_)) {
+        if matches!(self.health(), NodeHealth::Removed(_)) {
             // A removed node has no leader, so it must stop sending health reports.
             self.leadership.send_modify(|leadership| leadership.role = Role::Nobody);
         } else {

@@ -1,4 +1,4 @@
-//! Whether this node may serve. All changes of its [`Health`] are in this file.
+//! Whether this node may serve. All changes of its [`NodeHealth`] are in this file.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,22 +7,22 @@ use jeton_core::ids::millis;
 use tokio::sync::watch;
 
 use super::Replica;
-use crate::types::node_health::Health;
+use crate::types::node_health::NodeHealth;
 
 impl Replica {
-    pub(crate) fn health(&self) -> Health {
+    pub(crate) fn health(&self) -> NodeHealth {
         self.health.borrow().clone()
     }
 
-    pub(crate) fn watch_health(&self) -> watch::Receiver<Health> {
+    pub(crate) fn watch_health(&self) -> watch::Receiver<NodeHealth> {
         self.health.subscribe()
     }
 
     /// Returns the reason why this node must not serve, or `None` if it may.
     pub(crate) fn not_serving_reason(&self) -> Option<Arc<str>> {
         match &*self.health.borrow() {
-            Health::Serving | Health::ClockSkewed { .. } | Health::Stopping => None,
-            Health::Removed(why) | Health::Fenced(why) | Health::Failed(why) => {
+            NodeHealth::Serving | NodeHealth::ClockSkewed { .. } | NodeHealth::Stopping => None,
+            NodeHealth::Removed(why) | NodeHealth::Fenced(why) | NodeHealth::Failed(why) => {
                 Some(Arc::clone(why))
             }
         }
@@ -30,12 +30,12 @@ impl Replica {
 
     /// Marks this node as shutting down gracefully.
     pub(crate) fn begin_shutdown(&self) {
-        self.health.send_replace(Health::Stopping);
+        self.health.send_replace(NodeHealth::Stopping);
     }
 
     /// Stops serving until this node is restarted or replaced.
     pub(crate) fn fail(&self, reason: impl Into<Arc<str>>) {
-        self.health.send_replace(Health::Failed(reason.into()));
+        self.health.send_replace(NodeHealth::Failed(reason.into()));
     }
 
     /// Marks this node as outdated: it has lost log entries that it had acknowledged. Returns
@@ -51,10 +51,10 @@ impl Replica {
             return;
         }
         self.health.send_if_modified(|health| {
-            let is_new_failure = !matches!(health, Health::Stopping | Health::Failed(_));
+            let is_new_failure = !matches!(health, NodeHealth::Stopping | NodeHealth::Failed(_));
             if is_new_failure {
                 tracing::error!(why = %reason, "consensus stopped");
-                *health = Health::Failed(reason.into());
+                *health = NodeHealth::Failed(reason.into());
             }
             is_new_failure
         });
@@ -65,12 +65,12 @@ impl Replica {
     pub(crate) fn record_clock_skew(&self, skew_ms: i64) {
         let is_skewed = skew_ms.unsigned_abs() > millis(self.config.clock_skew_max);
         self.health.send_if_modified(|health| {
-            if !matches!(health, Health::Serving | Health::ClockSkewed { .. }) {
+            if !matches!(health, NodeHealth::Serving | NodeHealth::ClockSkewed { .. }) {
                 return false;
             }
 
             let new_health =
-                if is_skewed { Health::ClockSkewed { skew_ms } } else { Health::Serving };
+                if is_skewed { NodeHealth::ClockSkewed { skew_ms } } else { NodeHealth::Serving };
             let changed = *health != new_health;
             *health = new_health;
             changed
@@ -81,12 +81,12 @@ impl Replica {
     /// members.
     pub(crate) fn fence(&self, reason: String) {
         self.health.send_if_modified(|health| {
-            if !matches!(health, Health::Serving | Health::ClockSkewed { .. }) {
+            if !matches!(health, NodeHealth::Serving | NodeHealth::ClockSkewed { .. }) {
                 return false;
             }
 
             tracing::error!(why = %reason, "this node has stopped serving");
-            *health = Health::Fenced(reason.into());
+            *health = NodeHealth::Fenced(reason.into());
             true
         });
     }
@@ -94,11 +94,13 @@ impl Replica {
     /// Stops consensus, since this node was removed from its cluster.
     pub(crate) async fn stop_after_removal(&self, reason: String) {
         let changed = self.health.send_if_modified(|health| {
-            let changed =
-                !matches!(health, Health::Stopping | Health::Failed(_) | Health::Removed(_));
+            let changed = !matches!(
+                health,
+                NodeHealth::Stopping | NodeHealth::Failed(_) | NodeHealth::Removed(_)
+            );
             if changed {
                 tracing::warn!("{reason}");
-                *health = Health::Removed(reason.into());
+                *health = NodeHealth::Removed(reason.into());
             }
             changed
         });

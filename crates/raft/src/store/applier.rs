@@ -17,10 +17,12 @@ use jeton_core::command::{Command, Entry as CoreEntry, Operation};
 use jeton_core::ids::{DurationMs, LeaseMs, LogIndex, Position, SubjectId, TenantId};
 use jeton_core::local_checks::LocalCheckSetting;
 use jeton_core::machine::{ApplyError, Machine};
-use jeton_core::planted::Fault;
-use jeton_core::reply::{Event, KeyNotice, LeaseNotice, LoginEvent, Replies, Reply, StateDigest};
+use jeton_core::planted::PlantedFault;
+use jeton_core::reply::{
+    ApplyObserver, Event, KeyNotice, LeaseNotice, LoginEvent, Reply, StateDigest,
+};
 use jeton_core::text::error_chain;
-use jeton_storage::state::{Changes, Marker, RowsError, State, StateError};
+use jeton_storage::state::{Changes, RowsError, State, StateError, StateMarker};
 use openraft::storage::EntryResponder;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -28,10 +30,10 @@ use tokio::time::Instant;
 use super::apply_watch::ApplyWatchdog;
 use super::progress::ApplyProgress;
 use super::snapshot::SnapshotFile;
-use super::state_machine::{EventSink, MarkerForm, log_id_to_parts};
+use super::state_machine::{EventSink, MarkerMetadata, log_id_to_parts};
 use crate::time::work::timed_work;
 use crate::types::encoding::encode_membership;
-use crate::types::{Applied, Entry, LogId, Payload, Proposal, StoredMembership, TypeConfig};
+use crate::types::{AppliedReplies, Entry, LogId, Payload, Proposal, StoredMembership, TypeConfig};
 
 /// Maximum number of commands in a "short" entry. The Raft task applies short entries itself
 /// (inline), instead of waking the apply thread.
@@ -158,7 +160,7 @@ impl Applier {
     fn reload_from_state(&mut self) -> io::Result<()> {
         let decoded_marker = {
             let view = self.state.view();
-            MarkerForm::from_marker(view.marker()).map_err(io::Error::other)?
+            MarkerMetadata::from_marker(view.marker()).map_err(io::Error::other)?
         };
         let supported_level = self.progress.levels.highest_supported;
         decoded_marker.level.check_supported(supported_level).map_err(io::Error::other)?;
@@ -233,7 +235,7 @@ impl Applier {
         Ok(())
     }
 
-    fn apply(&mut self, mut entry: Entry, wants_replies: bool) -> io::Result<Applied> {
+    fn apply(&mut self, mut entry: Entry, wants_replies: bool) -> io::Result<AppliedReplies> {
         let mut changes = self.state.begin().map_err(io::Error::other)?;
         let mut output = EntryOutput::new(self.events.clone(), wants_replies);
         if let (Some(watchdog), Payload::Normal(proposal)) = (&self.watchdog, &mut entry.payload) {
@@ -273,7 +275,7 @@ impl Applier {
         &mut self,
         entry: &mut Entry,
         wants_replies: bool,
-    ) -> io::Result<Option<Applied>> {
+    ) -> io::Result<Option<AppliedReplies>> {
         if self.needs_reload || self.inline_backoff > 0 || !can_apply_inline(entry)? {
             return Ok(None);
         }
@@ -302,7 +304,7 @@ impl Applier {
         changes: &mut Changes,
         entry: &mut Entry,
         output: &mut EntryOutput,
-    ) -> io::Result<Marker> {
+    ) -> io::Result<StateMarker> {
         let id = entry.log_id;
         output.is_already_reported = Some(id) <= self.last_log_id_at_startup;
         output.start = self.progress.timeline.is_some().then(Instant::now);
@@ -346,7 +348,7 @@ impl Applier {
 
         // A deliberate bug that tests can enable: it makes this node's state differ from
         // the others'.
-        if Fault::DivergentReplica.is_planted() && output.wants_replies {
+        if PlantedFault::DivergentReplica.is_planted() && output.wants_replies {
             Arc::make_mut(&mut batch).stamp.0 += 1;
         }
 
@@ -418,7 +420,7 @@ impl Applier {
     }
 
     /// Publishes the results of an entry whose rows are now visible. Returns the replies.
-    fn publish_entry(&self, id: LogId, output: EntryOutput) -> Applied {
+    fn publish_entry(&self, id: LogId, output: EntryOutput) -> AppliedReplies {
         let EntryOutput {
             replies,
             costly_command_work,
@@ -474,11 +476,11 @@ impl Applier {
             self.progress.awaited_replies.deliver(id, entry, &replies);
         }
         let elapsed = output.first_command_start.map(|start| start.elapsed()).unwrap_or_default();
-        Applied { replies, costly: costly_command_work, elapsed }
+        AppliedReplies { replies, costly: costly_command_work, elapsed }
     }
 
-    fn build_marker(&self, id: &LogId) -> Marker {
-        let marker_fields = MarkerForm {
+    fn build_marker(&self, id: &LogId) -> StateMarker {
+        let marker_fields = MarkerMetadata {
             meta: self.machine.meta().clone(),
             applied: Some(log_id_to_parts(id)),
             membership_at: self.membership.log_id().as_ref().map(log_id_to_parts),
@@ -486,7 +488,11 @@ impl Applier {
             leased_in: self.lease_term,
             level: self.machine.level().unwrap_or(self.progress.levels.in_force()),
         };
-        Marker { index: id.index(), rows: self.machine.meta().rows, opaque: marker_fields.encode() }
+        StateMarker {
+            index: id.index(),
+            rows: self.machine.meta().rows,
+            opaque: marker_fields.encode(),
+        }
     }
 
     fn remember_digest(&self, digest: (Position, StateDigest)) {
@@ -588,7 +594,7 @@ impl EntryOutput {
     }
 }
 
-impl Replies for EntryOutput {
+impl ApplyObserver for EntryOutput {
     fn wants_replies(&self) -> bool {
         self.wants_replies
     }

@@ -358,7 +358,7 @@ fn resident_mib() -> u64 {
 mod tests {
     use std::path::Path;
 
-    use jeton_core::command::{Command, Operation, Presented, Touch};
+    use jeton_core::command::{Command, Operation, PresentedRefreshToken, Touch};
     use jeton_core::ids::{DurationMs, SecretDigest, UnixMs};
     use jeton_storage::data_dir::ExpectedOwner;
     use jeton_storage::disk::MemDisk;
@@ -372,7 +372,7 @@ mod tests {
     /// `crash_at`. Returns the index and offset of the first command that was logged in each entry.
     fn replay(dir: &DataDir, crash_at: Option<(u64, usize)>) -> Vec<(u64, usize)> {
         let cheap_operation = Operation::Touch(Touch {
-            token: Presented::Opaque(SecretDigest([0; 16])),
+            token: PresentedRefreshToken::Opaque(SecretDigest([0; 16])),
             undelivered: false,
         });
         let command =

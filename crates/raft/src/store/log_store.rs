@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use futures::{Stream, stream};
 use jeton_core::command::Entry as CoreEntry;
-use jeton_core::planted::Fault;
+use jeton_core::planted::PlantedFault;
 use jeton_storage::log::RaftLog;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
@@ -278,8 +278,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         // `ImpatientLink` is a deliberate bug that tests can enable.
-        let bytes_max =
-            if Fault::ImpatientLink.is_planted() { READ_BYTES_MAX } else { APPEND_BYTES_MAX };
+        let bytes_max = if PlantedFault::ImpatientLink.is_planted() {
+            READ_BYTES_MAX
+        } else {
+            APPEND_BYTES_MAX
+        };
         if start < end { self.read_entries(start, end, bytes_max) } else { Ok(Vec::new()) }
     }
 
@@ -344,7 +347,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         // A deliberate bug that tests can enable: the vote is not written to disk.
-        if Fault::ForgottenVote.is_planted() {
+        if PlantedFault::ForgottenVote.is_planted() {
             self.shared.lock().vote = Some(*vote);
             return Ok(());
         }
@@ -399,7 +402,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             return Ok(());
         };
         // A deliberate bug that tests can enable: the append is confirmed before its fsync.
-        if Fault::EarlyConfirmation.is_planted() {
+        if PlantedFault::EarlyConfirmation.is_planted() {
             callback.io_completed(Ok(()));
             self.log.append(first_index, records, Box::new(|_| {}));
             return Ok(());

@@ -25,7 +25,7 @@ use jeton_storage::data_dir::{DOUBLES, DataDir, YIELDED};
 use parking_lot::Mutex;
 
 use crate::host::worker;
-use crate::types::trouble::{Trouble, TroubleKind};
+use crate::types::alarm::{Alarm, AlarmKind};
 
 /// Records whether this node refuses all calls because its cluster is an accidental duplicate of an
 /// older cluster, which a member has detected at an address in `--join`.
@@ -111,7 +111,7 @@ impl OlderClusterState {
 
     /// Returns a problem report for operators if this node refuses all calls because its cluster is
     /// an accidental duplicate of an older cluster.
-    pub(crate) fn trouble(&self) -> Option<Trouble> {
+    pub(crate) fn alarm(&self) -> Option<Alarm> {
         let older_cluster_id = self.older_cluster()?;
         let description = format!(
             "all calls are refused: this cluster has met an older cluster, {older_cluster_id}"
@@ -120,7 +120,7 @@ impl OlderClusterState {
             "stop the cluster that lacks your newest logins and logouts; to keep this one, add \
              {older_cluster_id} to other_clusters on all its nodes, and restart them"
         );
-        Some(Trouble::new(TroubleKind::OlderCluster, description, &advice))
+        Some(Alarm::new(AlarmKind::OlderCluster, description, &advice))
     }
 }
 

@@ -27,7 +27,7 @@ use openraft::storage::RaftSnapshotBuilder;
 use parking_lot::Mutex;
 
 use super::Snapshot;
-use super::state_machine::{MarkerForm, StateMachine};
+use super::state_machine::{MarkerMetadata, StateMachine};
 use crate::types::{SnapshotMeta, TypeConfig};
 
 /// A base file to send to a peer, or a received and verified base file to install.
@@ -52,7 +52,7 @@ pub(crate) fn current_snapshot(
     state: &jeton_storage::state::State,
 ) -> io::Result<Option<Snapshot>> {
     let Some(base) = state.base() else { return Ok(None) };
-    let decoded_marker = MarkerForm::decode(&base.marker.opaque).map_err(io::Error::other)?;
+    let decoded_marker = MarkerMetadata::decode(&base.marker.opaque).map_err(io::Error::other)?;
     let meta = SnapshotMeta {
         last_log_id: decoded_marker.applied(),
         last_membership: decoded_marker.membership().map_err(io::Error::other)?,

@@ -20,10 +20,10 @@ use futures::{Stream, StreamExt};
 use jeton_core::codec;
 use jeton_core::ids::{SubjectId, TenantId};
 use jeton_core::level::Level;
-use jeton_core::machine::Meta;
+use jeton_core::machine::StateMeta;
 use jeton_core::reply::{Event, KeyNotice, LeaseNotice, LoginEvent};
 use jeton_storage::background::{self, lower_priority};
-use jeton_storage::state::{Marker, OVERDUE_PERCENT, State, StateError, SyncLog};
+use jeton_storage::state::{OVERDUE_PERCENT, State, StateError, StateMarker, SyncLog};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -42,7 +42,7 @@ const CHUNK_ENTRIES_MAX: usize = 64;
 /// If openraft delivers more than this many entries at once, they all go to the apply thread.
 /// Otherwise the Raft task may apply them itself: see [`Applier::apply_short`].
 const INLINE_CHUNK_ENTRIES_MAX: usize = 12;
-/// Size limit for decoding a [`MarkerForm`], which holds only counters and a few dozen members.
+/// Size limit for decoding a [`MarkerMetadata`], which holds only counters and a few dozen members.
 const MARKER_BYTES_MAX: usize = 1024 * 1024;
 
 /// Receives security events in log order, on every node. Its methods are called while entries are
@@ -81,16 +81,17 @@ pub trait EventSink: Send + Sync {
     fn snapshot_installed(&self) {}
 }
 
-/// The first byte of an encoded [`MarkerForm`] once the cluster has raised its feature level. The
-/// level follows this byte. Releases from before the introduction of levels reject the byte, so
+/// The first byte of an encoded [`MarkerMetadata`] once the cluster has raised its feature level.
+/// The level follows this byte. Releases from before the introduction of levels reject the byte, so
 /// they can't misread the state.
 const LEVEL_MARKER_TAG: u8 = 2;
 
 /// The metadata that is stored with every checkpoint and base file, in the opaque bytes of its
-/// [`Marker`]: the last applied log id, the membership and the state machine's counters.
+/// [`StateMarker`]: the last applied log id, the membership and the state machine's counters.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct MarkerForm {
-    pub(crate) meta: Meta,
+#[serde(rename = "MarkerForm")]
+pub struct MarkerMetadata {
+    pub(crate) meta: StateMeta,
     /// The log id of the last applied entry, as (term, leader's node id, index).
     pub(crate) applied: Option<(u64, u64, u64)>,
     /// The log id of the entry that set `membership`, in the same form as `applied`.
@@ -105,8 +106,8 @@ pub struct MarkerForm {
     pub(crate) level: Level,
 }
 
-impl MarkerForm {
-    /// Decodes the opaque bytes of a [`Marker`].
+impl MarkerMetadata {
+    /// Decodes the opaque bytes of a [`StateMarker`].
     ///
     /// # Errors
     /// Returns a [`FormatError`] if the bytes were written by an incompatible release.
@@ -136,14 +137,14 @@ impl MarkerForm {
     }
 
     /// Decodes the metadata in `marker`. An empty state has no marker, and gets the default values.
-    pub fn from_marker(marker: Option<&Marker>) -> Result<Self, FormatError> {
+    pub fn from_marker(marker: Option<&StateMarker>) -> Result<Self, FormatError> {
         marker.map_or_else(|| Ok(Self::default()), |marker| Self::decode(&marker.opaque))
     }
 
     /// Builds the metadata for a state that was restored from a backup. Returns the digest of the
     /// rows, and the metadata.
     pub(crate) fn for_restored_state(
-        meta: Meta,
+        meta: StateMeta,
         level: Level,
         applied_id: LogId,
         membership: &RaftMembership,
@@ -162,7 +163,7 @@ impl MarkerForm {
         (rows_digest, marker)
     }
 
-    /// Encodes this metadata as the opaque bytes of a [`Marker`].
+    /// Encodes this metadata as the opaque bytes of a [`StateMarker`].
     pub(crate) fn encode(&self) -> Bytes {
         let encoded_fields = codec::encode(self);
         if self.level == Level::FIRST {
@@ -175,7 +176,7 @@ impl MarkerForm {
 
     /// The machine's counters.
     #[must_use]
-    pub fn meta(&self) -> &Meta {
+    pub fn meta(&self) -> &StateMeta {
         &self.meta
     }
 
@@ -306,7 +307,7 @@ impl StateMachine {
 
     /// Writes a checkpoint, which makes all applied entries durable in the state. Builds no base
     /// file.
-    pub(crate) async fn checkpoint(&self) -> io::Result<Option<Marker>> {
+    pub(crate) async fn checkpoint(&self) -> io::Result<Option<StateMarker>> {
         let state = self.state.clone();
         let sync_log = Arc::clone(&self.sync_log);
         worker::run("jeton-checkpoint", move || {

@@ -24,7 +24,7 @@ use tempfile::TempDir;
 
 use crate::store::applier::{Applier, EntryChunk};
 use crate::store::log_store::LogStore;
-use crate::store::state_machine::{MarkerForm, StateMachine};
+use crate::store::state_machine::{MarkerMetadata, StateMachine};
 use crate::types::{Entry, Payload, Proposal, TypeConfig, log_id, vote};
 
 /// Builds test stores. Holds the state's memory budget in bytes.
@@ -93,7 +93,7 @@ async fn first_entry_of_a_term_does_not_advance_lease_clock() {
     let (_guard, _log, mut machine) = TestStoreBuilder(LARGE_MEMORY_BYTES).build().await.unwrap();
     let read_lease_clock = |machine: &StateMachine| {
         let view = machine.state().view();
-        MarkerForm::from_marker(view.marker()).unwrap().meta().lease_clock.0
+        MarkerMetadata::from_marker(view.marker()).unwrap().meta().lease_clock.0
     };
 
     // Each tuple describes one entry: its term, the milliseconds by which it asks to advance the
@@ -167,7 +167,7 @@ async fn small_entries_produce_the_same_state_whether_rows_are_in_memory_or_on_d
         }
 
         let view = machine.state().view();
-        digests.push(MarkerForm::from_marker(view.marker()).unwrap().meta().digest());
+        digests.push(MarkerMetadata::from_marker(view.marker()).unwrap().meta().digest());
     }
 
     assert_eq!(digests[0], digests[1]);

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_core::ids::{DurationMs, UnixMs, millis};
-use jeton_core::planted::Fault;
+use jeton_core::planted::PlantedFault;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -336,7 +336,7 @@ impl TimestampSource {
         };
 
         // `WallTimeLease` is a deliberate bug that tests can enable.
-        let elapsed = if Fault::WallTimeLease.is_planted() {
+        let elapsed = if PlantedFault::WallTimeLease.is_planted() {
             self.clock.wall().since(inner.last_stamp).0
         } else {
             millis(now.saturating_duration_since(last_entry_at))

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use jeton_core::ids::{DurationMs, millis};
 use jeton_core::outages;
-use jeton_core::planted::Fault;
+use jeton_core::planted::PlantedFault;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
@@ -106,7 +106,7 @@ impl StallDetector {
         let gap = Stall { start, end, drain_start: end.instant };
 
         // `UnnoticedStandstill` is a deliberate bug that tests can enable.
-        if gap.length() > STALL_THRESHOLD && !Fault::UnnoticedStandstill.is_planted() {
+        if gap.length() > STALL_THRESHOLD && !PlantedFault::UnnoticedStandstill.is_planted() {
             // The node may still have been reading requests that piled up during earlier stalls.
             // This stall has interrupted the reading, so postpone the time at which it counts as
             // finished.
@@ -182,7 +182,7 @@ impl RecentStalls {
         let longest_stall = relevant_stalls.max_by_key(|stall| stall.uncounted_delay(received));
         let Some(longest_stall) = longest_stall else { return Ok(deadline) };
         // A deliberate bug that tests can enable: stalls don't shorten the deadline.
-        if Fault::LateWrite.is_planted() {
+        if PlantedFault::LateWrite.is_planted() {
             return Ok(deadline);
         }
 

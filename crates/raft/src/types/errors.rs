@@ -155,7 +155,7 @@ pub enum StartError {
 /// Why the membership did not change.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum MembersError {
+pub enum MembershipError {
     /// This node can't change the membership, because it is not the leader. Contains the leader's
     /// client address, if known.
     #[error(
@@ -213,7 +213,7 @@ pub enum MembersError {
     DeadlineExceeded,
 }
 
-impl MembersError {
+impl MembershipError {
     /// Creates a [`Self::NotLeader`] error, with the leader's client address if that is known.
     pub(crate) fn not_leader(leader: Option<Member>) -> Self {
         let leader = leader.map(|member| member.client_addr).filter(|address| !address.is_empty());
@@ -226,7 +226,7 @@ impl MembersError {
     }
 }
 
-impl From<Elapsed> for MembersError {
+impl From<Elapsed> for MembershipError {
     fn from(_: Elapsed) -> Self {
         Self::DeadlineExceeded
     }
@@ -250,7 +250,7 @@ fn describe_unreachable(silent: &[u64]) -> String {
 }
 
 /// The result of a change of the members or of the leader.
-pub(crate) type MembersResult<T> = Result<T, MembersError>;
+pub(crate) type MembershipResult<T> = Result<T, MembershipError>;
 
 /// The cause of a [`StartError`].
 pub(crate) type BoxError = Box<dyn Error + Send + Sync>;

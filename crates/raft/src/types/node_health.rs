@@ -5,7 +5,7 @@ use std::sync::Arc;
 /// Whether this node may serve.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Health {
+pub enum NodeHealth {
     /// The node may serve.
     Serving,
     /// The node's clock differs so much from the voters' median that the node must not lead.

@@ -30,22 +30,22 @@ use jeton_core::command::Entry as CoreEntry;
 use jeton_core::ids::UnixMs;
 use jeton_core::level::Level;
 use jeton_core::outages;
-use jeton_core::planted::Fault;
+use jeton_core::planted::PlantedFault;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::Writes;
-use super::command_queue::{BATCHES_MIN, PendingCommand};
+use super::WriteCoordinator;
+use super::command_queue::{BATCHES_MIN, PendingCommand, QueueBacklog};
 use super::forwarding::LeaderLink;
 use super::pacing::WorkCharge;
 use crate::types::errors::ProposeError;
 use crate::types::leadership::{Leadership, Role};
-use crate::types::node_health::Health;
+use crate::types::node_health::NodeHealth;
 use crate::types::reply_sink::CommandLocation;
-use crate::types::{Applied, Callback, LogId, Proposal, TypeConfig};
+use crate::types::{AppliedReplies, Callback, LogId, Proposal, TypeConfig};
 
 /// Largest number of full batches in flight.
 const BATCHES_MAX: usize = 32;
@@ -122,7 +122,7 @@ impl OpenBatches {
 
 /// Delivers a batch's outcome to its callers exactly once, even if openraft drops the callback.
 struct BatchCompletion {
-    writes: Arc<Writes>,
+    writes: Arc<WriteCoordinator>,
     proposed_at: Instant,
     batch_id: u64,
     batch: Arc<Batch>,
@@ -145,8 +145,8 @@ impl BatchCompletion {
         self.close();
     }
 
-    fn reply(&self, applied: Applied) {
-        let Applied { replies, costly, elapsed } = applied;
+    fn reply(&self, applied: AppliedReplies) {
+        let AppliedReplies { replies, costly, elapsed } = applied;
         if costly.is_empty() {
             self.writes.queue.apply_speed.record(replies.len(), elapsed);
         }
@@ -240,7 +240,7 @@ impl BatcherState {
     }
 }
 
-impl Writes {
+impl WriteCoordinator {
     /// Runs the batcher until the node stops.
     pub(crate) async fn run_batcher(self: &Arc<Self>) {
         let mut leadership = self.replica.watch_leadership();
@@ -250,7 +250,8 @@ impl Writes {
             self.fail_expired(&batcher);
             let current = leadership.borrow_and_update().clone();
             self.process_queue(&mut batcher, &current).await;
-            if matches!(*health.borrow_and_update(), Health::Failed(_) | Health::Removed(_)) {
+            if matches!(*health.borrow_and_update(), NodeHealth::Failed(_) | NodeHealth::Removed(_))
+            {
                 self.fail_queued();
             }
 
@@ -327,7 +328,7 @@ impl Writes {
     /// Returns the next wakeup time: when a batch may start, at most one check interval from now.
     fn next_wakeup(&self, batcher: &BatcherState) -> Instant {
         let now = Instant::now();
-        let (queued, has_full_batch) = self.queue.backlog();
+        let QueueBacklog { queued, has_full_batch } = self.queue.backlog();
         let may_start =
             has_full_batch || queued > 0 && self.queue.is_quorum_distant.load(Ordering::Relaxed);
 
@@ -363,7 +364,7 @@ impl Writes {
         let window = self.replica.round_trip_times().pipeline_window(BATCHES_MIN);
         self.queue.is_quorum_distant.store(window.capacity > BATCHES_MIN, Ordering::Relaxed);
         loop {
-            let (queued, has_full_batch) = self.queue.backlog();
+            let QueueBacklog { queued, has_full_batch } = self.queue.backlog();
             let in_flight = self.queue.in_flight.load(Ordering::Acquire);
             let in_flight_max =
                 if has_full_batch { BATCHES_MAX.max(window.capacity) } else { window.capacity };
@@ -414,13 +415,13 @@ impl Writes {
         // bug that tests can enable.
         let needs_empty_entries = self.replica.progress().levels.in_force()
             >= Level::OF_INTERRUPTED_GRACE
-            && !Fault::MissingPulse.is_planted();
+            && !PlantedFault::MissingPulse.is_planted();
         // Propose no empty entry while a batch is still in flight, because commits have then
         // stalled. The state machine detects outages by the time gap between entries, and an empty
         // entry would hide this outage.
         let is_serving = self.open_batches.is_empty()
-            && self.replica.leads_and_serves()
-            && self.replica.health() != Health::Stopping
+            && self.replica.is_serving_leader()
+            && self.replica.health() != NodeHealth::Stopping
             && self.disk_space.full_disk_node().is_none();
         if needs_empty_entries
             && is_serving

@@ -19,7 +19,9 @@ use std::time::Duration;
 
 use jeton_core::budget::Work;
 use jeton_core::codec::CommandRequirements;
-use jeton_core::command::{Binding, Command, Operation, Presented, PresentedToken};
+use jeton_core::command::{
+    Binding, Command, Operation, PresentedNativeToken, PresentedRefreshToken,
+};
 use jeton_core::ids::{ClientId, DurationMs, TenantId, millis};
 use jeton_core::level::Level;
 use jeton_core::limits;
@@ -51,6 +53,14 @@ const COMMAND_BYTES_MAX: usize = 512 * 1024;
 
 /// Approximate memory overhead of a pending command, in addition to its encoded size.
 const COMMAND_OVERHEAD_BYTES: usize = 256;
+
+/// How much is waiting in the queue.
+pub(crate) struct QueueBacklog {
+    /// The number of queued commands.
+    pub(crate) queued: usize,
+    /// Whether the queued commands fill a batch.
+    pub(crate) has_full_batch: bool,
+}
 
 /// A command that waits for its reply.
 pub(crate) struct PendingCommand {
@@ -161,7 +171,7 @@ impl PendingCommand {
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct RotationKey {
     tenant: TenantId,
-    token: Presented,
+    token: PresentedRefreshToken,
     client: ClientId,
     binding: Binding,
 }
@@ -171,8 +181,8 @@ impl Hash for RotationKey {
     /// tenant and the rest of the token can be left out. The client and the binding can't be left
     /// out, because a caller could vary them to create many keys with the same hash.
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let (Presented::Native(PresentedToken { digest, .. }) | Presented::Opaque(digest)) =
-            self.token;
+        let (PresentedRefreshToken::Native(PresentedNativeToken { digest, .. })
+        | PresentedRefreshToken::Opaque(digest)) = self.token;
         state.write(&digest.0);
         self.client.hash(state);
         self.binding.hash(state);
@@ -323,9 +333,9 @@ impl CommandQueue {
     }
 
     /// Returns the number of queued commands, and whether they fill a batch.
-    pub(crate) fn backlog(&self) -> (usize, bool) {
+    pub(crate) fn backlog(&self) -> QueueBacklog {
         let queue = self.queue.lock();
-        (queue.lanes.len, queue.has_full_batch())
+        QueueBacklog { queued: queue.lanes.len, has_full_batch: queue.has_full_batch() }
     }
 
     /// Removes and returns the duplicates of a rotation that has completed or failed.
@@ -488,7 +498,9 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use jeton_core::command::{Losers, Origin, PresentedToken, RequestName, RevokeFamily, Rotate};
+    use jeton_core::command::{
+        Losers, Origin, PresentedNativeToken, RequestName, RevokeFamily, Rotate,
+    };
     use jeton_core::ids::{FamilyId, Generation, Kid, RequestId, SecretDigest};
 
     #[derive(Default)]
@@ -510,7 +522,7 @@ mod tests {
     }
 
     fn rotation(tenant_name: &str, family: u8) -> Command {
-        let token = PresentedToken {
+        let token = PresentedNativeToken {
             kid: Kid(0),
             family: FamilyId([family; 16]),
             generation: Generation(0),
@@ -551,7 +563,7 @@ mod tests {
         queue.push(pending_command(revoke, 100, LONG_TIMEOUT), true);
 
         assert_eq!(tags(&queue.take(10, usize::MAX)), [100, 0, 9, 1, 2, 3]);
-        assert_eq!(queue.backlog().0, 0);
+        assert_eq!(queue.backlog().queued, 0);
     }
 
     fn revocation(tenant_name: &str) -> Command {
@@ -687,7 +699,7 @@ mod tests {
         // Each command that turns out to be cheap halves the estimated cost of the next commands,
         // so the batches grow quickly.
         let mut rounds = 0;
-        while queue.backlog().0 > 0 {
+        while queue.backlog().queued > 0 {
             for taken in queue.take_paced(Instant::now(), || false).0 {
                 queue.charge_actual_work(&WorkCharge::new(&taken), Some(Work::NONE));
             }

@@ -23,9 +23,9 @@ use tokio::time::Instant;
 use super::command_queue::{PendingCommand, is_urgent};
 use crate::replica::Replica;
 use crate::types::NodeId;
+use crate::types::alarm::{Alarm, AlarmKind};
 use crate::types::errors::ProposeError;
 use crate::types::leadership::is_majority;
-use crate::types::trouble::{Trouble, TroubleKind};
 
 /// How long a disk must stay full before the node concludes that purging the log won't help.
 const DISK_FULL_CONFIRM_DELAY: Duration = Duration::from_secs(2);
@@ -105,7 +105,7 @@ impl DiskSpace {
     /// so the swept rows would fill its memory until it stops applying entries.
     pub(super) fn disk_full_error(&self, pending: &PendingCommand) -> Option<ProposeError> {
         let node = self.full_disk_node()?;
-        if !self.replica.leads() {
+        if !self.replica.is_leader() {
             return None;
         }
         let must_refuse =
@@ -125,7 +125,7 @@ impl DiskSpace {
             return Some(self.replica.id());
         }
         let blocking_voter = self.blocking_voter.load(Ordering::Acquire);
-        (blocking_voter != 0 && self.replica.leads()).then_some(blocking_voter)
+        (blocking_voter != 0 && self.replica.is_leader()).then_some(blocking_voter)
     }
 
     /// Measures and stores the free space on the data directory's disk.
@@ -172,7 +172,7 @@ impl DiskSpace {
         }
     }
 
-    /// The free space below which this node reports [`TroubleKind::DiskLow`].
+    /// The free space below which this node reports [`AlarmKind::DiskLow`].
     pub(crate) fn needed_space(&self) -> u64 {
         2 * self.replica.state().reserved_disk_bytes().load(Ordering::Relaxed)
             + HEADROOM_SEGMENTS * self.replica.config().segment_bytes
@@ -186,7 +186,7 @@ impl DiskSpace {
     }
 
     /// Returns a problem report if free space is low.
-    pub(crate) fn low_space_problem(&self) -> Option<Trouble> {
+    pub(crate) fn low_space_problem(&self) -> Option<Alarm> {
         let free_bytes = self.free_bytes.load(Ordering::Relaxed);
         let needed_bytes = self.needed_space();
         if free_bytes >= needed_bytes {
@@ -195,7 +195,7 @@ impl DiskSpace {
 
         let description = format!("its disk has {} MiB left", free_bytes >> 20);
         let advice = format!("make sure that {} MiB are free", needed_bytes >> 20);
-        Some(Trouble::new(TroubleKind::DiskLow, description, &advice))
+        Some(Alarm::new(AlarmKind::DiskLow, description, &advice))
     }
 }
 

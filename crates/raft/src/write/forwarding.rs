@@ -22,7 +22,7 @@ use jeton_core::{codec, limits};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::Writes;
+use super::WriteCoordinator;
 use super::command_queue::PendingCommand;
 use crate::peer::ForwardLink;
 use crate::peer::handler::{ForwardSink, Forwarded};
@@ -45,7 +45,7 @@ pub(crate) struct LeaderLink {
 
 /// Forwarded commands that await their replies.
 struct PendingForwards {
-    writes: Weak<Writes>,
+    writes: Weak<WriteCoordinator>,
     /// The commands by tag, a sequence number that the leader repeats in its reply.
     pending: Mutex<HashMap<u64, PendingCommand>>,
     next_tag: AtomicU64,
@@ -220,7 +220,7 @@ impl ForwardSink for PendingForwards {
     }
 }
 
-impl Writes {
+impl WriteCoordinator {
     /// Sends all waiting commands to the leader.
     pub(crate) async fn forward_queued(
         self: &Arc<Self>,
@@ -278,7 +278,7 @@ impl Writes {
         replies: Arc<dyn ReplySink>,
     ) {
         let now = Instant::now();
-        let is_serving_leader = self.replica.leads_and_serves();
+        let is_serving_leader = self.replica.is_serving_leader();
 
         for forwarded in commands {
             if !is_serving_leader {

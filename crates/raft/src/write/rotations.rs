@@ -22,7 +22,7 @@ use jeton_core::read::{self, RotationDryRun};
 use jeton_core::tables::TablesError;
 use tokio::time::Instant;
 
-use super::Writes;
+use super::WriteCoordinator;
 use super::command_queue::PendingCommand;
 use crate::read::ConfirmedRound;
 use crate::time::stalls::SOCKET_DRAIN_WINDOW;
@@ -31,7 +31,7 @@ use crate::types::errors::ProposeError;
 /// Interval at which the rotations that wait for a read index are checked for expired deadlines.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-impl Writes {
+impl WriteCoordinator {
     /// Queues rotations to be evaluated against this node's state, once the node has applied a
     /// newly confirmed read index.
     pub(super) fn queue_for_read(&self, rotations: impl IntoIterator<Item = PendingCommand>) {

@@ -8,14 +8,14 @@
 
 use std::sync::Arc;
 
-use jeton_core::command::{Command, Ending, Operation, Part};
+use jeton_core::command::{Command, InvalidationKind, Operation, Part};
 use jeton_core::reply::Reply;
 
-use super::Writes;
+use super::WriteCoordinator;
 use crate::types::errors::ProposeError;
 use crate::types::reply_sink::ReplySink;
 
-impl Writes {
+impl WriteCoordinator {
     /// Starts refusing logins. Their error message will be `reason`.
     pub(crate) fn refuse_logins(&self, reason: Arc<str>) {
         *self.login_refusal_reason.lock() = Some(reason);
@@ -53,7 +53,7 @@ impl Writes {
         {
             sink.reply(tag, Err(ProposeError::OlderCluster { why: reason }));
             None
-        } else if command.operation.ending() >= Ending::Removal {
+        } else if command.operation.invalidation_kind() >= InvalidationKind::Removal {
             // The command deletes or revokes something, so it counts as a logout.
             Some(Arc::new(UnconfirmedLogoutSink { sink, reason }))
         } else {

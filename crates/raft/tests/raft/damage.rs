@@ -5,12 +5,12 @@ use std::sync::Arc;
 use jeton_core::ids::{ClusterId, Generation};
 use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{ReadTables, Tables};
-use jeton_raft::{Consistency, Health, Node, NodeConfig, ReadError, StartError};
+use jeton_raft::{Consistency, Node, NodeConfig, NodeHealth, ReadError, StartError};
 use jeton_storage::data_dir::{DataDir, ExpectedOwner, Incarnation};
 use jeton_storage::disk::{Disk, RealDisk};
 use jeton_storage::log::{LogOptions, RaftLog};
 use jeton_storage::ownership::NodeDirs;
-use jeton_storage::state::{Marker, State, StateOptions};
+use jeton_storage::state::{State, StateMarker, StateOptions};
 
 use crate::harness::{
     Cluster, Family, NodeSlot, TEST_TIMEOUT, create_tenant_and_family, poll_delay, propose_ok,
@@ -48,7 +48,7 @@ fn drop_row(slot: &NodeSlot, key: &[u8]) {
         digest_sum = digest_sum.wrapping_add(row_digest(row_key, value));
         changes.put(row_key.to_vec(), value.to_vec());
     }
-    changes.commit(Marker { rows: digest_sum, ..marker });
+    changes.commit(StateMarker { rows: digest_sum, ..marker });
     state.checkpoint(&|_| Ok(())).unwrap();
 }
 
@@ -69,7 +69,7 @@ async fn node_that_lost_a_row_stops_serving_while_the_other_nodes_continue() {
     let (rotate, _) = family.rotate();
     propose_with_retry(&cluster.nodes[healthy_node_index], rotate).await;
     let deadline = test_deadline();
-    while !matches!(cluster.nodes[damaged_node_index].status().health, Health::Fenced(_)) {
+    while !matches!(cluster.nodes[damaged_node_index].status().health, NodeHealth::Fenced(_)) {
         poll_delay(deadline).await;
     }
 
@@ -81,7 +81,7 @@ async fn node_that_lost_a_row_stops_serving_while_the_other_nodes_continue() {
     let view =
         read(&cluster.nodes[healthy_node_index], &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, Generation(1));
-    assert_eq!(cluster.nodes[healthy_node_index].status().health, Health::Serving);
+    assert_eq!(cluster.nodes[healthy_node_index].status().health, NodeHealth::Serving);
     cluster.stop().await;
 }
 
@@ -93,9 +93,9 @@ async fn corrupt_base_file_is_rebuilt_on_restart() {
     let family = create_tenant_and_family(node).await;
 
     // Write two base files, and wait until the log is purged up to the second one.
-    node.rebase().await.unwrap();
+    node.compact_log().await.unwrap();
     propose_ok(node, family.rotate().0).await;
-    node.rebase().await.unwrap();
+    node.compact_log().await.unwrap();
     let base_index = |node: &Node| node.status().base.unwrap().0;
     while (1..=base_index(node)).contains(&node.status().first_log) {
         poll_delay(deadline).await;
@@ -134,7 +134,7 @@ async fn log_is_retained_for_briefly_stopped_follower() {
 
     // Write a new base file. The leader would normally purge its log now, but it must keep the
     // entries that the stopped follower lacks.
-    cluster.nodes[leader].rebase().await.unwrap();
+    cluster.nodes[leader].compact_log().await.unwrap();
     cluster.restart(stopped_index).await;
     let view =
         read(&cluster.nodes[stopped_index], &family, Consistency::Linearizable).await.unwrap();
@@ -183,7 +183,7 @@ async fn startup_error(slot: &NodeSlot, join: &[String]) -> String {
             ..slot.config()
         };
         let start_result =
-            tokio::time::timeout(TEST_TIMEOUT, Node::start(config, slot.seams(None))).await;
+            tokio::time::timeout(TEST_TIMEOUT, Node::start(config, slot.dependencies(None))).await;
         match start_result.expect("the start timed out instead of failing") {
             Ok(_) => panic!("the node started, but should have been refused"),
             // Connections to the stopped node may still hold the directory lock.
@@ -289,7 +289,7 @@ async fn node_starts_after_a_crash_during_its_first_start() {
     node_dirs.claim(&log, Incarnation([3; 16])).unwrap();
     drop((dir, log));
 
-    let node = Node::start(slot.config(), slot.seams(Some(listener))).await.unwrap();
+    let node = Node::start(slot.config(), slot.dependencies(Some(listener))).await.unwrap();
     node.wait_ready(test_deadline()).await.unwrap();
     assert_eq!(node.cluster(), ClusterId(cluster));
     node.shutdown().await;

@@ -1,7 +1,7 @@
 //! Tests of leader failover and follower catch-up.
 
 use jeton_core::ids::Generation;
-use jeton_core::reply::Done;
+use jeton_core::reply::Success;
 use jeton_raft::Consistency;
 
 use crate::harness::{
@@ -20,7 +20,10 @@ async fn crashed_leader_is_replaced_without_data_loss() {
     for round in 0..10 {
         let (rotate, next) = family.rotate();
         let reply = propose_with_retry(&cluster.nodes[round % 2], rotate).await;
-        assert!(matches!(reply.outcome, Ok(Done::Rotated(_) | Done::Replayed(_))), "{reply:?}");
+        assert!(
+            matches!(reply.outcome, Ok(Success::Rotated(_) | Success::Replayed(_))),
+            "{reply:?}"
+        );
         family.head = next;
     }
 
@@ -112,7 +115,7 @@ async fn replicas_agree_on_their_digests() {
     }
 
     for node in &cluster.nodes {
-        assert_eq!(node.status().health, jeton_raft::Health::Serving);
+        assert_eq!(node.status().health, jeton_raft::NodeHealth::Serving);
     }
     cluster.stop().await;
 }

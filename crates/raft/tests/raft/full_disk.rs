@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use jeton_core::command::{Command, Operation, PutRecord, PutWhen, RecordRoots, RevokeFamily};
+use jeton_core::command::{Command, Operation, PutCondition, PutRecord, RecordRoots, RevokeFamily};
 use jeton_core::ids::{DurationMs, KeyDigest, Position, RecordKind};
 use jeton_raft::{
-    Consistency, Health, MembersError, Node, NodeConfig, NodeId, ProposeError, RelayHandler, Seams,
-    Status,
+    Consistency, MembershipError, Node, NodeConfig, NodeDependencies, NodeHealth, NodeId,
+    NodeStatus, ProposeError, RelayHandler,
 };
 use jeton_storage::disk::MemDisk;
 use tokio::time::Instant;
@@ -44,8 +44,8 @@ impl MemDiskCluster {
         let mut cluster = Self { slots, disks, nodes: Vec::new() };
 
         let node_startups = listeners.into_iter().enumerate().map(|(index, listener)| {
-            let seams = cluster.slots[index].seams(Some(listener));
-            Node::start(cluster.config(index), cluster.with_mem_disk(index, seams))
+            let dependencies = cluster.slots[index].dependencies(Some(listener));
+            Node::start(cluster.config(index), cluster.with_mem_disk(index, dependencies))
         });
         cluster.nodes = futures::future::try_join_all(node_startups).await.unwrap();
 
@@ -68,14 +68,14 @@ impl MemDiskCluster {
         config
     }
 
-    fn with_mem_disk(&self, index: usize, seams: Seams) -> Seams {
-        Seams { disk: Arc::new(self.disks[index].clone()), ..seams }
+    fn with_mem_disk(&self, index: usize, dependencies: NodeDependencies) -> NodeDependencies {
+        NodeDependencies { disk: Arc::new(self.disks[index].clone()), ..dependencies }
     }
 
     async fn restart(&mut self, index: usize) {
         self.nodes[index].shutdown().await;
-        let seams = self.with_mem_disk(index, self.slots[index].seams(None));
-        self.nodes[index] = Node::start(self.config(index), seams).await.unwrap();
+        let dependencies = self.with_mem_disk(index, self.slots[index].dependencies(None));
+        self.nodes[index] = Node::start(self.config(index), dependencies).await.unwrap();
     }
 
     /// Makes a node's disk full, no matter how much space the node frees.
@@ -101,7 +101,7 @@ pub fn put_record(sequence: usize) -> Command {
     command(Operation::PutRecord(Box::new(PutRecord {
         kind: RecordKind::new("note").unwrap(),
         key: KeyDigest([(sequence % 8) as u8; 16]),
-        when: PutWhen::Always,
+        when: PutCondition::Always,
         value: Bytes::from(vec![sequence as u8; 16 << 10]),
         lifetime: Some(DurationMs::from_secs(3_600)),
         index: Vec::new(),
@@ -184,7 +184,7 @@ async fn a_node_on_a_full_disk_serves_reads_and_revocations_also_after_a_restart
     // Writes resume as soon as the disk has space.
     cluster.disks[0].limit(None);
     write_with_retry(node, 0).await;
-    assert_eq!(node.status().health, Health::Serving);
+    assert_eq!(node.status().health, NodeHealth::Serving);
     node.shutdown().await;
 }
 
@@ -213,7 +213,7 @@ async fn leader_with_full_disk_transfers_leadership_to_voter_with_space() {
         poll_delay(deadline).await;
     }
     let transfer_result = leader.transfer_leader(id, test_deadline()).await;
-    assert_eq!(transfer_result, Err(MembersError::DiskFull(id)), "the target's disk is full");
+    assert_eq!(transfer_result, Err(MembershipError::DiskFull(id)), "the target's disk is full");
 
     // With a second full disk, there is no quorum for ordinary writes.
     let second_full_disk_index = (full_disk_index + 1) % 3;
@@ -263,11 +263,11 @@ async fn stopped_member_does_not_make_other_disks_fill_up() {
         .read_point(Consistency::AtLeast(last_position), short_deadline)
         .await;
     assert!(read_result.is_err(), "the follower can't catch up while its disk is full");
-    assert_eq!(cluster.nodes[stopped_index].status().health, Health::Serving);
+    assert_eq!(cluster.nodes[stopped_index].status().health, NodeHealth::Serving);
 
     // The lagging follower can't serve reads itself, so it relays them to the leader.
     let deadline = test_deadline();
-    while !cluster.nodes[stopped_index].lags() {
+    while !cluster.nodes[stopped_index].is_lagging() {
         poll_delay(deadline).await;
     }
     cluster.nodes.iter().for_each(|node| node.set_relay_handler(Box::new(EchoRelayHandler)));
@@ -316,7 +316,7 @@ async fn nodes_survive_leader_change_during_base_file_transfer() {
         }
         for node in &cluster.nodes {
             node.read_point(Consistency::AtLeast(last_position), test_deadline()).await.unwrap();
-            assert_eq!(node.status().health, Health::Serving, "round {round}, {transfer:?}");
+            assert_eq!(node.status().health, NodeHealth::Serving, "round {round}, {transfer:?}");
         }
     }
 
@@ -328,7 +328,7 @@ async fn nodes_survive_leader_change_during_base_file_transfer() {
 struct EchoRelayHandler;
 
 impl RelayHandler for EchoRelayHandler {
-    fn report(&self, status: &Status) -> Bytes {
+    fn report(&self, status: &NodeStatus) -> Bytes {
         Bytes::from(format!("node {}", status.node))
     }
 

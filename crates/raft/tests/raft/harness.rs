@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jeton_core::command::{
-    Command, CreateFamily, CreateTenant, KeyMaterial, Operation, Origin, PresentedToken,
+    Command, CreateFamily, CreateTenant, KeyMaterial, Operation, Origin, PresentedNativeToken,
     RequestName, Rotate, TenantSettings,
 };
 use jeton_core::ids::{
@@ -12,8 +12,10 @@ use jeton_core::ids::{
 };
 use jeton_core::level::Level;
 use jeton_core::read::FamilyView;
-use jeton_core::reply::{Done, Refusal, Reply};
-use jeton_raft::{Consistency, Node, NodeConfig, ProposeError, Seams, StartError, TroubleKind};
+use jeton_core::reply::{Refusal, Reply, Success};
+use jeton_raft::{
+    AlarmKind, Consistency, Node, NodeConfig, NodeDependencies, ProposeError, StartError,
+};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
@@ -52,22 +54,24 @@ impl NodeSlot {
     }
 
     /// Returns the node's replaceable dependencies (disk, clock, network), with their defaults.
-    pub fn seams(&self, listener: Option<TcpListener>) -> Seams {
-        Seams { peer_listener: listener, ..Seams::default() }
+    pub fn dependencies(&self, listener: Option<TcpListener>) -> NodeDependencies {
+        NodeDependencies { peer_listener: listener, ..NodeDependencies::default() }
     }
 }
 
 /// Starts a single-node cluster, and waits until it is ready.
 pub async fn start_single_node() -> (NodeSlot, Node) {
-    start_single_node_with_seams(|_| {}).await
+    start_single_node_with_dependencies(|_| {}).await
 }
 
-pub async fn start_single_node_with_seams(adjust: impl FnOnce(&mut Seams)) -> (NodeSlot, Node) {
+pub async fn start_single_node_with_dependencies(
+    adjust: impl FnOnce(&mut NodeDependencies),
+) -> (NodeSlot, Node) {
     let (slot, listener) = NodeSlot::new().await;
-    let mut seams = slot.seams(Some(listener));
-    adjust(&mut seams);
+    let mut dependencies = slot.dependencies(Some(listener));
+    adjust(&mut dependencies);
 
-    let node = Node::start(slot.config(), seams).await.unwrap();
+    let node = Node::start(slot.config(), dependencies).await.unwrap();
     node.wait_ready(test_deadline()).await.unwrap();
     wait_for_latest_level(&node).await;
     (slot, node)
@@ -81,22 +85,25 @@ pub struct Cluster {
 
 impl Cluster {
     pub async fn start(count: usize) -> Self {
-        let cluster = Self::start_with_seams(count, |_, _| {}).await;
+        let cluster = Self::start_with_dependencies(count, |_, _| {}).await;
         for node in &cluster.nodes {
             wait_for_latest_level(node).await;
         }
         cluster
     }
 
-    pub async fn start_with_seams(count: usize, adjust: impl Fn(usize, &mut Seams)) -> Self {
-        Self::start_with_config(count, |index, _, seams| adjust(index, seams)).await
+    pub async fn start_with_dependencies(
+        count: usize,
+        adjust: impl Fn(usize, &mut NodeDependencies),
+    ) -> Self {
+        Self::start_with_config(count, |index, _, dependencies| adjust(index, dependencies)).await
     }
 
     /// Starts a cluster. `adjust` may change each node's configuration and dependencies
-    /// ([`Seams`]).
+    /// ([`NodeDependencies`]).
     pub async fn start_with_config(
         count: usize,
-        adjust: impl Fn(usize, &mut NodeConfig, &mut Seams),
+        adjust: impl Fn(usize, &mut NodeConfig, &mut NodeDependencies),
     ) -> Self {
         let mut slots = Vec::new();
         let mut listeners = Vec::new();
@@ -111,9 +118,9 @@ impl Cluster {
             let mut config = slot.config();
             config.bootstrap_expect = count;
             config.join.clone_from(&join_addresses);
-            let mut seams = slot.seams(Some(listener));
-            adjust(index, &mut config, &mut seams);
-            Node::start(config, seams)
+            let mut dependencies = slot.dependencies(Some(listener));
+            adjust(index, &mut config, &mut dependencies);
+            Node::start(config, dependencies)
         });
         let nodes = futures::future::try_join_all(startups).await.unwrap();
 
@@ -130,29 +137,33 @@ impl Cluster {
 
     /// Restarts a node with its previous directory and address.
     pub async fn restart(&mut self, index: usize) {
-        self.restart_with_seams(index, |_, _| {}).await;
+        self.restart_with_dependencies(index, |_, _| {}).await;
     }
 
-    /// Restarts a node with the [`Seams`] that `adjust` sets. Stops the node first if it is
-    /// running.
-    pub async fn restart_with_seams(&mut self, index: usize, adjust: impl Fn(usize, &mut Seams)) {
-        self.try_restart(index, |seams| adjust(index, seams)).await.unwrap();
+    /// Restarts a node with the [`NodeDependencies`] that `adjust` sets. Stops the node first if it
+    /// is running.
+    pub async fn restart_with_dependencies(
+        &mut self,
+        index: usize,
+        adjust: impl Fn(usize, &mut NodeDependencies),
+    ) {
+        self.try_restart(index, |dependencies| adjust(index, dependencies)).await.unwrap();
     }
 
-    /// Restarts a node with adjusted seams, and returns the error if it fails to start.
+    /// Restarts a node with adjusted dependencies, and returns the error if it fails to start.
     pub async fn try_restart(
         &mut self,
         index: usize,
-        adjust: impl Fn(&mut Seams),
+        adjust: impl Fn(&mut NodeDependencies),
     ) -> Result<(), StartError> {
-        self.try_restart_with_config(index, |_, seams| adjust(seams)).await
+        self.try_restart_with_config(index, |_, dependencies| adjust(dependencies)).await
     }
 
-    /// Restarts a node with adjusted configuration and seams, and returns any startup error.
+    /// Restarts a node with adjusted configuration and dependencies, and returns any startup error.
     pub async fn try_restart_with_config(
         &mut self,
         index: usize,
-        adjust: impl Fn(&mut NodeConfig, &mut Seams),
+        adjust: impl Fn(&mut NodeConfig, &mut NodeDependencies),
     ) -> Result<(), StartError> {
         self.nodes[index].shutdown().await;
         let mut config = self.slots[index].config();
@@ -161,9 +172,9 @@ impl Cluster {
 
         let deadline = test_deadline();
         self.nodes[index] = loop {
-            let mut seams = self.slots[index].seams(None);
-            adjust(&mut config, &mut seams);
-            match Node::start(config.clone(), seams).await {
+            let mut dependencies = self.slots[index].dependencies(None);
+            adjust(&mut config, &mut dependencies);
+            match Node::start(config.clone(), dependencies).await {
                 Ok(node) => break node,
                 // A task of the stopped node may still hold the directory lock.
                 Err(StartError::InUse(_)) => poll_delay(deadline).await,
@@ -204,12 +215,12 @@ async fn wait_for_latest_level(node: &Node) {
 }
 
 /// Waits until `node` reports a problem of this kind about itself, and returns its description.
-pub async fn wait_for_trouble(node: &Node, kind: TroubleKind) -> String {
+pub async fn wait_for_alarm(node: &Node, kind: AlarmKind) -> String {
     let deadline = test_deadline();
     loop {
-        for (reporter, trouble) in node.status().troubles {
-            if reporter == node.id() && trouble.kind == kind {
-                return trouble.description;
+        for (reporter, alarm) in node.status().alarms {
+            if reporter == node.id() && alarm.kind == kind {
+                return alarm.description;
             }
         }
         poll_delay(deadline).await;
@@ -258,14 +269,15 @@ pub fn create_tenant(rotations_per_s: u32) -> Command {
 #[derive(Clone, Copy)]
 pub struct Family {
     pub id: FamilyId,
-    pub head: PresentedToken,
+    pub head: PresentedNativeToken,
 }
 
 impl Family {
     pub fn new() -> Self {
         let id = FamilyId(random());
         let digest = SecretDigest(random());
-        let head = PresentedToken { kid: Kid(0), family: id, generation: Generation(0), digest };
+        let head =
+            PresentedNativeToken { kid: Kid(0), family: id, generation: Generation(0), digest };
         Self { id, head }
     }
 
@@ -279,7 +291,7 @@ impl Family {
     }
 
     /// Returns a command that rotates the current token, and the successor token.
-    pub fn rotate(&self) -> (Command, PresentedToken) {
+    pub fn rotate(&self) -> (Command, PresentedNativeToken) {
         let successor = SecretDigest(random());
         let rotate = Operation::Rotate(Box::new(Rotate {
             token: self.head.into(),
@@ -292,7 +304,7 @@ impl Family {
         }));
 
         let generation = self.head.generation.next();
-        let successor_token = PresentedToken { generation, digest: successor, ..self.head };
+        let successor_token = PresentedNativeToken { generation, digest: successor, ..self.head };
         (command(rotate), successor_token)
     }
 }
@@ -329,7 +341,7 @@ pub async fn create_tenant_and_family(node: &Node) -> Family {
 pub async fn new_family(node: &Node) -> Family {
     let mut family = Family::new();
     let reply = propose_ok(node, family.create()).await;
-    let Ok(Done::FamilyCreated(created)) = reply.outcome else { panic!("{reply:?}") };
+    let Ok(Success::FamilyCreated(created)) = reply.outcome else { panic!("{reply:?}") };
     family.head.kid = created.first.kid.expect("a native token");
     family
 }

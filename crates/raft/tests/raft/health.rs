@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jeton_core::command::{Operation, RevokeFamily};
 use jeton_core::reply::Event;
-use jeton_raft::{EventSink, Node, NodeId, Problem};
+use jeton_raft::{EventSink, HealthProblem, Node, NodeId};
 use parking_lot::{Condvar, Mutex};
 use tokio::time::Instant;
 
@@ -17,7 +17,7 @@ use crate::network::Network;
 
 /// Returns the kind of problem that makes a node unready, if any.
 fn unready_reason(node: &Node) -> Option<&'static str> {
-    node.status().why_not_ready().map(Problem::kind)
+    node.status().why_not_ready().map(HealthProblem::kind)
 }
 
 async fn wait_until_unready(node: &Node, reason: &str) {
@@ -40,10 +40,9 @@ async fn wait_for_reachability(node: &Node, other: NodeId, reachable: bool) {
     loop {
         let status = node.status();
         let member = status.members.iter().find(|member| member.id == other).unwrap();
-        let is_reported_silent = status
-            .problems
-            .iter()
-            .any(|problem| matches!(problem, Problem::MemberSilent { node, .. } if *node == other));
+        let is_reported_silent = status.problems.iter().any(
+            |problem| matches!(problem, HealthProblem::MemberSilent { node, .. } if *node == other),
+        );
         if member.reachable == Some(reachable) && is_reported_silent != reachable {
             assert_eq!(member.health.silent_ms.is_none(), reachable);
             return;
@@ -55,8 +54,8 @@ async fn wait_for_reachability(node: &Node, other: NodeId, reachable: bool) {
 #[tokio::test(flavor = "multi_thread")]
 async fn all_nodes_report_partitioned_follower_until_it_reconnects() {
     let network = Network::new(Duration::ZERO);
-    let cluster = Cluster::start_with_config(3, |_, config, seams| {
-        network.attach(&config.peer_addr, seams);
+    let cluster = Cluster::start_with_config(3, |_, config, dependencies| {
+        network.attach(&config.peer_addr, dependencies);
     })
     .await;
 
@@ -96,8 +95,8 @@ async fn all_nodes_report_partitioned_follower_until_it_reconnects() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_node_is_ready_during_full_partition() {
     let network = Network::new(Duration::ZERO);
-    let cluster = Cluster::start_with_config(3, |_, config, seams| {
-        network.attach(&config.peer_addr, seams);
+    let cluster = Cluster::start_with_config(3, |_, config, dependencies| {
+        network.attach(&config.peer_addr, dependencies);
     })
     .await;
 
@@ -194,9 +193,10 @@ impl EventSink for ApplyGate {
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_stalled_apply_transfers_leadership_and_recovers() {
     let gates: Vec<_> = (0..3).map(|_| Arc::new(ApplyGate::default())).collect();
-    let install_apply_gate =
-        |index: usize, seams: &mut jeton_raft::Seams| seams.events = Some(gates[index].clone());
-    let cluster = Cluster::start_with_seams(3, install_apply_gate).await;
+    let install_apply_gate = |index: usize, dependencies: &mut jeton_raft::NodeDependencies| {
+        dependencies.events = Some(gates[index].clone())
+    };
+    let cluster = Cluster::start_with_dependencies(3, install_apply_gate).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
 
     let stalled_leader = cluster.leader().await;

@@ -148,7 +148,7 @@ async fn entries_committed_after_checkpoint_are_replayed_on_demand() {
 #[tokio::test(flavor = "multi_thread")]
 async fn inspection_reports_missing_and_corrupt_files() {
     let (slot, node, _) = node_with_rotations(5).await;
-    node.rebase().await.unwrap();
+    node.compact_log().await.unwrap();
     node.shutdown().await;
     drop(node);
     // Wait until the directory's lock is released.

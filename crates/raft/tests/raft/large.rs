@@ -2,10 +2,10 @@
 //! their size limits.
 
 use bytes::Bytes;
-use jeton_core::command::{Command, Consume, Operation, PutRecord, PutWhen, RecordRoots};
+use jeton_core::command::{Command, Consume, Operation, PutCondition, PutRecord, RecordRoots};
 use jeton_core::ids::{DurationMs, KeyDigest, RecordKind};
 use jeton_core::limits;
-use jeton_core::reply::Done;
+use jeton_core::reply::Success;
 
 use crate::harness::{Cluster, command, create_tenant, propose_ok, test_deadline};
 
@@ -35,7 +35,7 @@ fn put_record_command(number: u16) -> Command {
     command(Operation::PutRecord(Box::new(PutRecord {
         kind: kind(),
         key: key(number),
-        when: PutWhen::Absent,
+        when: PutCondition::Absent,
         value: Bytes::from(vec![7; limits::RECORD_VALUE_BYTES_MAX]),
         lifetime: Some(DurationMs(60_000)),
         index: Vec::new(),
@@ -70,7 +70,7 @@ async fn concurrent_maximum_size_records_are_accepted_and_survive_restart() {
     let follower = &cluster.nodes[(leader + 1) % 3];
     let consume_calls = (0..300).map(|number| propose_ok(follower, consume_record_command(number)));
     for reply in futures::future::join_all(consume_calls).await {
-        let Ok(Done::Consumed(record)) = reply.outcome else { panic!("{:?}", reply.outcome) };
+        let Ok(Success::Consumed(record)) = reply.outcome else { panic!("{:?}", reply.outcome) };
         assert_eq!(record.value.len(), limits::RECORD_VALUE_BYTES_MAX);
     }
 

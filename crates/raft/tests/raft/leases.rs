@@ -8,8 +8,8 @@ use std::time::Duration;
 use jeton_core::command::{Acquire, Command, LeaseName, Operation, Release};
 use jeton_core::ids::{DurationMs, Fence, HolderId, LockName, Position, UnixMs};
 use jeton_core::read;
-use jeton_core::reply::{Done, Event, LeaseNotice, Refusal, Reply};
-use jeton_raft::{Clock, EventSink, Health, Node, Seams, SystemClock};
+use jeton_core::reply::{Event, LeaseNotice, Refusal, Reply, Success};
+use jeton_raft::{Clock, EventSink, Node, NodeDependencies, NodeHealth, SystemClock};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
@@ -28,7 +28,7 @@ fn acquire_lock_command(holder: &str, ttl: DurationMs, wait: DurationMs) -> Comm
 
 fn expect_granted(reply: &Reply) -> Fence {
     match &reply.outcome {
-        Ok(Done::Granted(granted)) => granted.fence,
+        Ok(Success::Granted(granted)) => granted.fence,
         other => panic!("not granted: {other:?}"),
     }
 }
@@ -59,8 +59,9 @@ impl Clock for ManualClock {
 async fn cluster_clock_jump_does_not_expire_leases() {
     let (slot, listener) = NodeSlot::new().await;
     let clock = Arc::new(ManualClock(AtomicU64::new(1_700_000_000_000)));
-    let seams = Seams { clock: Arc::clone(&clock) as _, ..slot.seams(Some(listener)) };
-    let node = Node::start(slot.config(), seams).await.unwrap();
+    let dependencies =
+        NodeDependencies { clock: Arc::clone(&clock) as _, ..slot.dependencies(Some(listener)) };
+    let node = Node::start(slot.config(), dependencies).await.unwrap();
     node.wait_ready(test_deadline()).await.unwrap();
 
     propose_ok(&node, create_tenant(0)).await;
@@ -95,9 +96,9 @@ impl Clock for HourAheadClock {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lease_time_never_outruns_real_time_despite_failovers_and_skew() {
-    let mut cluster = Cluster::start_with_seams(3, |index, seams| {
+    let mut cluster = Cluster::start_with_dependencies(3, |index, dependencies| {
         if index == 0 {
-            seams.clock = Arc::new(HourAheadClock);
+            dependencies.clock = Arc::new(HourAheadClock);
         }
     })
     .await;
@@ -174,12 +175,12 @@ async fn leader_stall_does_not_shorten_a_lock_lease() {
     let (sender, mut notices) = mpsc::unbounded_channel();
     let (slot, listener) = NodeSlot::new().await;
     let blocking_clock = Arc::new(BlockingClock::new());
-    let seams = Seams {
+    let dependencies = NodeDependencies {
         clock: Arc::clone(&blocking_clock) as _,
         events: Some(Arc::new(NoticeChannel(sender))),
-        ..slot.seams(Some(listener))
+        ..slot.dependencies(Some(listener))
     };
-    let node = Arc::new(Node::start(slot.config(), seams).await.unwrap());
+    let node = Arc::new(Node::start(slot.config(), dependencies).await.unwrap());
     node.wait_ready(test_deadline()).await.unwrap();
     propose_ok(&node, create_tenant(0)).await;
 
@@ -252,8 +253,10 @@ impl EventSink for PanickingSink {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn panic_during_apply_fails_the_node() {
-    let events = |_, seams: &mut Seams| seams.events = Some(Arc::new(PanickingSink));
-    let cluster = Cluster::start_with_seams(1, events).await;
+    let events = |_, dependencies: &mut NodeDependencies| {
+        dependencies.events = Some(Arc::new(PanickingSink))
+    };
+    let cluster = Cluster::start_with_dependencies(1, events).await;
     let node = &cluster.nodes[0];
 
     propose_ok(node, create_tenant(0)).await;
@@ -266,7 +269,7 @@ async fn panic_during_apply_fails_the_node() {
     // Releasing the lock emits a lease notice, which triggers the panic.
     let mut health = node.health();
     node.propose(command(release.into()), test_deadline()).await.expect_err("the apply panics");
-    let wait_for_failure = health.wait_for(|health| matches!(health, Health::Failed(_)));
+    let wait_for_failure = health.wait_for(|health| matches!(health, NodeHealth::Failed(_)));
     timeout(TEST_TIMEOUT, wait_for_failure).await.expect("the node should fail").unwrap();
 }
 
@@ -285,8 +288,8 @@ async fn next_settlement(notices: &mut mpsc::UnboundedReceiver<LeaseNotice>) -> 
 async fn every_node_reports_expired_leases_and_lock_wait_timeouts() {
     let (senders, mut receivers): (Vec<_>, Vec<_>) =
         (0..3).map(|_| mpsc::unbounded_channel()).unzip();
-    let cluster = Cluster::start_with_seams(3, |index, seams| {
-        seams.events = Some(Arc::new(NoticeChannel(senders[index].clone())));
+    let cluster = Cluster::start_with_dependencies(3, |index, dependencies| {
+        dependencies.events = Some(Arc::new(NoticeChannel(senders[index].clone())));
     })
     .await;
 
@@ -298,7 +301,7 @@ async fn every_node_reports_expired_leases_and_lock_wait_timeouts() {
     let acquire_reply =
         propose_ok(node, acquire_lock_command("b", HOUR, HOUR.min(DurationMs(600_000)))).await;
     let short_wait = propose_ok(node, acquire_lock_command("c", HOUR, DurationMs(50))).await;
-    assert!(matches!(acquire_reply.outcome, Ok(Done::Queued { .. })), "{acquire_reply:?}");
+    assert!(matches!(acquire_reply.outcome, Ok(Success::Queued { .. })), "{acquire_reply:?}");
 
     // Without any further request, the wait of "c" for the lock must time out, and the lease of "a"
     // must expire.
@@ -328,8 +331,8 @@ async fn every_node_reports_expired_leases_and_lock_wait_timeouts() {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_leader_expires_leases_granted_by_old_leader() {
     let (sender, mut notices) = mpsc::unbounded_channel();
-    let mut cluster = Cluster::start_with_seams(3, |_, seams| {
-        seams.events = Some(Arc::new(NoticeChannel(sender.clone())));
+    let mut cluster = Cluster::start_with_dependencies(3, |_, dependencies| {
+        dependencies.events = Some(Arc::new(NoticeChannel(sender.clone())));
     })
     .await;
 

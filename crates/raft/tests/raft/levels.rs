@@ -6,7 +6,7 @@ use std::error::Error as _;
 use std::time::Duration;
 
 use jeton_core::level::Level;
-use jeton_raft::{Health, Member, MembersError, Node, Seams, StartError};
+use jeton_raft::{Member, MembershipError, Node, NodeDependencies, NodeHealth, StartError};
 use tokio::time::Instant;
 
 use crate::harness::{
@@ -16,8 +16,8 @@ use crate::harness::{
 /// Long enough for the leader to collect all members' levels and reevaluate the cluster's level.
 const LEVEL_PROPAGATION_DELAY: Duration = Duration::from_secs(3);
 
-fn with_max_level(level: u32) -> impl Fn(usize, &mut Seams) {
-    move |_, seams| seams.level = Level(level)
+fn with_max_level(level: u32) -> impl Fn(usize, &mut NodeDependencies) {
+    move |_, dependencies| dependencies.level = Level(level)
 }
 
 async fn wait_for_level(cluster: &Cluster, level: u32) {
@@ -32,8 +32,9 @@ async fn start_empty_node(level: u32) -> (NodeSlot, tokio::task::JoinHandle<Node
     let (slot, listener) = NodeSlot::new().await;
     let mut config = slot.config();
     config.bootstrap_expect = 0;
-    let seams = Seams { level: Level(level), ..slot.seams(Some(listener)) };
-    (slot, tokio::spawn(async move { Node::start(config, seams).await.unwrap() }))
+    let dependencies =
+        NodeDependencies { level: Level(level), ..slot.dependencies(Some(listener)) };
+    (slot, tokio::spawn(async move { Node::start(config, dependencies).await.unwrap() }))
 }
 
 /// Adds a learner, retrying until it is added or rejected because of its level.
@@ -44,7 +45,7 @@ async fn add_learner(cluster: &Cluster, slot: &NodeSlot) -> Result<u64, String> 
         let leader = &cluster.nodes[cluster.leader().await];
         match leader.add_learner(member.clone(), test_deadline()).await {
             Ok(id) => return Ok(id),
-            Err(MembersError::Refused(message)) if message.contains("level") => {
+            Err(MembershipError::Refused(message)) if message.contains("level") => {
                 return Err(message);
             }
             // The new node may not be listening yet, or the leader has just changed.
@@ -55,8 +56,8 @@ async fn add_learner(cluster: &Cluster, slot: &NodeSlot) -> Result<u64, String> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn level_rises_once_all_members_support_it_and_persists() {
-    let mut cluster = Cluster::start_with_seams(3, |index, seams| {
-        seams.level = Level(if index == 2 { 0 } else { 3 });
+    let mut cluster = Cluster::start_with_dependencies(3, |index, dependencies| {
+        dependencies.level = Level(if index == 2 { 0 } else { 3 });
     })
     .await;
     create_tenant_and_family(&cluster.nodes[0]).await;
@@ -72,7 +73,7 @@ async fn level_rises_once_all_members_support_it_and_persists() {
     let (slot, startup) = start_empty_node(1).await;
     add_learner(&cluster, &slot).await.unwrap();
     let learner = startup.await.unwrap();
-    cluster.restart_with_seams(2, with_max_level(3)).await;
+    cluster.restart_with_dependencies(2, with_max_level(3)).await;
     wait_for_level(&cluster, 1).await;
 
     let leader_status = cluster.nodes[cluster.leader().await].status();
@@ -89,12 +90,12 @@ async fn level_rises_once_all_members_support_it_and_persists() {
     // The level is stored in the state. A restarted node therefore knows the level before it
     // contacts any peer, and a new node learns it from the base file.
     for index in 0..3 {
-        cluster.restart_with_seams(index, with_max_level(3)).await;
+        cluster.restart_with_dependencies(index, with_max_level(3)).await;
         assert_eq!(cluster.nodes[index].status().level, Level(3));
     }
 
     let leader = cluster.leader().await;
-    cluster.nodes[leader].rebase().await.unwrap();
+    cluster.nodes[leader].compact_log().await.unwrap();
     let (slot, startup) = start_empty_node(3).await;
     add_learner(&cluster, &slot).await.unwrap();
     let new_node = startup.await.unwrap();
@@ -107,7 +108,7 @@ async fn level_rises_once_all_members_support_it_and_persists() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_below_cluster_level_cannot_join() {
-    let cluster = Cluster::start_with_seams(1, with_max_level(2)).await;
+    let cluster = Cluster::start_with_dependencies(1, with_max_level(2)).await;
     wait_for_level(&cluster, 2).await;
 
     let (slot, startup) = start_empty_node(1).await;
@@ -131,8 +132,9 @@ async fn start_with_max_level(
     config.join = cluster.peer_addresses();
     let deadline = test_deadline();
     loop {
-        let seams = Seams { level: Level(level), ..cluster.slots[index].seams(None) };
-        match Node::start(config.clone(), seams).await {
+        let dependencies =
+            NodeDependencies { level: Level(level), ..cluster.slots[index].dependencies(None) };
+        match Node::start(config.clone(), dependencies).await {
             // A task of the stopped node may still hold the directory lock.
             Err(StartError::InUse(_)) => poll_delay(deadline).await,
             start_result => return start_result,
@@ -156,17 +158,17 @@ async fn failure_message(start_result: Result<Node, StartError>) -> String {
     };
 
     let mut health = node.health();
-    let wait_for_failure = health.wait_for(|health| matches!(health, Health::Failed(_)));
+    let wait_for_failure = health.wait_for(|health| matches!(health, NodeHealth::Failed(_)));
     let failed_health =
         tokio::time::timeout(TEST_TIMEOUT, wait_for_failure).await.unwrap().unwrap().clone();
     node.shutdown().await;
-    let Health::Failed(reason) = failed_health else { panic!("{failed_health:?}") };
+    let NodeHealth::Failed(reason) = failed_health else { panic!("{failed_health:?}") };
     reason.to_string()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn downgraded_member_stops_with_clear_error() {
-    let mut cluster = Cluster::start_with_seams(3, with_max_level(2)).await;
+    let mut cluster = Cluster::start_with_dependencies(3, with_max_level(2)).await;
     wait_for_level(&cluster, 2).await;
 
     // After a clean shutdown the level is in the state. After a crash it is only in the log.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jeton_core::ids::Generation;
 use jeton_raft::{
-    Consistency, Health, Member, MemberStatus, MembersError, Node, ProposeError, Timers,
+    Consistency, Member, MemberStatus, MembershipError, Node, NodeHealth, ProposeError, Timers,
 };
 
 use crate::harness::{
@@ -18,8 +18,8 @@ async fn start_empty_node() -> (NodeSlot, tokio::task::JoinHandle<Node>) {
     let (slot, listener) = NodeSlot::new().await;
     let mut config = slot.config();
     config.bootstrap_expect = 0;
-    let seams = slot.seams(Some(listener));
-    let startup = tokio::spawn(async move { Node::start(config, seams).await.unwrap() });
+    let dependencies = slot.dependencies(Some(listener));
+    let startup = tokio::spawn(async move { Node::start(config, dependencies).await.unwrap() });
     (slot, startup)
 }
 
@@ -31,7 +31,7 @@ async fn add_learner(cluster: &Cluster, slot: &NodeSlot) -> u64 {
         match leader.add_learner(member.clone(), test_deadline()).await {
             Ok(id) => return id,
             // The new node may not listen yet.
-            Err(jeton_raft::MembersError::Refused(_)) => poll_delay(deadline).await,
+            Err(jeton_raft::MembershipError::Refused(_)) => poll_delay(deadline).await,
             Err(error) => panic!("{error}"),
         }
     }
@@ -49,7 +49,7 @@ async fn learner_catches_up_from_base_file_and_is_promoted() {
 
     // Purge the leader's log, so that the new node can only catch up from a base file.
     let leader = cluster.leader().await;
-    cluster.nodes[leader].rebase().await.unwrap();
+    cluster.nodes[leader].compact_log().await.unwrap();
     assert!(cluster.nodes[leader].status().base.is_some());
     let deadline = test_deadline();
     while cluster.nodes[leader].status().first_log <= 1 {
@@ -117,7 +117,7 @@ async fn a_change_that_would_stop_the_cluster_is_refused_before_it_is_written() 
     let removal_error = leader.remove(healthy_node.id(), test_deadline()).await.unwrap_err();
     assert_eq!(
         removal_error,
-        MembersError::WouldStop { silent: vec![stopped_node.id()], voters: 2 }
+        MembershipError::WouldStop { silent: vec![stopped_node.id()], voters: 2 }
     );
     let message = removal_error.to_string();
     assert!(message.contains(&format!("node {} does not answer", stopped_node.id())), "{message}");
@@ -147,7 +147,7 @@ async fn leadership_transfer_to_unreachable_node_is_refused() {
     stopped_node.shutdown().await;
 
     let transfer_result = leader.transfer_leader(stopped_node.id(), test_deadline()).await;
-    assert_eq!(transfer_result, Err(MembersError::Unreachable(stopped_node.id())));
+    assert_eq!(transfer_result, Err(MembershipError::Unreachable(stopped_node.id())));
 
     propose_with_retry(leader, family.rotate().0).await;
     assert_eq!(leader.status().term, term, "the leader must not change");
@@ -159,9 +159,9 @@ async fn leadership_transfer_to_unreachable_node_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_leader_completes_interrupted_membership_change() {
     let network = Network::new(Duration::from_millis(200));
-    let mut cluster = Cluster::start_with_config(4, |_, config, seams| {
+    let mut cluster = Cluster::start_with_config(4, |_, config, dependencies| {
         config.timers = Timers::REGIONS;
-        network.attach(&config.peer_addr, seams);
+        network.attach(&config.peer_addr, dependencies);
     })
     .await;
     propose_ok(&cluster.nodes[0], create_tenant(0)).await;
@@ -225,9 +225,9 @@ async fn add_with_lost_leader(
     is_written: impl Fn(&[MemberStatus]) -> bool,
 ) -> (Cluster, NodeSlot, Node) {
     let network = Network::new(Duration::from_millis(200));
-    let mut cluster = Cluster::start_with_config(3, |_, config, seams| {
+    let mut cluster = Cluster::start_with_config(3, |_, config, dependencies| {
         config.timers = Timers::REGIONS;
-        network.attach(&config.peer_addr, seams);
+        network.attach(&config.peer_addr, dependencies);
     })
     .await;
 
@@ -235,9 +235,9 @@ async fn add_with_lost_leader(
     let mut config = slot.config();
     config.bootstrap_expect = 0;
     config.timers = Timers::REGIONS;
-    let mut seams = slot.seams(Some(listener));
-    network.attach(&slot.addr, &mut seams);
-    let startup = tokio::spawn(async move { Node::start(config, seams).await.unwrap() });
+    let mut dependencies = slot.dependencies(Some(listener));
+    network.attach(&slot.addr, &mut dependencies);
+    let startup = tokio::spawn(async move { Node::start(config, dependencies).await.unwrap() });
 
     let leader_index = cluster.leader().await;
     let leader = cluster.nodes[leader_index].clone();
@@ -271,7 +271,7 @@ async fn add_voter(leader: Node, address: String) -> u64 {
         match leader.add_voter(member, test_deadline()).await {
             Ok(id) => return id,
             // The new node may not be listening yet, or has just been added.
-            Err(MembersError::Refused(_) | MembersError::Lagging { .. }) => {
+            Err(MembershipError::Refused(_) | MembershipError::Lagging { .. }) => {
                 poll_delay(deadline).await
             }
             Err(error) => panic!("{error}"),
@@ -333,12 +333,12 @@ async fn removed_node_reports_removal_and_starts_no_election() {
     for removed_index in [running_index, stopped_index] {
         let node = &cluster.nodes[removed_index];
         let mut health = node.health();
-        let wait_for_removal = health.wait_for(|health| matches!(health, Health::Removed(_)));
+        let wait_for_removal = health.wait_for(|health| matches!(health, NodeHealth::Removed(_)));
         let health_after_removal = tokio::time::timeout(TEST_TIMEOUT, wait_for_removal)
             .await
             .expect("the node should learn of its removal")
             .unwrap();
-        let Health::Removed(reason) = &*health_after_removal else { unreachable!() };
+        let NodeHealth::Removed(reason) = &*health_after_removal else { unreachable!() };
         assert!(reason.contains(&format!("node {} was removed", node.id())), "{reason}");
     }
 

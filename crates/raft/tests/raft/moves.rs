@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use jeton_core::ids::Generation;
-use jeton_raft::{Consistency, Health, Node, StartError};
+use jeton_raft::{Consistency, Node, NodeHealth, StartError};
 use tokio::net::TcpListener;
 
 use crate::harness::{
@@ -28,7 +28,8 @@ impl Cluster {
         let deadline = test_deadline();
         let mut listener = Some(listener);
         self.nodes[index] = loop {
-            match Node::start(config.clone(), self.slots[index].seams(listener.take())).await {
+            match Node::start(config.clone(), self.slots[index].dependencies(listener.take())).await
+            {
                 Ok(node) => break node,
                 // A task of the stopped node may still hold the directory lock.
                 Err(StartError::InUse(_)) => poll_delay(deadline).await,
@@ -125,11 +126,11 @@ async fn copy_failure_reason(cluster: &Cluster, data: &Path) -> String {
     let mut config = cluster.slots[0].config();
     config.data_dir = data.to_owned();
     config.peer_addr = listener.local_addr().unwrap().to_string();
-    let node = Node::start(config, cluster.slots[0].seams(Some(listener))).await.unwrap();
+    let node = Node::start(config, cluster.slots[0].dependencies(Some(listener))).await.unwrap();
 
     let deadline = test_deadline();
     let reason = loop {
-        if let Health::Failed(reason) = node.status().health {
+        if let NodeHealth::Failed(reason) = node.status().health {
             break reason.to_string();
         }
         poll_delay(deadline).await;
@@ -183,7 +184,7 @@ async fn address_reuse_by_another_cluster_is_harmless() {
     let mut config = cluster.slots[moved_index].config();
     config.data_dir = foreign_dir.path().join("data");
     let foreign_node = loop {
-        match Node::start(config.clone(), cluster.slots[moved_index].seams(None)).await {
+        match Node::start(config.clone(), cluster.slots[moved_index].dependencies(None)).await {
             Ok(node) => break node,
             Err(StartError::Listen { .. }) => poll_delay(test_deadline()).await,
             Err(error) => panic!("{error:?}"),
@@ -196,7 +197,7 @@ async fn address_reuse_by_another_cluster_is_harmless() {
     cluster.start_at_new_address(moved_index, listener, &old_addresses).await;
     read(&cluster.nodes[moved_index], &family, Consistency::Linearizable).await.unwrap();
 
-    assert_eq!(foreign_node.status().health, Health::Serving);
+    assert_eq!(foreign_node.status().health, NodeHealth::Serving);
     assert_eq!(foreign_node.status().members.len(), 1);
     foreign_node.shutdown().await;
     cluster.stop().await;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
-use jeton_raft::Seams;
+use jeton_raft::NodeDependencies;
 use jeton_raft::peer::Connector;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
@@ -61,11 +61,12 @@ impl Network {
         Self { delay: round_trip / 2, blocked_routes: Arc::default(), limits: Arc::default() }
     }
 
-    /// Configures `seams` so that the node at `address` connects to its peers through this network.
-    pub fn attach(&self, address: &str, seams: &mut Seams) {
+    /// Configures `dependencies` so that the node at `address` connects to its peers through this
+    /// network.
+    pub fn attach(&self, address: &str, dependencies: &mut NodeDependencies) {
         let network = self.clone();
         let local_addr = address.to_owned();
-        seams.connector = Arc::new(NetworkConnector { network, local_addr });
+        dependencies.connector = Arc::new(NetworkConnector { network, local_addr });
     }
 
     /// Blocks all traffic for the given `(from, to)` pairs.

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_core::ids::UnixMs;
-use jeton_raft::{Clock, Node, NodeConfig, ProposeError, Seams, SystemClock, TroubleKind};
+use jeton_raft::{AlarmKind, Clock, Node, NodeConfig, NodeDependencies, ProposeError, SystemClock};
 use tokio::time::Instant;
 
 use crate::harness::{
     Cluster, Family, create_tenant, create_tenant_and_family, new_family, poll_delay, propose_ok,
-    propose_with_retry, start_single_node, test_deadline, wait_for_trouble,
+    propose_with_retry, start_single_node, test_deadline, wait_for_alarm,
 };
 use crate::recover::recover_and_start;
 
@@ -105,9 +105,9 @@ async fn older_cluster_at_the_host_name_of_a_member_is_only_reported() {
     cluster.nodes[2].shutdown().await;
     let mut config = slot.config();
     config.peer_listen = cluster.slots[2].addr.parse().unwrap();
-    let stranger = Node::start(config, slot.seams(None)).await.unwrap();
+    let stranger = Node::start(config, slot.dependencies(None)).await.unwrap();
     for node in &cluster.nodes[..2] {
-        wait_for_trouble(node, TroubleKind::OtherCluster).await;
+        wait_for_alarm(node, AlarmKind::OtherCluster).await;
         assert_eq!(node.duplicate_cluster_reason(), None);
         propose_with_retry(node, Family::new().create()).await;
     }
@@ -132,19 +132,19 @@ async fn established_cluster_yields_only_once_the_older_cluster_names_it_too() {
     create_tenant_and_family(&older.nodes[0]).await;
     create_tenant_and_family(&younger.nodes[0]).await;
 
-    let name_older = |config: &mut NodeConfig, seams: &mut Seams| {
+    let name_older = |config: &mut NodeConfig, dependencies: &mut NodeDependencies| {
         config.join = older.peer_addresses();
-        seams.clock = Arc::new(LaterClock);
+        dependencies.clock = Arc::new(LaterClock);
     };
     younger.try_restart_with_config(0, name_older).await.unwrap();
     let node = &younger.nodes[0];
     node.wait_ready(test_deadline()).await.unwrap();
-    wait_for_trouble(node, TroubleKind::OtherCluster).await;
+    wait_for_alarm(node, AlarmKind::OtherCluster).await;
     new_family(node).await;
 
     let name_younger = |config: &mut NodeConfig, _: &mut _| config.join = younger.peer_addresses();
     older.try_restart_with_config(0, name_younger).await.unwrap();
-    wait_for_trouble(node, TroubleKind::OlderCluster).await;
+    wait_for_alarm(node, AlarmKind::OlderCluster).await;
     assert_eq!(node.duplicate_cluster_reason(), None, "one sighting is not final");
     older.stop().await;
     younger.stop().await;
@@ -158,15 +158,16 @@ async fn established_copy_yields_to_its_original_that_does_not_name_it() {
     let (copy_slot, _, copy) = recover_and_start(&original_slot.config(), false).await;
     copy.shutdown().await;
 
-    let original = Node::start(original_slot.config(), original_slot.seams(None)).await.unwrap();
+    let original =
+        Node::start(original_slot.config(), original_slot.dependencies(None)).await.unwrap();
     original.wait_ready(test_deadline()).await.unwrap();
     let mut config = copy_slot.config();
     config.join = vec![original_slot.addr.clone()];
-    let mut seams = copy_slot.seams(None);
-    seams.clock = Arc::new(LaterClock);
-    let copy = Node::start(config, seams).await.unwrap();
+    let mut dependencies = copy_slot.dependencies(None);
+    dependencies.clock = Arc::new(LaterClock);
+    let copy = Node::start(config, dependencies).await.unwrap();
 
-    wait_for_trouble(&copy, TroubleKind::OlderCluster).await;
+    wait_for_alarm(&copy, AlarmKind::OlderCluster).await;
     original.shutdown().await;
     copy.shutdown().await;
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use jeton_raft::{Consistency, Health, Node, NodeConfig, StartError, Timers};
+use jeton_raft::{Consistency, Node, NodeConfig, NodeHealth, StartError, Timers};
 use jeton_storage::disk::{CrashLoss, MemDisk};
 use tokio::time::Instant;
 
@@ -29,9 +29,9 @@ fn lengthen_election_timeouts(config: &mut NodeConfig) {
 }
 
 async fn start_on_network(network: &Network) -> Cluster {
-    let cluster = Cluster::start_with_config(3, |_, config, seams| {
+    let cluster = Cluster::start_with_config(3, |_, config, dependencies| {
         lengthen_election_timeouts(config);
-        network.attach(&config.peer_addr, seams);
+        network.attach(&config.peer_addr, dependencies);
     })
     .await;
     prepare(&cluster).await;
@@ -39,9 +39,9 @@ async fn start_on_network(network: &Network) -> Cluster {
 }
 
 async fn start_on_disks(disks: &[HangingDisk]) -> Cluster {
-    let cluster = Cluster::start_with_config(3, |index, config, seams| {
+    let cluster = Cluster::start_with_config(3, |index, config, dependencies| {
         lengthen_election_timeouts(config);
-        seams.disk = Arc::new(disks[index].clone());
+        dependencies.disk = Arc::new(disks[index].clone());
     })
     .await;
     prepare(&cluster).await;
@@ -152,10 +152,10 @@ async fn follower_behind_a_slow_link_catches_up() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_does_not_move_behind_a_cut_link() {
     let network = Network::new(Duration::ZERO);
-    let cluster = Cluster::start_with_config(5, |index, config, seams| {
+    let cluster = Cluster::start_with_config(5, |index, config, dependencies| {
         lengthen_election_timeouts(config);
         config.leader_priority = index as u32;
-        network.attach(&config.peer_addr, seams);
+        network.attach(&config.peer_addr, dependencies);
     })
     .await;
     let leader_index = cluster.leader().await;
@@ -173,9 +173,9 @@ async fn leadership_does_not_move_behind_a_cut_link() {
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_that_went_back_in_time_stops_and_does_not_start_again() {
     let disks: [_; 3] = std::array::from_fn(|_| MemDisk::new());
-    let mut cluster = Cluster::start_with_config(3, |index, config, seams| {
+    let mut cluster = Cluster::start_with_config(3, |index, config, dependencies| {
         config.timers = Timers::REGIONS;
-        seams.disk = Arc::new(disks[index].clone());
+        dependencies.disk = Arc::new(disks[index].clone());
     })
     .await;
     prepare(&cluster).await;
@@ -187,17 +187,22 @@ async fn follower_that_went_back_in_time_stops_and_does_not_start_again() {
     // With the third node stopped, a write proves that the follower has acknowledged it.
     cluster.nodes[(leader + 2) % 3].shutdown().await;
     new_family(&cluster.nodes[leader]).await;
-    cluster.restart_with_seams(follower, |_, seams| seams.disk = Arc::new(snapshot.clone())).await;
+    cluster
+        .restart_with_dependencies(follower, |_, dependencies| {
+            dependencies.disk = Arc::new(snapshot.clone())
+        })
+        .await;
     let deadline = test_deadline();
-    while !matches!(cluster.nodes[follower].status().health, Health::Failed(_)) {
+    while !matches!(cluster.nodes[follower].status().health, NodeHealth::Failed(_)) {
         poll_delay(deadline).await;
     }
-    assert_eq!(cluster.nodes[leader].status().health, Health::Serving);
+    assert_eq!(cluster.nodes[leader].status().health, NodeHealth::Serving);
 
     // The follower stays fenced when the only node that knows of its loss is gone.
     cluster.nodes[leader].shutdown().await;
-    let restart =
-        cluster.try_restart(follower, |seams| seams.disk = Arc::new(snapshot.clone())).await;
+    let restart = cluster
+        .try_restart(follower, |dependencies| dependencies.disk = Arc::new(snapshot.clone()))
+        .await;
     let Err(StartError::DataDir(reason)) = restart else { panic!("{restart:?}") };
     assert!(reason.to_string().contains("an old copy"), "{reason}");
 }

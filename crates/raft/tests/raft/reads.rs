@@ -39,8 +39,8 @@ async fn reads_on_any_node_see_acknowledged_writes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_responses_do_not_confirm_leadership() {
     let network = Network::new(Duration::ZERO);
-    let cluster = Cluster::start_with_config(3, |_, config, seams| {
-        network.attach(&config.peer_addr, seams);
+    let cluster = Cluster::start_with_config(3, |_, config, dependencies| {
+        network.attach(&config.peer_addr, dependencies);
     })
     .await;
     let addresses = cluster.peer_addresses();

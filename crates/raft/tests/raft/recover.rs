@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use jeton_core::backup::DEFAULT_PROOF_LIFETIME;
 use jeton_core::command::{Operation, Renew, RevokeFamily};
 use jeton_core::ids::Generation;
-use jeton_core::reply::{Done, Refusal};
+use jeton_core::reply::{Refusal, Success};
 use jeton_raft::offline::{OfflineError, OperatorKeys, RecoveryReport, RestoreOptions, recover};
 use jeton_raft::{Consistency, Node, NodeConfig, ProposeError};
 
@@ -52,7 +52,7 @@ pub async fn recover_and_start(
 
     let scratch = tempfile::TempDir::new().unwrap();
     let recovery = recover(&source.data_dir, scratch.path(), &restore, revoke_all).unwrap();
-    let node = Node::start(config, slot.seams(Some(listener))).await.unwrap();
+    let node = Node::start(config, slot.dependencies(Some(listener))).await.unwrap();
     node.wait_ready(test_deadline()).await.unwrap();
     (slot, recovery, node)
 }
@@ -110,7 +110,7 @@ async fn recovery_creates_new_cluster_without_modifying_source() {
     assert_eq!(view.generation, Generation(5));
     let (rotate, next) = family.rotate();
     let reply = propose_ok(&node, rotate).await;
-    assert!(matches!(reply.outcome, Ok(Done::Rotated(_))), "{reply:?}");
+    assert!(matches!(reply.outcome, Ok(Success::Rotated(_))), "{reply:?}");
     family.head = next;
     new_family(&node).await;
 
@@ -119,7 +119,7 @@ async fn recovery_creates_new_cluster_without_modifying_source() {
         cluster.slots.iter().find(|slot| slot.config().data_dir != source.data_dir).unwrap();
     let mut config = old_slot.config();
     config.join = vec![node.status().members[0].member.peer_addr.clone()];
-    let old_node = Node::start(config, old_slot.seams(None)).await.unwrap();
+    let old_node = Node::start(config, old_slot.dependencies(None)).await.unwrap();
     assert_eq!(old_node.cluster(), recovery.cluster);
     propose_with_retry(&node, family.rotate().0).await;
     assert_eq!(node.status().members.len(), 1, "the old node must not be admitted");
@@ -140,7 +140,7 @@ async fn recovering_twice_creates_a_duplicate_cluster_that_refuses_logins() {
     let mut config = slot.config();
     config.bootstrap_expect = 0;
     config.join = vec![older.status().members[0].member.peer_addr.clone()];
-    let second_cluster_node = Node::start(config.clone(), slot.seams(None)).await.unwrap();
+    let second_cluster_node = Node::start(config.clone(), slot.dependencies(None)).await.unwrap();
 
     // Once the younger cluster detects the older one, it refuses logins.
     let deadline = test_deadline();
@@ -182,7 +182,7 @@ async fn recovering_twice_creates_a_duplicate_cluster_that_refuses_logins() {
     // The operator lifts the restriction by listing the older cluster in `other_clusters`.
     second_cluster_node.shutdown().await;
     config.other_clusters = vec![older.cluster()];
-    let second_cluster_node = Node::start(config, slot.seams(None)).await.unwrap();
+    let second_cluster_node = Node::start(config, slot.dependencies(None)).await.unwrap();
     for _ in 0..20 {
         new_family(&second_cluster_node).await;
         poll_delay(deadline).await;
@@ -230,7 +230,7 @@ async fn recovery_repairs_corrupt_base_file() {
     let (slot, node) = start_single_node().await;
     let mut family = create_tenant_and_family(&node).await;
     for _ in 0..3 {
-        node.rebase().await.unwrap();
+        node.compact_log().await.unwrap();
         let (rotate, next) = family.rotate();
         propose_ok(&node, rotate).await;
         family.head = next;
@@ -266,7 +266,7 @@ async fn only_the_first_created_of_two_conflicting_clusters_stays_ready() {
         let mut config = slot.config();
         config.bootstrap_expect = 0;
         config.join = vec![other.config().peer_addr];
-        nodes.push(Node::start(config, slot.seams(None)).await.unwrap());
+        nodes.push(Node::start(config, slot.dependencies(None)).await.unwrap());
     }
 
     for (node, problem, ready) in [(1, "older_cluster", false), (0, "other_cluster", true)] {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jeton_core::reply::Done;
+use jeton_core::reply::Success;
 use jeton_raft::{Consistency, Timers};
 use tokio::time::{sleep, timeout};
 
@@ -13,8 +13,10 @@ use crate::harness::{
 use crate::network::Network;
 
 async fn start_cluster(network: &Network, count: usize) -> Cluster {
-    Cluster::start_with_config(count, |_, config, seams| network.attach(&config.peer_addr, seams))
-        .await
+    Cluster::start_with_config(count, |_, config, dependencies| {
+        network.attach(&config.peer_addr, dependencies)
+    })
+    .await
 }
 
 /// Heartbeat responses must count even if the round trip exceeds the heartbeat interval.
@@ -65,7 +67,7 @@ async fn forwarded_write_gets_reply_from_new_leader_after_crash() {
 
     drop(cluster.nodes.remove(old_leader));
     let reply = proposal_task.await.unwrap().expect("the new leader should know the outcome");
-    assert!(matches!(reply.outcome, Ok(Done::FamilyCreated(_))), "{reply:?}");
+    assert!(matches!(reply.outcome, Ok(Success::FamilyCreated(_))), "{reply:?}");
     network.heal();
     cluster.stop().await;
 }
@@ -145,9 +147,9 @@ async fn a_follower_that_reaches_only_the_leader_serves_reads() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_keeps_leading_when_its_followers_are_disconnected_one_at_a_time() {
     let network = Network::new(Duration::ZERO);
-    let cluster = Cluster::start_with_config(3, |_, config, seams| {
+    let cluster = Cluster::start_with_config(3, |_, config, dependencies| {
         config.timers = Timers::REGIONS;
-        network.attach(&config.peer_addr, seams);
+        network.attach(&config.peer_addr, dependencies);
     })
     .await;
 

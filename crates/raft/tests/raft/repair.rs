@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use jeton_core::ids::Generation;
-use jeton_raft::{Consistency, Health, Member, Node, StartError};
+use jeton_raft::{Consistency, Member, Node, NodeHealth, StartError};
 use jeton_storage::disk::{Disk as _, RealDisk};
 use jeton_storage::state::StateEngine;
 
@@ -16,7 +16,7 @@ use crate::harness::{
 async fn leader_repairs_the_base_file_that_a_new_member_refuses() {
     let (slot, leader) = start_single_node().await;
     let family = create_tenant_and_family(&leader).await;
-    leader.rebase().await.unwrap();
+    leader.compact_log().await.unwrap();
     let (base_index, base_bytes) = leader.status().base.unwrap();
     let deadline = test_deadline();
     while leader.status().first_log <= base_index {
@@ -32,7 +32,7 @@ async fn leader_repairs_the_base_file_that_a_new_member_refuses() {
     let member =
         Member { peer_addr: new_slot.addr.clone(), client_addr: config.client_addr.clone() };
     let (new_node, added) = tokio::join!(
-        Node::start(config, new_slot.seams(Some(listener))),
+        Node::start(config, new_slot.dependencies(Some(listener))),
         leader.add_learner(member, test_deadline()),
     );
     added.unwrap();
@@ -48,7 +48,7 @@ async fn node_fails_when_its_data_directory_is_emptied() {
     let (slot, node) = start_single_node().await;
     RealDisk.remove_dir_all(&slot.config().data_dir).unwrap();
     let deadline = test_deadline();
-    while !matches!(node.status().health, Health::Failed(_)) {
+    while !matches!(node.status().health, NodeHealth::Failed(_)) {
         poll_delay(deadline).await;
     }
     node.shutdown().await;
@@ -80,7 +80,7 @@ async fn running_node_replaces_a_damaged_log_so_that_it_can_restart() {
 async fn corrupt_only_base(cluster: &Cluster, index: usize) -> PathBuf {
     let node = &cluster.nodes[index];
     node.read_point(Consistency::Linearizable, test_deadline()).await.unwrap();
-    node.rebase().await.unwrap();
+    node.compact_log().await.unwrap();
     let (base_index, _) = node.status().base.unwrap();
     let deadline = test_deadline();
     while node.status().first_log <= base_index {
@@ -113,12 +113,12 @@ async fn running_leader_repairs_its_only_base_file_from_a_follower() {
         propose_with_retry(&cluster.nodes[leader], family.rotate().0).await;
 
         // The build runs into the damage, unless a periodic check has repaired it already.
-        let _ = cluster.nodes[leader].rebase().await;
+        let _ = cluster.nodes[leader].compact_log().await;
         let deadline = test_deadline();
         while base.exists() {
             poll_delay(deadline).await;
         }
-        assert_eq!(cluster.nodes[leader].status().health, Health::Serving);
+        assert_eq!(cluster.nodes[leader].status().health, NodeHealth::Serving);
 
         cluster.restart(leader).await;
         let view = read(&cluster.nodes[leader], &family, Consistency::Linearizable).await.unwrap();
@@ -180,12 +180,12 @@ async fn single_node_replaces_a_corrupt_redo_file_without_a_restart() {
     let redo = dir.join(names.iter().find(|name| name.starts_with("redo-")).unwrap());
 
     corrupt_rows(&redo);
-    node.rebase().await.unwrap_err();
+    node.compact_log().await.unwrap_err();
     let deadline = test_deadline();
     while redo.exists() {
         poll_delay(deadline).await;
     }
-    node.rebase().await.unwrap();
+    node.compact_log().await.unwrap();
     read(&node, &family, Consistency::Linearizable).await.unwrap();
     node.shutdown().await;
 }

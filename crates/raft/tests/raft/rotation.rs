@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use jeton_core::command::{Operation, RevokeFamily};
 use jeton_core::ids::Generation;
-use jeton_core::reply::{Done, Event, Refusal, Reply};
+use jeton_core::reply::{Event, Refusal, Reply, Success};
 use jeton_raft::{Consistency, EventSink, ProposeError, ReplySink};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::mpsc;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::harness::{
     Cluster, TEST_TIMEOUT, command, create_tenant_and_family, new_family, propose_ok, read,
-    start_single_node, start_single_node_with_seams, test_deadline,
+    start_single_node, start_single_node_with_dependencies, test_deadline,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -23,7 +23,7 @@ async fn rotation_through_any_node_is_visible_on_others() {
     for round in 0..9 {
         let (rotate, next) = family.rotate();
         let reply = propose_ok(&cluster.nodes[round % 3], rotate).await;
-        assert!(matches!(reply.outcome, Ok(Done::Rotated(_))), "{reply:?}");
+        assert!(matches!(reply.outcome, Ok(Success::Rotated(_))), "{reply:?}");
         family.head = next;
 
         let other = &cluster.nodes[(round + 1) % 3];
@@ -54,11 +54,11 @@ async fn assert_concurrent_rotations_collapse(nodes: &[jeton_raft::Node], caller
     for call in calls {
         let reply = call.await.unwrap().unwrap();
         match reply.outcome {
-            Ok(Done::Rotated(rotation)) => {
+            Ok(Success::Rotated(rotation)) => {
                 rotation_count += 1;
                 assert_eq!(rotation.generation, Generation(1));
             }
-            Ok(Done::Replayed(replay)) => {
+            Ok(Success::Replayed(replay)) => {
                 assert_eq!(replay.rotated.generation, Generation(1));
                 successors.insert(replay.successor.0);
             }
@@ -112,8 +112,10 @@ impl ReplySink for ReplyChannel {
 async fn identical_rotations_are_proposed_only_once_while_the_first_is_pending() {
     const CALLERS: u64 = 1_000;
     let barrier = Arc::new(BlockingEventSink::default());
-    let (_slot, node) =
-        start_single_node_with_seams(|seams| seams.events = Some(Arc::clone(&barrier) as _)).await;
+    let (_slot, node) = start_single_node_with_dependencies(|dependencies| {
+        dependencies.events = Some(Arc::clone(&barrier) as _)
+    })
+    .await;
     let family = create_tenant_and_family(&node).await;
     let other_family = new_family(&node).await;
     let status_before = node.status();
@@ -138,9 +140,9 @@ async fn identical_rotations_are_proposed_only_once_while_the_first_is_pending()
         let reply =
             tokio::time::timeout(TEST_TIMEOUT, replies.recv()).await.expect("no reply arrived");
         match reply.unwrap().unwrap().outcome {
-            Ok(Done::Rotated(_)) => rotation_count += 1,
-            Ok(Done::Replayed(_)) => replay_count += 1,
-            Ok(Done::Revoked { .. }) => {}
+            Ok(Success::Rotated(_)) => rotation_count += 1,
+            Ok(Success::Replayed(_)) => replay_count += 1,
+            Ok(Success::Revoked { .. }) => {}
             other => panic!("{other:?}"),
         }
     }

@@ -1,7 +1,7 @@
 //! Tests of a single-node cluster.
 
 use jeton_core::ids::Generation;
-use jeton_core::reply::{Done, Refusal};
+use jeton_core::reply::{Refusal, Success};
 use jeton_raft::{Consistency, Node, ProposeError};
 use tokio::time::Instant;
 
@@ -17,7 +17,7 @@ async fn a_rotation_is_seen_by_the_next_read() {
 
     let (rotate, _) = family.rotate();
     let reply = propose_ok(&node, rotate).await;
-    assert!(matches!(&reply.outcome, Ok(Done::Rotated(r)) if r.generation == Generation(1)));
+    assert!(matches!(&reply.outcome, Ok(Success::Rotated(r)) if r.generation == Generation(1)));
 
     let view = read(&node, &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, Generation(1));
@@ -39,7 +39,7 @@ async fn acknowledged_writes_survive_restart() {
     let status_before = node.status();
     node.shutdown().await;
     drop(node);
-    let node = Node::start(slot.config(), slot.seams(None)).await.unwrap();
+    let node = Node::start(slot.config(), slot.dependencies(None)).await.unwrap();
 
     assert_eq!(node.cluster(), status_before.cluster);
     let view = read(&node, &family, Consistency::Linearizable).await.unwrap();
@@ -60,7 +60,7 @@ async fn a_node_that_is_dropped_without_a_shutdown_loses_nothing() {
     let deadline = test_deadline();
     let node = loop {
         // The directory lock is released when the old node's last task ends.
-        match Node::start(slot.config(), slot.seams(None)).await {
+        match Node::start(slot.config(), slot.dependencies(None)).await {
             Ok(node) => break node,
             Err(error) => assert!(Instant::now() < deadline, "{error:?}"),
         }
@@ -113,7 +113,7 @@ async fn log_is_purged_only_after_base_file_is_written() {
     }
     assert!(node.status().first_log <= 1, "nothing is purged without a base");
 
-    node.rebase().await.unwrap();
+    node.compact_log().await.unwrap();
     let deadline = test_deadline();
     while node.status().first_log < 1_000 {
         crate::harness::poll_delay(deadline).await;
@@ -121,7 +121,7 @@ async fn log_is_purged_only_after_base_file_is_written() {
 
     node.shutdown().await;
     drop(node);
-    let node = Node::start(slot.config(), slot.seams(None)).await.unwrap();
+    let node = Node::start(slot.config(), slot.dependencies(None)).await.unwrap();
     let view = read(&node, &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, Generation(1_100));
     node.shutdown().await;

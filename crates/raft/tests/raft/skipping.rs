@@ -8,7 +8,7 @@ use jeton_core::ids::{Position, SubjectId};
 use jeton_core::reply::{Event, Refusal};
 use jeton_raft::offline::OperatorKeys;
 use jeton_raft::offline::inspect::{CommandInfo, Inspection};
-use jeton_raft::{CommandId, CommandToSkip, Consistency, EventSink, Health, Node, StartError};
+use jeton_raft::{CommandId, CommandToSkip, Consistency, EventSink, Node, NodeHealth, StartError};
 use parking_lot::RwLock;
 
 use crate::harness::{
@@ -74,7 +74,7 @@ fn extract_command_id(message: &str) -> CommandId {
 async fn failed_command(node: &Node) -> CommandId {
     let deadline = test_deadline();
     loop {
-        if let Health::Failed(reason) = node.status().health {
+        if let NodeHealth::Failed(reason) = node.status().health {
             return extract_command_id(&reason);
         }
         poll_delay(deadline).await;
@@ -87,11 +87,13 @@ async fn restart(
     events: Option<Arc<dyn EventSink>>,
     skip: &[CommandId],
 ) -> Result<(), StartError> {
-    let configure_node = |config: &mut jeton_raft::NodeConfig, seams: &mut jeton_raft::Seams| {
-        let commands_to_skip = skip.iter().map(|id| CommandToSkip { id: *id, is_forced: false });
-        config.skip_commands = commands_to_skip.collect();
-        seams.events = events.clone();
-    };
+    let configure_node =
+        |config: &mut jeton_raft::NodeConfig, dependencies: &mut jeton_raft::NodeDependencies| {
+            let commands_to_skip =
+                skip.iter().map(|id| CommandToSkip { id: *id, is_forced: false });
+            config.skip_commands = commands_to_skip.collect();
+            dependencies.events = events.clone();
+        };
     cluster.try_restart_with_config(index, configure_node).await
 }
 
@@ -186,9 +188,9 @@ async fn skipping_acknowledged_command_requires_force() {
 async fn members_and_offline_tools_skip_only_the_commands_that_the_operator_listed() {
     let fault = Arc::new(PanicOnErasure::default());
     let panicking_sink = || Some(Arc::clone(&fault) as Arc<dyn EventSink>);
-    let mut cluster = Cluster::start_with_config(3, |_, config, seams| {
+    let mut cluster = Cluster::start_with_config(3, |_, config, dependencies| {
         config.runtime_threads = 0;
-        seams.events = panicking_sink();
+        dependencies.events = panicking_sink();
         config.digest_interval = std::time::Duration::ZERO;
         config.sweep_interval = std::time::Duration::ZERO;
     })
@@ -341,8 +343,8 @@ async fn member_stops_serving_if_it_applied_a_command_that_the_majority_skipped(
     const SURVIVOR: usize = 2;
     let fault = Arc::new(PanicOnErasure::default());
     let panicking_sink = || Some(Arc::clone(&fault) as Arc<dyn EventSink>);
-    let mut cluster = Cluster::start_with_seams(3, |index, seams| {
-        seams.events = panicking_sink().filter(|_| index != SURVIVOR)
+    let mut cluster = Cluster::start_with_dependencies(3, |index, dependencies| {
+        dependencies.events = panicking_sink().filter(|_| index != SURVIVOR)
     })
     .await;
 
@@ -357,7 +359,8 @@ async fn member_stops_serving_if_it_applied_a_command_that_the_majority_skipped(
     // that the erasure is committed.
     let guard = fault.0.write();
     commit(&survivor, vec![erase_subject_command()]).await;
-    let read_family = |view: &jeton_storage::state::View<'_>, meta: &jeton_core::machine::Meta| {
+    let read_family = |view: &jeton_storage::state::StateView<'_>,
+                       meta: &jeton_core::machine::StateMeta| {
         jeton_core::read::family(view, meta.clock, &tenant(), alice_family.id)
     };
     while survivor.query(read_family).unwrap().is_ok_and(|family| family.dead.is_none()) {
@@ -385,7 +388,7 @@ async fn member_stops_serving_if_it_applied_a_command_that_the_majority_skipped(
     // from the majority's, so it must stop serving.
     restart(&mut cluster, SURVIVOR, None, &[]).await.unwrap();
     let deadline = test_deadline();
-    while !matches!(cluster.nodes[SURVIVOR].status().health, Health::Fenced(_)) {
+    while !matches!(cluster.nodes[SURVIVOR].status().health, NodeHealth::Fenced(_)) {
         poll_delay(deadline).await;
     }
     assert!(!is_revoked(&cluster.nodes[0], &alice_family).await);

@@ -9,8 +9,8 @@ use jeton_core::ids::UnixMs;
 use jeton_core::level::Level;
 use jeton_core::reply::Refusal;
 use jeton_raft::{
-    Clock, Consistency, Health, MembersError, Node, Problem, ProposeError, ReplyWaiter, Seams,
-    SystemClock,
+    Clock, Consistency, HealthProblem, MembershipError, Node, NodeDependencies, NodeHealth,
+    ProposeError, ReplyWaiter, SystemClock,
 };
 
 use crate::harness::{
@@ -27,22 +27,22 @@ impl Clock for HourAheadClock {
     }
 }
 
-fn skew_first_node(index: usize, seams: &mut Seams) {
+fn skew_first_node(index: usize, dependencies: &mut NodeDependencies) {
     if index == 0 {
-        seams.clock = Arc::new(HourAheadClock);
+        dependencies.clock = Arc::new(HourAheadClock);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_with_skewed_clock_neither_leads_nor_affects_timestamps() {
-    let cluster = Cluster::start_with_seams(3, skew_first_node).await;
+    let cluster = Cluster::start_with_dependencies(3, skew_first_node).await;
 
     // Wait until the node has detected its skew, and another node leads.
     let deadline = test_deadline();
     loop {
         let status = cluster.nodes[0].status();
         let is_skewed =
-            matches!(status.health, Health::ClockSkewed { skew_ms } if skew_ms > 3_500_000);
+            matches!(status.health, NodeHealth::ClockSkewed { skew_ms } if skew_ms > 3_500_000);
         if is_skewed && status.leader.is_some_and(|leader| leader != status.node) {
             break;
         }
@@ -58,7 +58,7 @@ async fn node_with_skewed_clock_neither_leads_nor_affects_timestamps() {
         assert!(clock_ahead_ms < 60_000, "an entry is stamped {clock_ahead_ms} ms ahead of time");
     }
 
-    assert_eq!(cluster.nodes[1].status().health, Health::Serving);
+    assert_eq!(cluster.nodes[1].status().health, NodeHealth::Serving);
     cluster.stop().await;
 }
 
@@ -89,8 +89,10 @@ async fn timestamp_error_ms(node: &Node) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn running_cluster_ignores_jump_of_all_wall_clocks() {
     let clock = Arc::new(OffsetClock::default());
-    let cluster =
-        Cluster::start_with_seams(3, |_, seams| seams.clock = Arc::clone(&clock) as _).await;
+    let cluster = Cluster::start_with_dependencies(3, |_, dependencies| {
+        dependencies.clock = Arc::clone(&clock) as _
+    })
+    .await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
 
     for offset_ms in [FORTY_DAYS_MS, -FORTY_DAYS_MS, 0] {
@@ -120,9 +122,10 @@ async fn restart_forty_days_ahead() -> (Cluster, Arc<OffsetClock>, Family) {
 /// nodes, the jump looks like a downtime of that length.
 async fn restart_with_offset(offset_ms: i64) -> (Cluster, Arc<OffsetClock>, Family) {
     let clock = Arc::new(OffsetClock::default());
-    let install_clock =
-        |_: usize, install_clock: &mut Seams| install_clock.clock = Arc::clone(&clock) as _;
-    let mut cluster = Cluster::start_with_seams(3, install_clock).await;
+    let install_clock = |_: usize, install_clock: &mut NodeDependencies| {
+        install_clock.clock = Arc::clone(&clock) as _
+    };
+    let mut cluster = Cluster::start_with_dependencies(3, install_clock).await;
     let old_family = create_tenant_and_family(&cluster.nodes[0]).await;
     let deadline = test_deadline();
     while cluster.nodes.iter().any(|node| node.status().level < Level::OF_CLOCK) {
@@ -134,7 +137,7 @@ async fn restart_with_offset(offset_ms: i64) -> (Cluster, Arc<OffsetClock>, Fami
     }
     clock.set_offset(offset_ms);
     for index in 0..3 {
-        cluster.restart_with_seams(index, install_clock).await;
+        cluster.restart_with_dependencies(index, install_clock).await;
     }
 
     // Wait until every node reports the clock jump, which it detects when it applies the first
@@ -148,7 +151,7 @@ async fn restart_with_offset(offset_ms: i64) -> (Cluster, Arc<OffsetClock>, Fami
 }
 
 fn reports_clock_jump(node: &Node) -> bool {
-    node.status().problems.iter().any(|problem| matches!(problem, Problem::ClockJumped(_)))
+    node.status().problems.iter().any(|problem| matches!(problem, HealthProblem::ClockJumped(_)))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -169,7 +172,7 @@ async fn operator_can_undo_clock_jump_while_wall_clocks_are_wrong() {
     let deadline = test_deadline();
     while let Err(error) = cluster.nodes[cluster.leader().await].set_clock_back(deadline).await {
         // The node may just have lost its leadership.
-        assert!(matches!(error, MembersError::NotLeader { .. }), "{error}");
+        assert!(matches!(error, MembershipError::NotLeader { .. }), "{error}");
         poll_delay(deadline).await;
     }
 
@@ -236,9 +239,10 @@ impl Clock for SuspendedClock {
 #[tokio::test(flavor = "multi_thread")]
 async fn request_to_lift_a_suspension_is_declined_after_its_timeout() {
     let clocks: [Arc<SuspendedClock>; 3] = Default::default();
-    let cluster =
-        Cluster::start_with_seams(3, |index, seams| seams.clock = Arc::clone(&clocks[index]) as _)
-            .await;
+    let cluster = Cluster::start_with_dependencies(3, |index, dependencies| {
+        dependencies.clock = Arc::clone(&clocks[index]) as _
+    })
+    .await;
 
     let leader = cluster.leader().await;
     let family = create_tenant_and_family(&cluster.nodes[leader]).await;

@@ -6,17 +6,19 @@ use std::time::Duration;
 
 use jeton_core::ids::{ClusterId, Position};
 use jeton_pki::{Authority, CertificatePurpose};
-use jeton_raft::peer::handler::Identity;
+use jeton_raft::peer::handler::NodeIdentity;
 use jeton_raft::peer::{Connector, Peers, TcpConnector};
-use jeton_raft::{Member, Node, NodeId, StartError, TroubleKind};
+use jeton_raft::{AlarmKind, Member, Node, NodeId, StartError};
 use jeton_storage::disk::MemDisk;
-use jeton_tls::{Callers, Dialer, Files, Mode, Names, Oldest, PeerVerifier, Port};
+use jeton_tls::{
+    CallerKind, Dialer, MinTlsVersion, PeerVerifier, PemFiles, SubjectAltNames, TlsMode, TlsPort,
+};
 use tempfile::TempDir;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::harness::{
-    Cluster, create_tenant, new_family, poll_delay, propose_ok, test_deadline, wait_for_trouble,
+    Cluster, create_tenant, new_family, poll_delay, propose_ok, test_deadline, wait_for_alarm,
 };
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -35,7 +37,7 @@ impl TestCa {
 
     /// Issues a certificate for `name`, and returns the TLS configuration of a peer port that uses
     /// it.
-    fn create_tls_port(&self, name: &str, mode: Mode) -> Arc<Port> {
+    fn create_tls_port(&self, name: &str, mode: TlsMode) -> Arc<TlsPort> {
         let names = [name.to_owned()];
         let issued_certificate =
             self.authority.issue(CertificatePurpose::Node, &names, DAY).unwrap();
@@ -45,17 +47,17 @@ impl TestCa {
             jeton_pki::write(&path, text, true, "").unwrap();
             path
         };
-        let files = Files {
+        let files = PemFiles {
             certificate: write(format!("{name}.pem"), &issued_certificate.certificate),
             key: write(format!("{name}-key.pem"), &issued_certificate.key),
             authorities: write("ca.pem".to_owned(), self.authority.certificate()),
         };
-        Port::open(mode, Oldest::V1_3, Callers::Members, files).unwrap()
+        TlsPort::open(mode, MinTlsVersion::V1_3, CallerKind::Members, files).unwrap()
     }
 
-    async fn cluster(&self, mode: Mode) -> Cluster {
-        Cluster::start_with_config(3, |index, _, seams| {
-            seams.tls = Some(self.create_tls_port(&format!("node{index}.example"), mode));
+    async fn cluster(&self, mode: TlsMode) -> Cluster {
+        Cluster::start_with_config(3, |index, _, dependencies| {
+            dependencies.tls = Some(self.create_tls_port(&format!("node{index}.example"), mode));
         })
         .await
     }
@@ -77,7 +79,7 @@ async fn wait_for_member_names(cluster: &Cluster) -> Vec<String> {
 struct AcceptAllVerifier;
 
 impl PeerVerifier for AcceptAllVerifier {
-    fn admit(&self, _: Option<u64>, _: &Names) -> Result<(), String> {
+    fn admit(&self, _: Option<u64>, _: &SubjectAltNames) -> Result<(), String> {
         Ok(())
     }
 }
@@ -98,7 +100,7 @@ async fn request_as_member(
     to: &Node,
     address: &str,
 ) -> String {
-    let identity = Identity { cluster, node: from };
+    let identity = NodeIdentity { cluster, node: from };
     let peers = Peers::new(connector, identity, Arc::new(MemDisk::new()));
     let member = Member { peer_addr: address.to_owned(), client_addr: String::new() };
     let request_deadline = Instant::now() + Duration::from_secs(5);
@@ -112,7 +114,7 @@ async fn request_as_member(
 async fn peer_must_present_its_own_member_certificate() {
     let ca = TestCa::new();
     let foreign_ca = TestCa::new();
-    let cluster = ca.cluster(Mode::Require).await;
+    let cluster = ca.cluster(TlsMode::Require).await;
     propose_ok(&cluster.nodes[0], create_tenant(0)).await;
     new_family(&cluster.nodes[1]).await;
 
@@ -124,11 +126,11 @@ async fn peer_must_present_its_own_member_certificate() {
     let address = &cluster.slots[0].addr;
     let cluster_id = node.cluster();
     let node_id = |index: usize| cluster.nodes[index].id();
-    let tls_connector = |port: Arc<Port>| -> Arc<dyn Connector> {
+    let tls_connector = |port: Arc<TlsPort>| -> Arc<dyn Connector> {
         Arc::new(TlsConnector(Dialer::members(port, Arc::new(AcceptAllVerifier))))
     };
 
-    let node1_port = ca.create_tls_port("node1.example", Mode::Require);
+    let node1_port = ca.create_tls_port("node1.example", TlsMode::Require);
     let member_request_result = request_as_member(
         tls_connector(Arc::clone(&node1_port)),
         cluster_id,
@@ -144,7 +146,7 @@ async fn peer_must_present_its_own_member_certificate() {
         ("no TLS", Arc::new(TcpConnector) as Arc<dyn Connector>, cluster_id, node_id(1), ""),
         (
             "another CA",
-            tls_connector(foreign_ca.create_tls_port("node1.example", Mode::Require)),
+            tls_connector(foreign_ca.create_tls_port("node1.example", TlsMode::Require)),
             cluster_id,
             node_id(1),
             "",
@@ -158,7 +160,7 @@ async fn peer_must_present_its_own_member_certificate() {
         ),
         (
             "an unregistered name",
-            tls_connector(ca.create_tls_port("node9.example", Mode::Require)),
+            tls_connector(ca.create_tls_port("node9.example", TlsMode::Require)),
             cluster_id,
             node_id(2),
             "is registered as node2.example",
@@ -188,8 +190,9 @@ async fn tls_can_be_required_only_after_all_members_present_certificates() {
     let create_tls_port =
         |index: usize, mode| Some(ca.create_tls_port(&format!("node{index}.example"), mode));
 
-    let restart_result =
-        cluster.try_restart(0, |seams| seams.tls = create_tls_port(0, Mode::Require)).await;
+    let restart_result = cluster
+        .try_restart(0, |dependencies| dependencies.tls = create_tls_port(0, TlsMode::Require))
+        .await;
     match restart_result {
         Err(StartError::Config(message)) => {
             assert!(
@@ -201,10 +204,10 @@ async fn tls_can_be_required_only_after_all_members_present_certificates() {
     }
 
     // Enable TLS with two rolling restarts.
-    for mode in [Mode::Prefer, Mode::Require] {
+    for mode in [TlsMode::Prefer, TlsMode::Require] {
         for index in 0..3 {
             cluster
-                .try_restart(index, |seams| seams.tls = create_tls_port(index, mode))
+                .try_restart(index, |dependencies| dependencies.tls = create_tls_port(index, mode))
                 .await
                 .unwrap();
             // Peers still reach the restarted node, with or without TLS.
@@ -214,9 +217,10 @@ async fn tls_can_be_required_only_after_all_members_present_certificates() {
     }
 
     // A node can't change its certificate's name while TLS is required.
-    let port_with_other_name = Some(ca.create_tls_port("other.example", Mode::Require));
-    let Err(StartError::Config(reason)) =
-        cluster.try_restart(0, |seams| seams.tls.clone_from(&port_with_other_name)).await
+    let port_with_other_name = Some(ca.create_tls_port("other.example", TlsMode::Require));
+    let Err(StartError::Config(reason)) = cluster
+        .try_restart(0, |dependencies| dependencies.tls.clone_from(&port_with_other_name))
+        .await
     else {
         panic!("the node must not start with an unregistered certificate name");
     };
@@ -227,8 +231,11 @@ async fn tls_can_be_required_only_after_all_members_present_certificates() {
     for index in 0..3 {
         let name =
             if index == 0 { "other.example".to_owned() } else { format!("node{index}.example") };
-        let port = Some(ca.create_tls_port(&name, Mode::Prefer));
-        cluster.try_restart(index, |seams| seams.tls.clone_from(&port)).await.unwrap();
+        let port = Some(ca.create_tls_port(&name, TlsMode::Prefer));
+        cluster
+            .try_restart(index, |dependencies| dependencies.tls.clone_from(&port))
+            .await
+            .unwrap();
     }
 
     let deadline = test_deadline();
@@ -241,22 +248,22 @@ async fn tls_can_be_required_only_after_all_members_present_certificates() {
 #[tokio::test(flavor = "multi_thread")]
 async fn certificate_that_members_refuse_is_reported_while_old_connections_still_work() {
     let ca = TestCa::new();
-    let ports = ["a.example", "b.example"].map(|name| ca.create_tls_port(name, Mode::Require));
-    let cluster = Cluster::start_with_seams(2, |index, seams| {
-        seams.tls = Some(Arc::clone(&ports[index]));
+    let ports = ["a.example", "b.example"].map(|name| ca.create_tls_port(name, TlsMode::Require));
+    let cluster = Cluster::start_with_dependencies(2, |index, dependencies| {
+        dependencies.tls = Some(Arc::clone(&ports[index]));
     })
     .await;
 
     // Only the first node learns of a new CA, and gets a certificate from it.
     let new_ca = TestCa { authority: Authority::new("new", DAY).unwrap().0, dir: ca.dir };
-    new_ca.create_tls_port("a.example", Mode::Require);
+    new_ca.create_tls_port("a.example", TlsMode::Require);
     let both = [ca.authority.certificate(), new_ca.authority.certificate()].concat();
     jeton_pki::write(&new_ca.dir.path().join("ca.pem"), &both, true, "").unwrap();
     assert!(ports[0].reload().unwrap());
 
-    let refused = wait_for_trouble(&cluster.nodes[0], TroubleKind::CertificateRefused).await;
+    let refused = wait_for_alarm(&cluster.nodes[0], AlarmKind::CertificateRefused).await;
     assert!(refused.contains("an authority that it doesn't trust"), "{refused}");
-    let refusing = wait_for_trouble(&cluster.nodes[1], TroubleKind::RestartFails).await;
+    let refusing = wait_for_alarm(&cluster.nodes[1], AlarmKind::RestartFails).await;
     assert!(refusing.contains("not trusted here"), "{refusing}");
     cluster.stop().await;
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_raft::{Node, Problem, Status};
+use jeton_raft::{HealthProblem, Node, NodeStatus};
 
 use crate::full_disk::put_record;
 use crate::hanging_disk::HangingDisk;
@@ -12,7 +12,7 @@ use crate::harness::{
 };
 use crate::network::{LinkLimit, Network};
 
-async fn wait_for_status(node: &Node, condition: impl Fn(&Status) -> bool) -> Status {
+async fn wait_for_status(node: &Node, condition: impl Fn(&NodeStatus) -> bool) -> NodeStatus {
     let deadline = test_deadline();
     loop {
         let status = node.status();
@@ -30,8 +30,8 @@ async fn wait_for_tolerance(cluster: &Cluster, tolerance: u32) {
 }
 
 async fn start_on_disks(disks: &[HangingDisk]) -> Cluster {
-    Cluster::start_with_seams(disks.len(), |index, seams| {
-        seams.disk = Arc::new(disks[index].clone());
+    Cluster::start_with_dependencies(disks.len(), |index, dependencies| {
+        dependencies.disk = Arc::new(disks[index].clone());
     })
     .await
 }
@@ -54,7 +54,7 @@ async fn hung_disks_of_a_leader_and_a_follower_are_reported_in_an_idle_cluster()
         })
         .await;
         assert_eq!(status.failure_tolerance, Some(0));
-        assert!(!status.problems.contains(&Problem::CommitsStalled));
+        assert!(!status.problems.contains(&HealthProblem::CommitsStalled));
     }
 
     drop(hangs);
@@ -71,7 +71,7 @@ async fn leader_that_cannot_commit_reports_a_critical_problem() {
     assert_eq!(status.failure_tolerance, Some(0), "a single node is healthy without tolerance");
 
     let hang = disks[0].hang().await;
-    wait_for_status(node, |status| status.problems.contains(&Problem::CommitsStalled)).await;
+    wait_for_status(node, |status| status.problems.contains(&HealthProblem::CommitsStalled)).await;
 
     drop(hang);
     wait_for_status(node, |status| status.problems.is_empty()).await;
@@ -81,8 +81,8 @@ async fn leader_that_cannot_commit_reports_a_critical_problem() {
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_behind_a_slow_link_and_a_small_mtu_are_reported() {
     let network = Network::new(Duration::ZERO);
-    let cluster = Cluster::start_with_config(5, |_, config, seams| {
-        network.attach(&config.peer_addr, seams);
+    let cluster = Cluster::start_with_config(5, |_, config, dependencies| {
+        network.attach(&config.peer_addr, dependencies);
     })
     .await;
     create_tenant_and_family(&cluster.nodes[0]).await;
@@ -113,8 +113,8 @@ async fn followers_behind_a_slow_link_and_a_small_mtu_are_reported() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cut_link_between_followers_leaves_no_tolerance() {
     let network = Network::new(Duration::ZERO);
-    let cluster = Cluster::start_with_config(3, |_, config, seams| {
-        network.attach(&config.peer_addr, seams);
+    let cluster = Cluster::start_with_config(3, |_, config, dependencies| {
+        network.attach(&config.peer_addr, dependencies);
     })
     .await;
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::{Buf as _, Bytes};
 use futures::{Stream, StreamExt as _};
 use http_body::{Body as _, Frame};
-use jeton_server_base::calls::failures::unexecuted;
+use jeton_server_base::calls::failures::not_executed_failure;
 use jeton_wire::failure::reason;
 use tokio::time::timeout;
 use tonic::body::Body;
@@ -166,7 +166,7 @@ fn receive_timeout() -> Status {
         "a message did not arrive within {} s, and was not executed: send smaller ones",
         LARGE_MESSAGE_TIMEOUT.as_secs()
     );
-    unexecuted(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, message).into()
+    not_executed_failure(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, message).into()
 }
 
 /// Frames the message that `encode` appends. `capacity` is the message's expected size.

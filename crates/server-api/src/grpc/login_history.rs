@@ -16,7 +16,7 @@ use jeton_core::reply::Refusal;
 use jeton_core::text::hex;
 use jeton_raft::Node;
 use jeton_server_base::audit;
-use jeton_server_base::calls::failures::state_unreadable;
+use jeton_server_base::calls::failures::storage_failure;
 use jeton_server_base::calls::{local_state, relay};
 use jeton_server_base::logins::history::EVENTS_MAX;
 use jeton_server_base::services::Services;
@@ -115,8 +115,8 @@ fn find_family(
     tenant: &TenantId,
     family: FamilyId,
 ) -> Result<Option<FamilyView>, Failure> {
-    let result = node.query(|rows, _| read::past_family(rows, now, tenant, family));
-    match result.map_err(|error| state_unreadable(&error))? {
+    let result = node.query(|rows, _| read::family_including_ended(rows, now, tenant, family));
+    match result.map_err(|error| storage_failure(&error))? {
         Ok(view) => Ok(Some(view)),
         Err(Refusal::NotFound) => Ok(None),
         Err(refused) => Err(refusal::failure(refused)),

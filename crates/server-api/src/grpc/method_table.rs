@@ -16,13 +16,13 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use jeton_core::command::Operation;
 use jeton_core::ids::TenantId;
-use jeton_core::machine::Meta;
+use jeton_core::machine::StateMeta;
 use jeton_core::tables::TablesError;
 use jeton_server_base::access::{self, CATCH_UP_TIMEOUT, Caller};
 use jeton_server_base::admission::{Action, Permit};
 use jeton_server_base::calls::{deadline, local_state, relay};
 use jeton_server_base::services::Services;
-use jeton_storage::state::View;
+use jeton_storage::state::StateView;
 use jeton_wire::codec::decode_message;
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::rpc;
@@ -71,7 +71,7 @@ impl<Q: UnaryRequest> Call<Q> {
     /// Reads the state after a read barrier.
     pub async fn read_rows<T>(
         &self,
-        query: impl FnOnce(&View<'_>, &Meta) -> Result<T, TablesError>,
+        query: impl FnOnce(&StateView<'_>, &StateMeta) -> Result<T, TablesError>,
     ) -> Result<T, Failure> {
         local_state::catch_up(&self.services.node, self.deadline).await?;
         local_state::read_state(&self.services.node, query)

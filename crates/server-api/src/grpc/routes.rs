@@ -10,7 +10,7 @@ use jeton_server_base::access;
 use jeton_server_base::connections::limit::ConnectionSlot;
 use jeton_server_base::operations::dispatcher::Dispatcher;
 use jeton_server_base::operations::unary;
-use jeton_wire::operation::Kind;
+use jeton_wire::operation::OperationKind;
 use jeton_wire::rpc::server::Limits;
 use tonic::Status;
 use tonic::body::Body;
@@ -85,7 +85,7 @@ impl GrpcRoutes {
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, Infallible> {
         let (head, body) = request.into_parts();
-        let is_operation = Kind::from_path(head.uri.path()).is_some();
+        let is_operation = OperationKind::from_path(head.uri.path()).is_some();
         let bytes_max = if is_operation {
             self.bytes_max
         } else {
@@ -112,7 +112,7 @@ impl GrpcRoutes {
     /// Dispatches a call to the service for its path, cloning only that service.
     fn dispatch(&self, request: http::Request<Body>) -> ResponseFuture {
         let path = request.uri().path();
-        if let Some(kind) = Kind::from_path(path) {
+        if let Some(kind) = OperationKind::from_path(path) {
             let dispatcher = Arc::clone(&self.dispatcher);
             let call = move |request| -> BoxFuture<_, _> {
                 Box::pin(unary::call(dispatcher, kind, request))

@@ -13,9 +13,9 @@ use jeton_core::ids::{SubjectId, TenantId};
 use jeton_core::level::{self, Level};
 use jeton_core::limits::SWEEP_ROWS_MAX;
 use jeton_core::personal_data::{self, SubjectCursor};
-use jeton_core::reply::{Done, Refusal};
+use jeton_core::reply::{Refusal, Success};
 use jeton_core::{codec, inspect, read};
-use jeton_server_base::calls::failures::unexecuted;
+use jeton_server_base::calls::failures::not_executed_failure;
 use jeton_server_base::calls::local_state::read_state;
 use jeton_wire::failure::reason;
 use jeton_wire::pb::v1;
@@ -119,7 +119,11 @@ async fn erase_subject(
     if would_lift_suspension && is_first_call {
         let message = "the subject is suspended, and older members would lift the suspension: \
                      upgrade all of them first, or resume the subject";
-        return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message));
+        return Err(not_executed_failure(
+            Code::FailedPrecondition,
+            reason::NOT_POSSIBLE_NOW,
+            message,
+        ));
     }
 
     let started_at = Instant::now();
@@ -132,7 +136,7 @@ async fn erase_subject(
         let operation = Operation::EraseSubject(Box::new(erasure_step));
         let step_outcome =
             call.permit.execute_operation(&call.services.node, operation, call.deadline).await?;
-        let Done::SubjectErased { next, erased, until: gone_at } = step_outcome else {
+        let Success::SubjectErased { next, erased, until: gone_at } = step_outcome else {
             return Err(reply::internal_error("unexpected reply to an erasure"));
         };
 

@@ -19,13 +19,13 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream, FuturesUnordered};
-use jeton_core::feed::{self, FeedClock, HorizonCursor, Snapshot};
+use jeton_core::feed::{self, FeedClock, FeedSnapshotCursor, HorizonCursor};
 use jeton_core::ids::{Position, TenantId, UnixMs};
 use jeton_core::read;
 use jeton_core::reply::Refusal;
 use jeton_raft::{Consistency, ReadError, ReadPoint};
 use jeton_server_base::access::{self, Caller};
-use jeton_server_base::calls::failures::{self, state_unreadable};
+use jeton_server_base::calls::failures::{self, storage_failure};
 use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_server_base::services::Services;
 use jeton_server_base::services::feed::{Feed, FeedReadOutcome};
@@ -179,7 +179,7 @@ async fn send_snapshot(
 ) -> Result<(), Failure> {
     check_tenant_exists(services, tenant).await?;
     let cluster = services.node.cluster();
-    let mut snapshot = Snapshot::default();
+    let mut snapshot = FeedSnapshotCursor::default();
     loop {
         // Yield to other tasks explicitly, because sending never waits if the caller reads fast.
         yield_now().await;
@@ -379,7 +379,7 @@ impl Watcher {
                 self.cursor.at,
                 min_position,
             );
-            match feed_read_result.map_err(|error| state_unreadable(&error))? {
+            match feed_read_result.map_err(|error| storage_failure(&error))? {
                 FeedReadOutcome::Entries(entries) => {
                     for entry in entries {
                         let event = wire::encode_event(self.services.node.cluster(), &entry);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use jeton_server_base::operations::dispatcher::Dispatcher;
 use jeton_server_base::operations::unary;
 use jeton_server_base::resources::unread_responses;
-use jeton_wire::operation::Kind;
+use jeton_wire::operation::OperationKind;
 use jeton_wire::pb::v1;
 use jeton_wire::{Failure, Violation};
 
@@ -64,7 +64,8 @@ fn prepare(operations: &mut [v1::Operation], timeout_ms: u64) -> Result<(), Viol
             operation.deadline_ms = timeout_ms;
         }
 
-        let path = operation.request.as_ref().map(|request| Kind::from_request(request).path());
+        let path =
+            operation.request.as_ref().map(|request| OperationKind::from_request(request).path());
         if path.is_some_and(unread_responses::is_page) {
             let field = format!("operations[{index}]");
             return Err(Violation::new(&field, "asks for a list: send that as a call of its own"));

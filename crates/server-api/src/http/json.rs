@@ -22,12 +22,12 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use jeton_server_base::access::{self, Caller};
 use jeton_server_base::calls::deadline;
-use jeton_server_base::calls::failures::unexecuted;
+use jeton_server_base::calls::failures::not_executed_failure;
 use jeton_server_base::operations::dispatcher::Dispatcher;
 use jeton_server_base::operations::unary;
 use jeton_wire::decode::DEADLINE_MS_MAX;
 use jeton_wire::failure::reason;
-use jeton_wire::operation::{self, Kind};
+use jeton_wire::operation::{self, OperationKind};
 use jeton_wire::pb::v1::operation_result::Response as OperationResponse;
 use jeton_wire::{Failure, pipeline, reply};
 use prost_reflect::MethodDescriptor;
@@ -38,7 +38,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use zeroize::Zeroizing;
 
 use super::body::{self, BodyError, BodyReader};
-use super::problem::Problem;
+use super::problem::ProblemDetails;
 use super::transcode::{self, EncodedMessage, MalformedMessage, MessageSchema, as_json_names};
 use super::{batch, empty_criteria, request_id};
 use crate::grpc::in_process::LocalService;
@@ -69,7 +69,7 @@ pub(crate) struct JsonMethodHandler {
 #[derive(Clone, Copy)]
 enum Route {
     /// A single operation, such as `Rotate`, which goes to the dispatcher.
-    Operation(Kind),
+    Operation(OperationKind),
     /// The pipeline method, whose operations go to the dispatcher together.
     Batch,
     /// Any other method, which goes to its gRPC service.
@@ -84,7 +84,7 @@ impl JsonMethodHandler {
     pub(crate) fn new(method: &MethodDescriptor, api: &Arc<JsonApi>) -> Self {
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         let request_schema = transcode::schema(method.input().full_name());
-        let route = match Kind::from_path(&path) {
+        let route = match OperationKind::from_path(&path) {
             Some(kind) => Route::Operation(kind),
             None if method.full_name() == batch::PIPELINE_METHOD => Route::Batch,
             None => Route::Service,
@@ -104,12 +104,12 @@ impl JsonMethodHandler {
         self.try_handle(request).await.map(|json| (headers, json)).into_response()
     }
 
-    async fn try_handle(&self, request: Request) -> Result<Vec<u8>, Problem> {
+    async fn try_handle(&self, request: Request) -> Result<Vec<u8>, ProblemDetails> {
         let (parts, body) = request.into_parts();
         let queued_at = parts.extensions.get::<ReceivedAt>().map(|ReceivedAt(since)| *since);
         let received_at = queued_at.unwrap_or_else(Instant::now);
         if !body::has_content_type(&parts.headers, "application/json") {
-            return Err(Problem::unsupported_media_type("application/json"));
+            return Err(ProblemDetails::unsupported_media_type("application/json"));
         }
 
         let deadline = received_at + request_timeout(&parts.headers)?;
@@ -143,10 +143,10 @@ impl JsonMethodHandler {
         body: Body,
         caller: &Arc<Caller>,
         deadline: Instant,
-    ) -> Result<(Zeroizing<Vec<u8>>, Option<MemoryReservation>), Problem> {
+    ) -> Result<(Zeroizing<Vec<u8>>, Option<MemoryReservation>), ProblemDetails> {
         let JsonApi { json_bytes_max: max, memory_budget, dispatcher, .. } = &*self.api;
         let to_problem = |error| match error {
-            BodyError::TooLarge => Problem::too_large(*max),
+            BodyError::TooLarge => ProblemDetails::too_large(*max),
             BodyError::Incomplete => incomplete_body().into(),
         };
 
@@ -175,7 +175,7 @@ impl JsonMethodHandler {
 
     async fn call_operation(
         &self,
-        kind: Kind,
+        kind: OperationKind,
         parsed: EncodedMessage,
         call: JsonRequestContext<'_>,
     ) -> Result<Vec<u8>, Failure> {
@@ -267,7 +267,7 @@ pub fn request_timeout(headers: &HeaderMap) -> Result<Duration, Failure> {
                 "the header Jeton-Deadline-Ms is malformed: send milliseconds, 1 to \
                  {DEADLINE_MS_MAX}, or leave it out for {DEADLINE_MS_DEFAULT}"
             );
-            Err(unexecuted(Code::InvalidArgument, reason::INVALID_REQUEST, message))
+            Err(not_executed_failure(Code::InvalidArgument, reason::INVALID_REQUEST, message))
         }
     }
 }
@@ -275,13 +275,13 @@ pub fn request_timeout(headers: &HeaderMap) -> Result<Duration, Failure> {
 /// The failure for a body that did not arrive in time.
 fn incomplete_body() -> Failure {
     let message = "the body did not arrive in time, or was cut off; nothing was executed";
-    unexecuted(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, message)
+    not_executed_failure(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, message)
 }
 
 fn from_json(schema: &MessageSchema, json: &[u8]) -> Result<EncodedMessage, Failure> {
     transcode::parse(schema, json).map_err(|problem| {
         let message = format!("{problem}; see /openapi.json");
-        unexecuted(Code::InvalidArgument, reason::UNDECODABLE_MESSAGE, message)
+        not_executed_failure(Code::InvalidArgument, reason::UNDECODABLE_MESSAGE, message)
     })
 }
 

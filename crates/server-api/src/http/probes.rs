@@ -10,7 +10,7 @@ use jeton_server_base::services::Services;
 use jeton_server_base::{access, metrics};
 use tokio::time::Instant;
 
-use super::problem::Problem;
+use super::problem::ProblemDetails;
 
 /// `GET /livez`: the liveness check, which always succeeds. It ignores the cluster's health, so
 /// that an orchestrator doesn't restart nodes just because there is no quorum.
@@ -36,7 +36,7 @@ pub fn not_ready(reason: &str) -> Response {
 pub(crate) async fn metrics(
     State(services): State<Arc<Services>>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ProblemDetails> {
     let caller = access::caller(request.extensions());
     let deadline = Instant::now() + access::CATCH_UP_TIMEOUT;
     let access = &services.access;

@@ -19,7 +19,7 @@ const ECHOED_PATH_BYTES_MAX: usize = 128;
 
 /// The HTTP error response for a failed request.
 #[derive(Debug)]
-pub struct Problem {
+pub struct ProblemDetails {
     status: StatusCode,
     // Boxed to keep the many `Result`s with this error type small.
     failure: Box<Failure>,
@@ -27,7 +27,7 @@ pub struct Problem {
     is_invalid_token: bool,
 }
 
-impl Problem {
+impl ProblemDetails {
     fn new(status: StatusCode, code: Code, reason: &'static str, message: String) -> Self {
         let failure = Failure::new(code, reason, message).not_executed();
         Self { status, failure: Box::new(failure), is_invalid_token: false }
@@ -67,7 +67,7 @@ impl Problem {
     }
 }
 
-impl From<Failure> for Problem {
+impl From<Failure> for ProblemDetails {
     fn from(failure: Failure) -> Self {
         let status = http_status(failure.code);
         Self { status, failure: Box::new(failure), is_invalid_token: false }
@@ -113,7 +113,7 @@ fn problem_details(status: StatusCode, failure: &Failure) -> Value {
     problem
 }
 
-impl IntoResponse for Problem {
+impl IntoResponse for ProblemDetails {
     fn into_response(self) -> Response {
         let Self { status, failure, is_invalid_token } = self;
         let mut problem = problem_details(status, &failure);
@@ -147,7 +147,7 @@ impl IntoResponse for Problem {
     }
 }
 
-impl From<Violation> for Problem {
+impl From<Violation> for ProblemDetails {
     fn from(violation: Violation) -> Self {
         Failure::from(violation).into()
     }
@@ -161,7 +161,7 @@ mod tests {
 
     use super::*;
 
-    async fn render(problem: Problem) -> (StatusCode, Option<String>, Value) {
+    async fn render(problem: ProblemDetails) -> (StatusCode, Option<String>, Value) {
         let response = problem.into_response();
         let status = response.status();
         let retry_after =
@@ -192,7 +192,7 @@ mod tests {
 
     #[tokio::test]
     async fn not_found_error_does_not_quote_an_overlong_request_path() {
-        let (_, _, body) = render(Problem::unknown_path(&"/x".repeat(400))).await;
+        let (_, _, body) = render(ProblemDetails::unknown_path(&"/x".repeat(400))).await;
         assert!(body["detail"].as_str().expect("a string").starts_with("there is nothing at this"));
     }
 }

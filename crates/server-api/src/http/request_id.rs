@@ -8,7 +8,7 @@
 use axum::http::HeaderMap;
 use bytes::Bytes;
 use jeton_server_base::resources::random::random;
-use jeton_wire::operation::{self, Kind};
+use jeton_wire::operation::{self, OperationKind};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::{Failure, Violation};
@@ -33,7 +33,7 @@ pub(super) fn fill_operation(
     headers: &HeaderMap,
     index: u64,
 ) -> Result<(), Failure> {
-    let method = Kind::from_request(request).path().rsplit('/').next().unwrap_or_default();
+    let method = OperationKind::from_request(request).path().rsplit('/').next().unwrap_or_default();
     // `operation::name` returns the field for the request id, which only mutations have.
     if let Some(id_field) = operation::name(request)
         && id_field.is_none()
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn admin_request_id_is_derived_from_the_idempotency_key() {
         // `fill_operation` derives each request's type name from its method's name.
-        for kind in Kind::ALL {
+        for kind in OperationKind::ALL {
             let path = kind.path().trim_start_matches("/jeton.").replacen('.', "/", 1);
             let input = paths::methods()[&format!("/{path}")].input();
             let method = path.rsplit('/').next().expect("a method");

@@ -10,7 +10,7 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 
 use super::json::{self, JsonApi};
-use super::problem::Problem;
+use super::problem::ProblemDetails;
 use super::{console, openapi, paths, probes, server_sent_events};
 use crate::grpc::in_process::ResponseFuture;
 
@@ -49,9 +49,9 @@ impl HttpRouter {
         }
 
         let router = router
-            .fallback(async |request: Request| Problem::unknown_path(request.uri().path()))
+            .fallback(async |request: Request| ProblemDetails::unknown_path(request.uri().path()))
             .method_not_allowed_fallback(async |request: Request| {
-                Problem::method_not_allowed(request.method())
+                ProblemDetails::method_not_allowed(request.method())
             });
         Self { router, metrics }
     }

@@ -43,7 +43,7 @@ use tonic::{Code, Status, Streaming};
 use v1::watch_response::Response as WatchReply;
 
 use super::form::Form;
-use super::problem::Problem;
+use super::problem::ProblemDetails;
 use super::{json, transcode};
 use crate::grpc::in_process::LocalService;
 
@@ -110,7 +110,7 @@ pub fn failure_response<B>(request: &http::Request<B>, failure: Failure) -> Resp
         Code::Unavailable | Code::Cancelled | Code::DeadlineExceeded | Code::ResourceExhausted
     );
     if !is_transient || !is_event_source(request) {
-        return Problem::from(failure).into_response();
+        return ProblemDetails::from(failure).into_response();
     }
 
     let retry_ms =

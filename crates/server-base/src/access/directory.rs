@@ -17,7 +17,7 @@ use jeton_wire::Failure;
 use jeton_wire::failure::reason;
 use tonic::Code;
 
-use crate::calls::failures::state_unreadable;
+use crate::calls::failures::storage_failure;
 
 /// The certificate and API key that a caller presents.
 pub(crate) struct Credentials<'c> {
@@ -92,7 +92,7 @@ impl IdentityDirectory {
             }
             identity::identities(rows).map(|identities| Some((change_count, identities)))
         });
-        let Some((change_count, identities)) = update.map_err(|error| state_unreadable(&error))?
+        let Some((change_count, identities)) = update.map_err(|error| storage_failure(&error))?
         else {
             return Ok(index);
         };

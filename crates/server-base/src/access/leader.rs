@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jeton_core::identity::KeyHash;
 use jeton_raft::Node;
-use jeton_tls::{Certificate, Names};
+use jeton_tls::{Certificate, SubjectAltNames};
 use jeton_wire::codec::decode_message;
 use jeton_wire::pb::admin_v1::{ApiKey, Identity, WhoAmIRequest, WhoAmIResponse};
 use jeton_wire::rpc::client::UnaryRequest as _;
@@ -16,7 +16,7 @@ use prost::Message as _;
 use tokio::time::Instant;
 use tonic::Code;
 
-use super::Access;
+use super::AccessControl;
 use super::directory::{CallerIdentity, Credentials, LeaderResponse};
 use crate::calls::relay;
 
@@ -61,7 +61,7 @@ pub(super) async fn request_identity(
 
 /// Runs on the leader, and returns the identity for credentials presented to another node.
 pub async fn handle_identity_request(
-    access: &Access,
+    access: &AccessControl,
     request: Bytes,
     deadline: Instant,
 ) -> Result<Bytes, Failure> {
@@ -70,7 +70,7 @@ pub async fn handle_identity_request(
     // Rebuild the certificate from its list of names. URIs contain a colon, and DNS names don't.
     let (uris, dns) = request.certificates.into_iter().partition(|name| name.contains(':'));
     let certificate = Certificate {
-        names: Names { uris, dns, ips: Vec::new() },
+        names: SubjectAltNames { uris, dns, ips: Vec::new() },
         not_before: 0,
         // The requesting node has already checked that the certificate has not expired.
         not_after: u64::MAX,

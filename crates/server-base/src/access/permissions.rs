@@ -194,7 +194,7 @@ impl Permission {
 
 #[cfg(test)]
 mod tests {
-    use jeton_wire::operation::Kind;
+    use jeton_wire::operation::OperationKind;
 
     use super::*;
     use crate::calls::descriptors::API;
@@ -229,13 +229,13 @@ mod tests {
     fn role_that_may_run_a_transaction_may_also_call_each_of_its_operations() {
         macro_rules! parts {
             (parts { $($name:ident $folder:ident::$label:ident $place:ident;)* } $($rest:tt)*) => {
-                [$(Kind::$name),*]
+                [$(OperationKind::$name),*]
             };
         }
 
         for part in jeton_wire::operations!(parts) {
             let (Some(InTenant(part_roles)), Some(InTenant(transaction_roles))) =
-                (for_method(part.path()), for_method(Kind::Transact.path()))
+                (for_method(part.path()), for_method(OperationKind::Transact.path()))
             else {
                 panic!("{part:?}")
             };

@@ -2,7 +2,7 @@
 
 use jeton_core::command::Operation as CoreOperation;
 use jeton_wire::decode::CheckedRequest;
-use jeton_wire::operation::{self, Kind};
+use jeton_wire::operation::{self, OperationKind};
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::pb::v1::{TransactOperation, transact_operation};
 
@@ -62,16 +62,16 @@ impl Action {
     /// Creates the action for an operation. The action is audited if the operation revokes or
     /// suspends logins, or lifts a suspension.
     pub(crate) fn operation(request: &Request, caller: &Caller) -> Self {
-        let kind = Kind::from_request(request);
+        let kind = OperationKind::from_request(request);
         let is_revocation = matches!(
             kind,
-            Kind::RevokeFamily
-                | Kind::RevokeToken
-                | Kind::RevokeWhere
-                | Kind::RevokeAccessToken
-                | Kind::EndSession
-                | Kind::Suspend
-                | Kind::RequireReauthentication
+            OperationKind::RevokeFamily
+                | OperationKind::RevokeToken
+                | OperationKind::RevokeWhere
+                | OperationKind::RevokeAccessToken
+                | OperationKind::EndSession
+                | OperationKind::Suspend
+                | OperationKind::RequireReauthentication
         );
         debug_assert!(
             agrees_with_core(request, is_revocation),
@@ -99,9 +99,13 @@ impl Action {
         let method_name = || kind.path().rsplit('/').next().unwrap_or_default();
         // A single token is revoked by its own OAuth client, so there is no need to store the
         // revoker.
-        let revokes_one_token =
-            matches!(kind, Kind::RevokeToken | Kind::RevokeAccessToken | Kind::DeleteRecord);
-        let lifts_suspension = matches!(kind, Kind::Resume);
+        let revokes_one_token = matches!(
+            kind,
+            OperationKind::RevokeToken
+                | OperationKind::RevokeAccessToken
+                | OperationKind::DeleteRecord
+        );
+        let lifts_suspension = matches!(kind, OperationKind::Resume);
 
         Self {
             method,

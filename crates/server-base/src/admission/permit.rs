@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use jeton_core::command::{Command, Operation};
 use jeton_core::level::{self, Level};
-use jeton_core::reply::{Done, Refusal, Reply};
+use jeton_core::reply::{Refusal, Reply, Success};
 use jeton_raft::{Node, ProposeError, ReplySink, ReplyWaiter};
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::{Failure, refusal, reply};
@@ -18,7 +18,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::action::ends_login;
-use crate::audit::{self, Actor, Audit, AuditEvent, Outcome};
+use crate::audit::{self, Actor, AuditEvent, AuditLog, AuditOutcome};
 use crate::calls::failures::{self, not_found_failure};
 use crate::calls::local_state::read_state;
 use crate::limits::InFlightGuard;
@@ -126,9 +126,9 @@ impl Permit {
         details.result = match result.as_ref().map(|reply| &reply.outcome) {
             // Write no line if nothing was revoked. Otherwise anyone who knows a public client's id
             // could flood the audit log.
-            Ok(Ok(Done::NothingToRevoke)) => None,
+            Ok(Ok(Success::NothingToRevoke)) => None,
             // A batch of Redis commands was not executed, because a precondition failed.
-            Ok(Ok(Done::KeysRan(ran))) if ran.answers.is_none() => None,
+            Ok(Ok(Success::KeysRan(ran))) if ran.answers.is_none() => None,
             Ok(Ok(_)) => Some(ProposalResult::Done),
             Ok(Err(refused)) => Some(ProposalResult::Failed(refusal::failure(refused.clone()))),
             Err(error) => Some(ProposalResult::Failed(failures::from_propose_error(error, None))),
@@ -178,7 +178,7 @@ impl Permit {
         node: &Node,
         command: Command,
         deadline: Instant,
-    ) -> Result<Done, Failure> {
+    ) -> Result<Success, Failure> {
         command.operation.check()?;
         self.propose(node, command, deadline).await?.outcome.map_err(|refused| match refused {
             // The default message for `NotFound` refers to tokens, which would be misleading here.
@@ -194,7 +194,7 @@ impl Permit {
         node: &Node,
         operation: Operation,
         deadline: Instant,
-    ) -> Result<Done, Failure> {
+    ) -> Result<Success, Failure> {
         self.execute(
             node,
             Command { tenant: None, request: None, operation, caller: None },
@@ -211,10 +211,10 @@ impl Permit {
         deadline: Instant,
     ) -> Result<u64, Failure> {
         match self.execute_operation(node, operation, deadline).await? {
-            Done::IdentitySet { version }
-            | Done::OauthClientSet { version }
-            | Done::IssuerSet { version }
-            | Done::StreamSet { version } => Ok(version),
+            Success::IdentitySet { version }
+            | Success::OauthClientSet { version }
+            | Success::IssuerSet { version }
+            | Success::StreamSet { version } => Ok(version),
             _ => Err(reply::internal_error("an update got an unexpected kind of reply")),
         }
     }
@@ -240,7 +240,7 @@ pub struct Submission {
 
 /// A pending audit line. It is written when the reply arrives, or else on drop.
 pub(super) struct AuditEntry {
-    audit: Arc<Audit>,
+    audit: Arc<AuditLog>,
     actor: Actor,
     action: &'static str,
     tenant: Option<String>,
@@ -265,7 +265,7 @@ enum ProposalResult {
 
 impl AuditEntry {
     pub(super) fn new(
-        audit: Arc<Audit>,
+        audit: Arc<AuditLog>,
         actor: Actor,
         action: &'static str,
         tenant: Option<&str>,
@@ -278,9 +278,9 @@ impl AuditEntry {
         let result = result.take();
         let outcome = match &result {
             None => return,
-            Some(ProposalResult::Done) => Outcome::Success,
+            Some(ProposalResult::Done) => AuditOutcome::Success,
             Some(ProposalResult::Failed(failure)) => audit::failure_outcome(failure),
-            Some(ProposalResult::Unknown) => Outcome::Unknown,
+            Some(ProposalResult::Unknown) => AuditOutcome::Unknown,
         };
 
         let actor = Actor { trace: trace.or(self.actor.trace), ..self.actor.clone() };

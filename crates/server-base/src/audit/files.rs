@@ -522,7 +522,7 @@ mod tests {
             disk.crash(match calls % 3 {
                 0 => CrashLoss::Nothing,
                 1 => CrashLoss::Unsynced,
-                _ => CrashLoss::Some(calls),
+                _ => CrashLoss::RandomSubset(calls),
             });
 
             let mut log = open(&disk, 1_500).unwrap();

@@ -20,7 +20,7 @@ const SECRET_BYTES_MIN: usize = 32;
 
 /// How an action ended.
 #[derive(Debug, Clone, Copy)]
-pub enum Outcome<'a> {
+pub enum AuditOutcome<'a> {
     /// The action took effect.
     Success,
     /// The action had no effect.
@@ -35,7 +35,7 @@ pub struct AuditEvent<'a> {
     pub actor: &'a Actor,
     /// The name of the method or command, such as `RevokeFamily`.
     pub action: &'a str,
-    pub outcome: Outcome<'a>,
+    pub outcome: AuditOutcome<'a>,
     pub tenant: Option<&'a str>,
     /// The request, without fields that must not be logged.
     pub request: Option<&'a Value>,
@@ -48,7 +48,7 @@ pub struct AuditEvent<'a> {
 }
 
 impl<'a> AuditEvent<'a> {
-    pub fn new(actor: &'a Actor, action: &'a str, outcome: Outcome<'a>) -> Self {
+    pub fn new(actor: &'a Actor, action: &'a str, outcome: AuditOutcome<'a>) -> Self {
         Self {
             actor,
             action,
@@ -75,9 +75,9 @@ pub(super) fn format_line(event: &AuditEvent<'_>, time: UnixMs, node: Option<u64
     }
 
     let outcome = match event.outcome {
-        Outcome::Success => "success",
-        Outcome::Unknown => "unknown",
-        Outcome::Failure { reason, message } => {
+        AuditOutcome::Success => "success",
+        AuditOutcome::Unknown => "unknown",
+        AuditOutcome::Failure { reason, message } => {
             insert_field("event.code", reason.into());
             insert_field("event.reason", truncate_field(message).into());
             "failure"
@@ -183,8 +183,11 @@ mod tests {
         let tenant = format!("jkey_{secret}");
         let request = json!({ "client": format!("jrt_{secret}"), "subject": "jsec_admin" });
         let message = format!("no tenant jsec_{secret}: create it");
-        let event =
-            AuditEvent::new(&actor, "redis", Outcome::Failure { reason: "", message: &message });
+        let event = AuditEvent::new(
+            &actor,
+            "redis",
+            AuditOutcome::Failure { reason: "", message: &message },
+        );
         let event = AuditEvent { tenant: Some(&tenant), request: Some(&request), ..event };
 
         let parsed: Value =
@@ -199,7 +202,7 @@ mod tests {
         let from = "[::ffff:10.0.0.9]:55".parse().ok();
         let actor = Actor { name: Some("o\"ps\n{".into()), from, trace: None };
         let request = json!({ "reason": "\"}\n{\"event.outcome\":\"success\"" });
-        let outcome = Outcome::Failure { reason: "NOT_FOUND", message: "a\u{1b}[31m\nb" };
+        let outcome = AuditOutcome::Failure { reason: "NOT_FOUND", message: "a\u{1b}[31m\nb" };
         let event =
             AuditEvent { request: Some(&request), ..AuditEvent::new(&actor, "SetTenant", outcome) };
 

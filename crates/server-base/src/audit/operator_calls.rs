@@ -10,7 +10,7 @@ use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::{Code, Status};
 
-use super::{Actor, Audit, AuditEvent, Outcome, request_json, unwritable_failure};
+use super::{Actor, AuditEvent, AuditLog, AuditOutcome, request_json, unwritable_failure};
 use crate::calls::ResponseFuture;
 
 /// Prefixes of the paths that are logged: operators' methods, and those that read or erase all
@@ -37,7 +37,7 @@ pub(crate) fn is_audited(path: &str) -> bool {
         && !UNAUDITED_PATHS.contains(&path)
 }
 
-impl Audit {
+impl AuditLog {
     /// Runs a call's handler and writes its audit line, even if the caller disconnects.
     pub(crate) fn run_audited(
         self: &Arc<Self>,
@@ -86,7 +86,7 @@ impl Audit {
 
         // If auditing is required, the call may run only after a line about it is on disk.
         if self.is_required {
-            let start_event = AuditEvent { is_start: true, ..event(Outcome::Unknown) };
+            let start_event = AuditEvent { is_start: true, ..event(AuditOutcome::Unknown) };
             if !self.write(&start_event).await {
                 return Status::from(unwritable_failure()).into_http();
             }
@@ -100,7 +100,7 @@ impl Audit {
             // Access control has already logged authentication and permission failures.
             Some(failure) if is_refusal(failure) => return response,
             Some(failure) => failure_outcome(failure),
-            None => Outcome::Success,
+            None => AuditOutcome::Success,
         };
         self.write(&event(outcome)).await;
         response
@@ -121,10 +121,10 @@ pub(crate) fn is_refusal(failure: &Failure) -> bool {
 
 /// Converts a failure into an audit outcome. After a timeout, a cancellation or an unknown error,
 /// the call may still have taken effect.
-pub(crate) fn failure_outcome(failure: &Failure) -> Outcome<'_> {
+pub(crate) fn failure_outcome(failure: &Failure) -> AuditOutcome<'_> {
     match failure.code {
-        Code::DeadlineExceeded | Code::Unknown | Code::Cancelled => Outcome::Unknown,
-        _ => Outcome::Failure { reason: &failure.reason, message: &failure.message },
+        Code::DeadlineExceeded | Code::Unknown | Code::Cancelled => AuditOutcome::Unknown,
+        _ => AuditOutcome::Failure { reason: &failure.reason, message: &failure.message },
     }
 }
 

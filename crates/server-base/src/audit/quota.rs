@@ -2,13 +2,13 @@
 //! for the logouts of individual logins. Beyond the per-second quota, identical events are
 //! aggregated into one line.
 //!
-//! The quota has no clock. `Audit::flush_aggregated` replaces it with an empty one each second, and
-//! writes its aggregates.
+//! The quota has no clock. `AuditLog::flush_aggregated` replaces it with an empty one each second,
+//! and writes its aggregates.
 
 use std::collections::HashMap;
 
 use super::Actor;
-use super::line::{AuditEvent, Outcome, truncate_field};
+use super::line::{AuditEvent, AuditOutcome, truncate_field};
 
 /// Maximum number of individual lines per second.
 const LINES_PER_SEC_MAX: u32 = 1_000;
@@ -31,8 +31,8 @@ struct AggregationKey {
 impl AggregationKey {
     fn new(event: &AuditEvent<'_>) -> Self {
         let reason = match event.outcome {
-            Outcome::Failure { reason, .. } => Some(reason.to_owned()),
-            Outcome::Success | Outcome::Unknown => None,
+            AuditOutcome::Failure { reason, .. } => Some(reason.to_owned()),
+            AuditOutcome::Success | AuditOutcome::Unknown => None,
         };
         // Group the events by IP address alone, by setting the port to 0. A port of 0 is omitted
         // from the audit line.
@@ -40,7 +40,7 @@ impl AggregationKey {
         let actor = Actor { name: event.actor.name.clone(), from, trace: None };
         let tenant = event.tenant.map(|tenant| truncate_field(tenant).to_owned());
         let action = truncate_field(event.action).to_owned();
-        let is_success = matches!(event.outcome, Outcome::Success);
+        let is_success = matches!(event.outcome, AuditOutcome::Success);
         Self { actor, tenant, action, reason, is_success }
     }
 }
@@ -79,9 +79,9 @@ impl LineQuota {
             let AggregationKey { actor, tenant, action, reason, is_success } = key;
             let message = "refused so often that these calls share a line";
             let outcome = match &reason {
-                Some(reason) => Outcome::Failure { reason, message },
-                None if is_success => Outcome::Success,
-                None => Outcome::Unknown,
+                Some(reason) => AuditOutcome::Failure { reason, message },
+                None if is_success => AuditOutcome::Success,
+                None => AuditOutcome::Unknown,
             };
 
             write(&AuditEvent {

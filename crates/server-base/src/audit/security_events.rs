@@ -6,14 +6,14 @@
 use std::sync::Arc;
 
 use jeton_core::ids::TenantId;
-use jeton_core::reply::{Done, Event, EventKind, Reply};
+use jeton_core::reply::{Event, EventKind, Reply, Success};
 use tracing::{error, info, warn};
 
-use crate::metrics::Tally;
+use crate::metrics::NamedCounters;
 
 /// Writes security events to the node's log, and counts them by kind for the metrics.
 #[derive(Debug, Default)]
-pub struct EventLog(pub Arc<Tally>);
+pub struct EventLog(pub Arc<NamedCounters>);
 
 /// The `tracing` target of security events, by which log filters can select them.
 pub const TARGET: &str = "jeton::events";
@@ -166,8 +166,8 @@ impl EventLog {
 /// so only the responding node logs it.
 pub(crate) fn log_replay_from_elsewhere(tenant: &TenantId, reply: &Reply) {
     let (rotated, origin_match, adopted) = match &reply.outcome {
-        Ok(Done::Replayed(replay)) => (&replay.rotated, replay.origin_match, false),
-        Ok(Done::Adopted(adoption)) => (&adoption.rotated, adoption.origin_match, true),
+        Ok(Success::Replayed(replay)) => (&replay.rotated, replay.origin_match, false),
+        Ok(Success::Adopted(adoption)) => (&adoption.rotated, adoption.origin_match, true),
         _ => return,
     };
     if !origin_match.is_mismatch() {

@@ -1,6 +1,6 @@
 //! The audit log's writer thread. Lines that arrive during a write share one fsync (group commit).
 //!
-//! The thread writes nothing until `Audit::run_reporter` sends it `Job::Begin`.
+//! The thread writes nothing until `AuditLog::run_reporter` sends it `Job::Begin`.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use tonic::Code;
 use tonic::codegen::http::HeaderMap;
 use tonic::metadata::MetadataMap;
 
-use crate::calls::failures::{from_propose_error, leader_address, unexecuted};
+use crate::calls::failures::{from_propose_error, leader_address, not_executed_failure};
 
 const TIMEOUT_HEADER: &str = "grpc-timeout";
 /// The shortest usable timeout. A call with a shorter one is treated as expired on arrival.
@@ -29,13 +29,13 @@ pub fn from_metadata(metadata: &MetadataMap, received: Instant) -> Result<Instan
     let Some(header) = metadata.get(TIMEOUT_HEADER) else {
         let message = "the call has no deadline: set one in your gRPC client (it sends the header \
                      grpc-timeout); 1 to 5 seconds are usual";
-        return Err(unexecuted(Code::InvalidArgument, reason::DEADLINE_MISSING, message));
+        return Err(not_executed_failure(Code::InvalidArgument, reason::DEADLINE_MISSING, message));
     };
 
     let timeout = header.to_str().ok().and_then(parse).ok_or_else(|| {
         let message = "the header grpc-timeout is malformed: send 1 to 8 digits and one of the \
                      letters H, M, S, m, u, n";
-        unexecuted(Code::InvalidArgument, reason::INVALID_REQUEST, message)
+        not_executed_failure(Code::InvalidArgument, reason::INVALID_REQUEST, message)
     })?;
 
     if timeout < TIMEOUT_MIN {
@@ -76,7 +76,7 @@ pub fn from_headers_capped(headers: &HeaderMap, timeout_max: Duration) -> Instan
 pub fn expired() -> Failure {
     let message = "the deadline had passed when the request came in; it was not executed: allow \
                  more time";
-    unexecuted(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, message)
+    not_executed_failure(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, message)
 }
 
 /// Returns the value of `grpc-timeout`, if it is valid.

@@ -34,7 +34,7 @@ use std::time::Duration;
 use jeton_core::reply::Refusal;
 use jeton_core::tables::TablesError;
 use jeton_raft::bootstrap::StartProgress;
-use jeton_raft::{DISK_FULL_RETRY_DELAY, MembersError, Node, ProposeError, ReadError};
+use jeton_raft::{DISK_FULL_RETRY_DELAY, MembershipError, Node, ProposeError, ReadError};
 use jeton_wire::failure::reason;
 use jeton_wire::{Failure, refusal, reply};
 use tonic::Code;
@@ -44,7 +44,7 @@ use tracing::error;
 const NO_LEADER_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Builds a failure for a request that was not executed, and is safe to retry.
-pub fn unexecuted(
+pub fn not_executed_failure(
     code: Code,
     reason: &'static str,
     message: impl Into<Cow<'static, str>>,
@@ -57,7 +57,7 @@ pub fn from_propose_error(error: &ProposeError, leader: Option<String>) -> Failu
     let message = error.to_string();
     match error {
         ProposeError::NotProposed { retry_after } => {
-            let failure = unexecuted(Code::Unavailable, reason::NOT_PROPOSED, message);
+            let failure = not_executed_failure(Code::Unavailable, reason::NOT_PROPOSED, message);
             failure.retry_after(*retry_after).leader(leader)
         }
         ProposeError::DeadlineExceeded { sent } => {
@@ -66,27 +66,28 @@ pub fn from_propose_error(error: &ProposeError, leader: Option<String>) -> Failu
             if *sent { failure } else { failure.not_executed() }
         }
         ProposeError::Overloaded { retry_after } => {
-            let failure = unexecuted(Code::ResourceExhausted, reason::OVERLOADED, message);
+            let failure =
+                not_executed_failure(Code::ResourceExhausted, reason::OVERLOADED, message);
             failure.retry_after(*retry_after)
         }
         ProposeError::DiskFull { .. } => {
-            let failure = unexecuted(Code::ResourceExhausted, reason::DISK_FULL, message);
+            let failure = not_executed_failure(Code::ResourceExhausted, reason::DISK_FULL, message);
             failure.retry_after(DISK_FULL_RETRY_DELAY)
         }
         ProposeError::TooLarge { .. } => {
             let message = format!("{message}: send a smaller payload");
-            unexecuted(Code::InvalidArgument, reason::TOO_LARGE, message)
+            not_executed_failure(Code::InvalidArgument, reason::TOO_LARGE, message)
         }
         // The command needs a higher feature level than this follower knows of. The leader may
         // already have raised the level, so refer the caller to the leader.
         ProposeError::BeyondLevel { .. } if leader.is_some() => {
-            let failure = unexecuted(Code::Unavailable, reason::NOT_PROPOSED, message);
+            let failure = not_executed_failure(Code::Unavailable, reason::NOT_PROPOSED, message);
             failure.retry_after(NO_LEADER_BACKOFF).leader(leader)
         }
         ProposeError::Rejected { .. }
         | ProposeError::BeyondLevel { .. }
         | ProposeError::OlderCluster { .. } => {
-            unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message)
+            not_executed_failure(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message)
         }
         ProposeError::Unconfirmed { .. } => {
             Failure::new(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message)
@@ -121,22 +122,26 @@ pub fn from_read_error(error: &ReadError, leader: Option<String>) -> Failure {
 }
 
 /// Converts the error of a membership change into a failure.
-pub fn from_members_error(error: MembersError) -> Failure {
+pub fn from_members_error(error: MembershipError) -> Failure {
     let message = error.to_string();
     match error {
-        MembersError::NotLeader { leader } => {
-            let failure = unexecuted(Code::Unavailable, reason::NOT_LEADER, message);
+        MembershipError::NotLeader { leader } => {
+            let failure = not_executed_failure(Code::Unavailable, reason::NOT_LEADER, message);
             match leader {
                 Some(_) => failure.leader(leader),
                 None => failure.retry_after(NO_LEADER_BACKOFF),
             }
         }
-        MembersError::Unknown(_) => unexecuted(Code::NotFound, reason::NOT_FOUND, message),
-        MembersError::InDoubt => Failure::new(Code::Unavailable, reason::OUTCOME_UNKNOWN, message),
-        MembersError::DeadlineExceeded => {
+        MembershipError::Unknown(_) => {
+            not_executed_failure(Code::NotFound, reason::NOT_FOUND, message)
+        }
+        MembershipError::InDoubt => {
+            Failure::new(Code::Unavailable, reason::OUTCOME_UNKNOWN, message)
+        }
+        MembershipError::DeadlineExceeded => {
             Failure::new(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, message)
         }
-        _ => unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message),
+        _ => not_executed_failure(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message),
     }
 }
 
@@ -152,7 +157,7 @@ pub fn leader_address(node: &Node) -> Option<String> {
 pub fn not_started(progress: &StartProgress) -> Failure {
     let message =
         format!("this node has not started: {}; it was not executed", progress.not_ready_reason());
-    let failure = unexecuted(Code::Unavailable, reason::NOT_STARTED, message);
+    let failure = not_executed_failure(Code::Unavailable, reason::NOT_STARTED, message);
     failure.retry_after(Duration::from_millis(100))
 }
 
@@ -161,7 +166,7 @@ pub fn not_started(progress: &StartProgress) -> Failure {
 pub fn no_connection_left() -> Failure {
     let message = "all client connections of this node are taken, as many as its setting \
                  connections_max allows; it was not executed: use another node";
-    let failure = unexecuted(Code::ResourceExhausted, reason::OVERLOADED, message);
+    let failure = not_executed_failure(Code::ResourceExhausted, reason::OVERLOADED, message);
     failure.retry_after(Duration::from_secs(1))
 }
 
@@ -172,7 +177,7 @@ pub fn slow_consumer(unread_kind: &str) -> Failure {
         "this connection has {unread_kind} that the client has not read; the request was not \
          executed: read them first, or send fewer requests at once"
     );
-    unexecuted(Code::ResourceExhausted, reason::SLOW_CONSUMER, message)
+    not_executed_failure(Code::ResourceExhausted, reason::SLOW_CONSUMER, message)
 }
 
 /// Returns the failure for a read that timed out while it was queued behind other expensive reads
@@ -180,23 +185,23 @@ pub fn slow_consumer(unread_kind: &str) -> Failure {
 pub fn reads_too_costly() -> Failure {
     let message = "too many costly reads of this tenant are waiting; this one was not executed: \
                  send fewer at once, or read less with each";
-    let failure = unexecuted(Code::ResourceExhausted, reason::OVERLOADED, message);
+    let failure = not_executed_failure(Code::ResourceExhausted, reason::OVERLOADED, message);
     failure.retry_after(Duration::from_secs(1))
 }
 
 /// Returns the failure for a node that is shutting down.
 pub fn shutting_down() -> Failure {
     let message = "this node is stopping; it was not executed: ask another node";
-    let failure = unexecuted(Code::Unavailable, reason::SHUTTING_DOWN, message);
+    let failure = not_executed_failure(Code::Unavailable, reason::SHUTTING_DOWN, message);
     failure.retry_after(Duration::from_millis(100))
 }
 
 /// Logs a storage error, and returns a generic failure for the client. This function doesn't need
 /// to stop the node, which shuts down by itself after a storage error.
-pub fn state_unreadable(error: &TablesError) -> Failure {
+pub fn storage_failure(error: &TablesError) -> Failure {
     error!(%error, "the state could not be read");
     let message = "this node could not read its state; ask another node, and look at its log";
-    unexecuted(Code::Unavailable, reason::STORAGE_FAILED, message)
+    not_executed_failure(Code::Unavailable, reason::STORAGE_FAILED, message)
 }
 
 /// Returns the failure for a write that took effect, but whose result this node can't return.
@@ -225,7 +230,7 @@ pub fn not_found_failure(message: &str) -> Failure {
 }
 
 /// Logs why a response could not be built, and returns an internal failure.
-pub fn not_created(why: &dyn Display) -> Failure {
+pub fn response_build_failure(why: &dyn Display) -> Failure {
     error!(%why, "an event for receivers could not be created");
     reply::internal_error("the response could not be created: see the log of this node")
 }

@@ -2,14 +2,14 @@
 //! [`Failure`].
 
 use jeton_core::ids::UnixMs;
-use jeton_core::machine::Meta;
+use jeton_core::machine::StateMeta;
 use jeton_core::tables::TablesError;
 use jeton_raft::{Consistency, Node, ReadPoint};
-use jeton_storage::state::View;
+use jeton_storage::state::StateView;
 use jeton_wire::Failure;
 use tokio::time::Instant;
 
-use crate::calls::failures::{self, state_unreadable};
+use crate::calls::failures::{self, storage_failure};
 
 /// Reads the state that this node has applied.
 ///
@@ -17,9 +17,9 @@ use crate::calls::failures::{self, state_unreadable};
 /// runs, so it must read only a few rows, and must not call this function again.
 pub fn read_state<T>(
     node: &Node,
-    read: impl FnOnce(&View<'_>, &Meta) -> Result<T, TablesError>,
+    read: impl FnOnce(&StateView<'_>, &StateMeta) -> Result<T, TablesError>,
 ) -> Result<T, Failure> {
-    node.view(read).map_err(|error| state_unreadable(&error))
+    node.view(read).map_err(|error| storage_failure(&error))
 }
 
 /// Waits until this node's state is as fresh as `consistency` requires.

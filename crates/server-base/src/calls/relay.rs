@@ -51,7 +51,7 @@ pub async fn relay_if_lagging(
     message: &[u8],
     deadline: Instant,
 ) -> Option<Result<Bytes, Failure>> {
-    if !RELAYED_READS.contains(&path) || !node.lags() {
+    if !RELAYED_READS.contains(&path) || !node.is_lagging() {
         return None;
     }
     call_leader(node, path, message, deadline).await

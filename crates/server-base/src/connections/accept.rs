@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt as _};
-use jeton_tls::{IncomingConnection, Port, Probation};
+use jeton_tls::{IncomingConnection, Probation, TlsPort};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::Sleep;
@@ -52,19 +52,19 @@ pub fn listen(socket: TcpSocket) -> io::Result<TcpListener> {
 pub struct ClientPort {
     pub listener: TcpListener,
     pub limit: Arc<ConnectionLimit>,
-    pub tls: Option<Arc<Port>>,
+    pub tls: Option<Arc<TlsPort>>,
     pub proxies: TrustedProxies,
 }
 
 /// The source of client connections.
-pub enum Incoming {
+pub enum ConnectionSource {
     Tcp(TcpListener),
-    Simulated(jeton_raft::Incoming),
+    Simulated(jeton_raft::IncomingPeerConnections),
 }
 
 /// Returns a stream of simulated connections.
 pub fn accept_simulated(
-    connections: jeton_raft::Incoming,
+    connections: jeton_raft::IncomingPeerConnections,
     limit: Arc<ConnectionLimit>,
 ) -> impl Stream<Item = io::Result<Connection>> {
     ReceiverStream::new(connections).map(move |stream| {

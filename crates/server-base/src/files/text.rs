@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use jeton_tls::waiting::Wait;
+use jeton_tls::waiting::SlowCallGuard;
 
 /// Maximum size of a file that is read. Without a limit, reading a device or a pipe might never
 /// end.
@@ -30,7 +30,7 @@ pub enum TextError {
 /// Reads a whole file. Fails if it can't be read, or is larger than 16 MiB.
 pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
     // This guard causes a warning in the log if the read blocks for long.
-    let _wait = Wait::for_file(path);
+    let _wait = SlowCallGuard::for_file(path);
     let mut bytes = Vec::new();
     let file = std::fs::OpenOptions::new().read(true).open(path)?;
     let bytes_read = file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;

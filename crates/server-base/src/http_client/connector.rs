@@ -15,7 +15,7 @@ use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::client::proxy::matcher::Intercept;
 use hyper_util::rt::TokioIo;
 use jeton_core::text::error_chain;
-use jeton_tls::{ClientTls, Dialer, Files, Oldest, OutgoingConnection};
+use jeton_tls::{ClientTls, Dialer, MinTlsVersion, OutgoingConnection, PemFiles};
 use tokio::time::{Sleep, sleep};
 use tonic::codegen::Service;
 
@@ -35,8 +35,8 @@ pub(super) struct HttpConnector {
 impl HttpConnector {
     /// Trusts the CAs in the file `authorities`, or the system's CAs if the path is empty.
     pub(super) fn new(authorities: &Path) -> Self {
-        let files = Files { authorities: authorities.to_owned(), ..Files::default() };
-        Self { tls: Arc::new(ClientTls::new(files, None).oldest(Oldest::V1_2).http1()) }
+        let files = PemFiles { authorities: authorities.to_owned(), ..PemFiles::default() };
+        Self { tls: Arc::new(ClientTls::new(files, None).oldest(MinTlsVersion::V1_2).http1()) }
     }
 
     async fn connect(self, uri: Uri) -> io::Result<HttpConnection> {

@@ -11,7 +11,7 @@ use tonic::Code;
 use tracing::warn;
 
 use super::REFUSAL_DELAY;
-use crate::calls::failures::unexecuted;
+use crate::calls::failures::not_executed_failure;
 use crate::resources::accounts::{Account, Resource, UsageGuard, next_refusal_time};
 
 /// Determines the rate limiter's burst size: an idle caller may send at once as many operations as
@@ -257,6 +257,7 @@ impl Share {
             "the {limit_scope} {name:?} has reached its limit of {limit} at this node; the request \
              was not executed: {advice}"
         );
-        unexecuted(Code::ResourceExhausted, reason::OVERLOADED, message).retry_after(REFUSAL_DELAY)
+        not_executed_failure(Code::ResourceExhausted, reason::OVERLOADED, message)
+            .retry_after(REFUSAL_DELAY)
     }
 }

@@ -13,7 +13,7 @@ use jeton_core::budget::{Budget, Work};
 use jeton_core::ids::{Position, RecordKind, TenantId, UnixMs};
 use jeton_core::read::login_counter::{LoginCounter, OwnerlessLogins};
 use jeton_core::reply::ActiveLogins;
-use jeton_core::tables::{Metered, TablesError};
+use jeton_core::tables::{MeteredTables, TablesError};
 use jeton_raft::{Consistency, Node};
 use jeton_storage::background;
 use parking_lot::RwLock;
@@ -190,7 +190,7 @@ fn count_step(
             }
             keys.iter().for_each(|(key, hint)| current_counter.record_write(key, hint));
             let has_caught_up =
-                current_counter.catch_up(&Metered::new(rows, &budget), now, PAGE_ROWS)?;
+                current_counter.catch_up(&MeteredTables::new(rows, &budget), now, PAGE_ROWS)?;
             Ok((has_caught_up.then_some(meta.position), None))
         })?;
 

@@ -4,13 +4,13 @@
 //! Names follow Prometheus' conventions: a prefix, base units, and `_total` on counters. Each label
 //! has a fixed or bounded set of values, and no label contains a subject.
 
-use jeton_raft::Status;
+use jeton_raft::NodeStatus;
 
-use super::page::Page;
+use super::page::MetricsPage;
 
 /// A Prometheus metric type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Type {
+pub enum MetricType {
     /// Only goes up, and starts at 0 with the process.
     Counter,
     /// A current value, which may go up or down.
@@ -19,7 +19,7 @@ pub enum Type {
     Histogram,
 }
 
-impl Type {
+impl MetricType {
     /// Returns the type's name in the exposition format.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -37,7 +37,7 @@ pub struct Metric {
     /// The name that is scraped.
     pub name: &'static str,
     /// The Prometheus metric type.
-    pub kind: Type,
+    pub kind: MetricType,
     /// The names of the metric's labels.
     pub labels: &'static [&'static str],
     /// The unit of the metric's values.
@@ -61,8 +61,8 @@ impl Metric {
 /// Type CONSTANT = "scraped_name", [], "unit", |status| value;
 /// ```
 ///
-/// In the second form, the closure computes the value from the node's [`Status`], and the generated
-/// function `render` writes it. Other metrics are written by the modules that count them.
+/// In the second form, the closure computes the value from the node's [`NodeStatus`], and the
+/// generated function `render` writes it. Other metrics are written by the modules that count them.
 macro_rules! metrics {
     ($( $(#[doc = $help:literal])+ $kind:ident $id:ident = $name:literal,
         [$($label:literal),*], $unit:literal $(, |$status:ident| $value:expr)?; )*) => {
@@ -70,7 +70,7 @@ macro_rules! metrics {
             $(#[doc = $help])+
             pub(crate) const $id: Metric = Metric {
                 name: $name,
-                kind: Type::$kind,
+                kind: MetricType::$kind,
                 labels: &[$($label),*],
                 unit: $unit,
                 help: &[$($help),+],
@@ -81,9 +81,9 @@ macro_rules! metrics {
         pub const METRICS: &[Metric] = &[$($id),*];
 
         /// Writes the metrics that come from a node's status.
-        pub(super) fn render(page: &mut Page, status: &Status) {
+        pub(super) fn render(page: &mut MetricsPage, status: &NodeStatus) {
             $( $(
-                let value = |$status: &Status| $value;
+                let value = |$status: &NodeStatus| $value;
                 page.scalar(&$id, value(status));
             )? )*
         }
@@ -366,7 +366,7 @@ mod tests {
             assert!(name.starts_with("jeton_"), "{name}");
             let is_name_char = |c: char| c.is_ascii_lowercase() || c == '_';
             assert!(name.chars().all(is_name_char), "{name}");
-            assert_eq!(name.ends_with("_total"), metric.kind == Type::Counter, "{name}");
+            assert_eq!(name.ends_with("_total"), metric.kind == MetricType::Counter, "{name}");
 
             let base = name.trim_end_matches("_total");
             for (unit, suffix) in [("bytes", "_bytes"), ("seconds", "_seconds")] {

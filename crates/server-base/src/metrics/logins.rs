@@ -1,14 +1,18 @@
 //! Metrics of active logins.
 
 use super::list;
-use super::page::Page;
+use super::page::MetricsPage;
 use crate::logins::counts::ActiveLoginsByTenant;
 
 /// Writes the numbers of active logins by tenant and client. If `include_names` is false, writes
 /// only the totals.
-pub(super) fn render(page: &mut Page, counts: Option<&ActiveLoginsByTenant>, include_names: bool) {
+pub(super) fn render(
+    page: &mut MetricsPage,
+    counts: Option<&ActiveLoginsByTenant>,
+    include_names: bool,
+) {
     let tenants = || counts.into_iter().flatten();
-    let write_families = |page: &mut Page, tenant, client, count: u64| {
+    let write_families = |page: &mut MetricsPage, tenant, client, count: u64| {
         page.write_sample(&list::ACTIVE_FAMILIES, &[tenant, client], count);
     };
 

@@ -1,6 +1,6 @@
 //! Counts the outcomes of operations when their results are sent. Counting an operation takes at
 //! most two atomic additions, and no lock or allocation. Failures are rare, and are counted in a
-//! [`Tally`].
+//! [`NamedCounters`].
 //!
 //! A *refusal* is a negative outcome under the state machine's rules, such as "not found". A
 //! *failure* is an error of the call itself, such as a timeout. The API calls the responses to a
@@ -8,15 +8,15 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use jeton_wire::operation::{self, Kind};
+use jeton_wire::operation::{self, OperationKind};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::pb::v1::refusal::Code;
-use jeton_wire::pb::v1::transact_answer::Answer as PartAnswer;
+use jeton_wire::pb::v1::transact_answer::Answer as PartResponse;
 
 use super::list;
-use super::page::Page;
-use super::tally::Tally;
+use super::page::MetricsPage;
+use super::tally::NamedCounters;
 
 /// The number of counters for each kind of operation. Counter 0 counts successes, and counter n
 /// counts refusals with the code n. Higher codes share the last counter.
@@ -30,14 +30,15 @@ pub struct OperationCounters {
     outcome_counters: Vec<AtomicU64>,
     /// One counter for each entry of [`ROTATION_OUTCOMES`], in the same order.
     rotations: [AtomicU64; ROTATION_OUTCOMES.len()],
-    failures: Tally,
+    failures: NamedCounters,
 }
 
 impl Default for OperationCounters {
     fn default() -> Self {
-        let outcome_counters =
-            (0..Kind::ALL.len() * COUNTERS_PER_KIND).map(|_| AtomicU64::default()).collect();
-        Self { outcome_counters, rotations: Default::default(), failures: Tally::default() }
+        let outcome_counters = (0..OperationKind::ALL.len() * COUNTERS_PER_KIND)
+            .map(|_| AtomicU64::default())
+            .collect();
+        Self { outcome_counters, rotations: Default::default(), failures: NamedCounters::default() }
     }
 }
 
@@ -59,7 +60,7 @@ impl OperationCounters {
     }
 
     /// Returns the counter for `outcome`, which is [`SUCCESS_OUTCOME`] or a refusal's code.
-    fn counter(&self, kind: Kind, outcome: usize) -> &AtomicU64 {
+    fn counter(&self, kind: OperationKind, outcome: usize) -> &AtomicU64 {
         &self.outcome_counters
             [kind as usize * COUNTERS_PER_KIND + outcome.min(COUNTERS_PER_KIND - 1)]
     }
@@ -93,7 +94,7 @@ impl OperationCounters {
                     Some(Outcome::Refusal(_)) | None => &[],
                 };
                 for answer in answers.iter().filter_map(|part| part.answer.as_ref()) {
-                    if let PartAnswer::Rotate(rotated) = answer {
+                    if let PartResponse::Rotate(rotated) = answer {
                         self.count_rotation(rotated);
                     }
                 }
@@ -117,9 +118,9 @@ impl OperationCounters {
 
     /// Writes the operation counters. Success counters are always written, and refusal counters
     /// only if they are above 0.
-    pub(super) fn render(&self, page: &mut Page) {
+    pub(super) fn render(&self, page: &mut MetricsPage) {
         page.write_header(&list::OPERATIONS);
-        for kind in Kind::ALL {
+        for kind in OperationKind::ALL {
             for outcome in 0..COUNTERS_PER_KIND {
                 let count = self.counter(*kind, outcome).load(Ordering::Relaxed);
                 if count > 0 || outcome == SUCCESS_OUTCOME {
@@ -185,7 +186,7 @@ mod tests {
             result(Response::Failure(failure)),
         ]);
 
-        let mut page = Page::default();
+        let mut page = MetricsPage::default();
         operations.render(&mut page);
         let text = page.into_text();
         for line in [

@@ -7,7 +7,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use jeton_core::ids::TenantId;
-use jeton_core::reply::{Done, Refusal, TransactionRun};
+use jeton_core::reply::{Refusal, Success, TransactionRun};
 use jeton_wire::failure::reason;
 use jeton_wire::{Failure, refusal};
 use parking_lot::Mutex;
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::list;
-use super::page::Page;
+use super::page::MetricsPage;
 
 /// Maximum number of (tenant, limit) series. Further refusals are counted without their tenant.
 const SERIES_MAX: usize = 4_096;
@@ -96,10 +96,10 @@ impl OverLimitCounters {
     }
 
     /// Counts a command's outcome if a limit refused the command or stopped its transaction.
-    pub(crate) fn count_outcome(&self, tenant: &str, outcome: &Result<Done, Refusal>) {
+    pub(crate) fn count_outcome(&self, tenant: &str, outcome: &Result<Success, Refusal>) {
         match outcome {
             Err(refused) => self.count_refusal(tenant, refused),
-            Ok(Done::Transacted(transacted)) => {
+            Ok(Success::Transacted(transacted)) => {
                 if let TransactionRun::Stopped { answer, .. } = &transacted.ran {
                     self.count_outcome(tenant, &answer.outcome);
                 }
@@ -109,7 +109,7 @@ impl OverLimitCounters {
     }
 
     /// Writes the counts by tenant and limit, or only by limit without `include_names`.
-    pub(super) fn render(&self, page: &mut Page, include_names: bool) {
+    pub(super) fn render(&self, page: &mut MetricsPage, include_names: bool) {
         let counters = self.0.lock();
         let mut totals: BTreeMap<[&str; 2], u64> = BTreeMap::new();
         for ((tenant, limit), series) in &*counters {
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     fn samples(counts: &OverLimitCounters, include_names: bool) -> Vec<String> {
-        let mut page = Page::default();
+        let mut page = MetricsPage::default();
         counts.render(&mut page, include_names);
         let text = page.into_text();
         text.lines()

@@ -11,9 +11,9 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Builds the text of the `/metrics` page.
 #[derive(Debug, Default)]
-pub(crate) struct Page(String);
+pub(crate) struct MetricsPage(String);
 
-impl Page {
+impl MetricsPage {
     /// Writes the header of a metric. Its samples must follow.
     pub(crate) fn write_header(&mut self, metric: &Metric) {
         let name = metric.name;
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn label_values_are_escaped() {
-        let mut page = Page::default();
+        let mut page = MetricsPage::default();
         page.write_header(&list::OPERATIONS);
         page.write_sample(&list::OPERATIONS, &["rotate", "a\"b\\c\nd"], 3);
         page.scalar(&list::TERM, 7);
@@ -144,7 +144,7 @@ mod tests {
             durations.add(Duration::from_millis(ms));
         }
 
-        let mut page = Page::default();
+        let mut page = MetricsPage::default();
         page.write_histogram(&list::STAGE_TIME, &["log"], &durations);
         let text = page.into_text();
         for line in [

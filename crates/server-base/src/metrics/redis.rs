@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jeton_core::ids::TenantId;
-use jeton_core::reply::KeysRan;
+use jeton_core::reply::RunKeysResult;
 use jeton_raft::DurationHistogram;
 use parking_lot::Mutex;
 
 use super::list;
-use super::page::Page;
+use super::page::MetricsPage;
 
 /// Counts and durations of Redis commands, by their name.
 #[derive(Default)]
@@ -49,7 +49,7 @@ impl RedisCommands {
 
     /// Adds two counts from a command's result to its tenant's totals: session values in which no
     /// user was found, and writes that were dropped because the session had already been revoked.
-    pub fn count_sessions(&self, tenant: &TenantId, result: &KeysRan) {
+    pub fn count_sessions(&self, tenant: &TenantId, result: &RunKeysResult) {
         if result.unreadable > 0 || result.late > 0 {
             let mut counts_by_tenant = self.session_counts.lock();
             let counts = counts_by_tenant.entry(tenant.clone()).or_default();
@@ -58,7 +58,7 @@ impl RedisCommands {
         }
     }
 
-    pub(super) fn render(&self, page: &mut Page) {
+    pub(super) fn render(&self, page: &mut MetricsPage) {
         page.write_labeled(&list::REDIS_COMMANDS, self.completed_counts.lock().iter());
         page.write_header(&list::REDIS_TIME);
         page.write_histogram(&list::REDIS_TIME, &[], &self.latencies);

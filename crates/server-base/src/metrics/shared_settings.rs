@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use jeton_raft::{NodeId, Problem, Status};
+use jeton_raft::{HealthProblem, NodeId, NodeStatus};
 use prost::Message;
 
 /// A node's values of the settings on which all members must agree.
@@ -19,7 +19,7 @@ pub struct SharedSettings {
 }
 
 /// Returns a problem for each setting in which the reachable members differ.
-pub(crate) fn find_problems(status: &Status) -> Vec<Problem> {
+pub(crate) fn find_problems(status: &NodeStatus) -> Vec<HealthProblem> {
     let mut settings_by_node = BTreeMap::new();
     for member in status.members.iter().filter(|member| member.reachable == Some(true)) {
         if let Ok(settings) = SharedSettings::decode(member.health.report.clone()) {
@@ -30,7 +30,7 @@ pub(crate) fn find_problems(status: &Status) -> Vec<Problem> {
 }
 
 /// Compares each setting among the nodes that report it. Older releases report fewer, or none.
-fn compare(settings_by_node: &BTreeMap<NodeId, SharedSettings>) -> Vec<Problem> {
+fn compare(settings_by_node: &BTreeMap<NodeId, SharedSettings>) -> Vec<HealthProblem> {
     let mut by_setting: BTreeMap<&str, BTreeMap<&str, Vec<NodeId>>> = BTreeMap::new();
     for (node, settings) in settings_by_node {
         for (setting, value) in &settings.values {
@@ -42,7 +42,7 @@ fn compare(settings_by_node: &BTreeMap<NodeId, SharedSettings>) -> Vec<Problem> 
     for (setting, nodes_by_value) in by_setting {
         if nodes_by_value.len() > 1 {
             let values = describe_values(&nodes_by_value);
-            problems.push(Problem::SettingsDiffer { setting: setting.to_owned(), values });
+            problems.push(HealthProblem::SettingsDiffer { setting: setting.to_owned(), values });
         }
     }
     problems

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use jeton_raft::{Problem, Severity, StageLatencies, Status};
+use jeton_raft::{HealthProblem, NodeStatus, Severity, StageLatencies};
 
 use super::list;
-use super::page::Page;
+use super::page::MetricsPage;
 
 /// Writes all metrics of a node's status.
-pub(super) fn render(page: &mut Page, status: &Status) {
+pub(super) fn render(page: &mut MetricsPage, status: &NodeStatus) {
     list::render(page, status);
     page.write_optional(&list::FAILURE_TOLERANCE, status.failure_tolerance);
 
@@ -45,7 +45,7 @@ pub(super) fn render(page: &mut Page, status: &Status) {
 }
 
 /// Writes the health and lag of each member. Only the leader reports values for these metrics.
-fn render_members(page: &mut Page, status: &Status) {
+fn render_members(page: &mut MetricsPage, status: &NodeStatus) {
     let is_leader = status.leader == Some(status.node);
     let reported_members = if is_leader { status.members.as_slice() } else { &[] };
     let members = || reported_members.iter().map(|member| (member.id.to_string(), member));
@@ -68,7 +68,7 @@ fn render_members(page: &mut Page, status: &Status) {
 
 /// Writes the benefit and the cost of local checks: how many token checks needed no round trip to
 /// the leader, and how often and how long revocations had to wait for each member.
-fn render_local_checks(page: &mut Page, status: &Status) {
+fn render_local_checks(page: &mut MetricsPage, status: &NodeStatus) {
     let checks = &status.local_checks;
     page.write_labeled(
         &list::CHECKS,
@@ -83,7 +83,7 @@ fn render_local_checks(page: &mut Page, status: &Status) {
 }
 
 /// Writes the number of problems by kind.
-pub(super) fn render_problems(page: &mut Page, problems: &[Problem]) {
+pub(super) fn render_problems(page: &mut MetricsPage, problems: &[HealthProblem]) {
     let mut counts = BTreeMap::new();
     for problem in problems {
         *counts.entry((problem.kind(), problem.severity())).or_insert(0) += 1;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 
 use super::list::Metric;
-use super::page::Page;
+use super::page::MetricsPage;
 
 /// The maximum number of distinct names. Further names share one counter, to bound the number of
 /// series.
@@ -15,9 +15,9 @@ const OVERFLOW_LABEL: &str = "other";
 
 /// Counters by name. The names come from the program, never from callers.
 #[derive(Debug, Default)]
-pub struct Tally(Mutex<BTreeMap<String, u64>>);
+pub struct NamedCounters(Mutex<BTreeMap<String, u64>>);
 
-impl Tally {
+impl NamedCounters {
     /// Initializes the named counters to 0. Otherwise a series would first appear with the value 1,
     /// and a Prometheus alert would miss that first increase.
     pub fn register(&self, names: &[&str]) {
@@ -44,7 +44,7 @@ impl Tally {
     }
 
     /// Writes all counts as samples of `metric`. The name is its only label.
-    pub(crate) fn render(&self, page: &mut Page, metric: &Metric) {
+    pub(crate) fn render(&self, page: &mut MetricsPage, metric: &Metric) {
         page.write_labeled(metric, self.0.lock().iter());
     }
 }
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn names_in_excess_of_the_limit_are_counted_together_as_other() {
-        let tally = Tally::default();
+        let tally = NamedCounters::default();
         for number in 0..2 * NAMES_MAX {
             tally.add(&format!("name{number}"));
         }

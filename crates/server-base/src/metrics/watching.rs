@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::list;
-use super::page::Page;
+use super::page::MetricsPage;
 use crate::resources::accounts::{Account, Resource, UsageGuard};
 
 /// Watchers of revocations, over gRPC and HTTP.
@@ -31,7 +31,7 @@ impl WatchMetrics {
         self.read_count.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn render(&self, page: &mut Page) {
+    pub(super) fn render(&self, page: &mut MetricsPage) {
         let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
         page.scalar(&list::WATCHERS, self.watcher_usage.usage(Resource::Watches));
         page.scalar(&list::WATCHERS_CUT_OFF, load(&self.disconnect_count));

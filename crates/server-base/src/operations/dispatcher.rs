@@ -19,14 +19,14 @@
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
-use jeton_core::command::{Command, Operation, Presented, RevokeToken};
+use jeton_core::command::{Command, Operation, PresentedRefreshToken, RevokeToken};
 use jeton_core::ids::{Position, TenantId};
 use jeton_core::level::{self, Level};
 use jeton_core::read;
-use jeton_core::reply::{Done, Refusal, Reply};
+use jeton_core::reply::{Refusal, Reply, Success};
 use jeton_raft::ReplySink;
-use jeton_wire::decode::{self, CheckedRequest, Write};
-use jeton_wire::operation::{self, Kind};
+use jeton_wire::decode::{self, CheckedRequest, WriteRequest};
+use jeton_wire::operation::{self, OperationKind};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::pipeline;
@@ -35,7 +35,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::codegen::http::Extensions;
 
 use crate::access::{self, CATCH_UP_TIMEOUT, Caller};
-use crate::admission::{Action, Denial, Permit, Submission};
+use crate::admission::{Action, AdmissionDenial, Permit, Submission};
 use crate::calls::failures;
 use crate::calls::local_state::{catch_up, read_state};
 use crate::connections::limit;
@@ -137,7 +137,7 @@ impl Dispatcher {
         // task waits for the read barrier. The dummy is removed afterwards without a response, so
         // its tag and kind don't matter.
         let deadline = received_at + CATCH_UP_TIMEOUT;
-        let kind = Kind::Validate;
+        let kind = OperationKind::Validate;
         let call_queue = Arc::clone(queue);
         let call = OperationContext { tag: 0, kind, received_at, deadline, queue: call_queue };
         let slot =
@@ -178,7 +178,7 @@ impl Dispatcher {
     ) -> Failure {
         let Some(request) = &operation.request else { return failure };
         let tenant = check::tenant(operation::tenant(request)).ok();
-        let path = Kind::from_request(request).path();
+        let path = OperationKind::from_request(request).path();
         let trace = Trace::parse(&operation.traceparent).or(requester.trace);
         self.services.access.audit_refusal_in_trace(
             trace,
@@ -223,12 +223,12 @@ impl Dispatcher {
                 Ok(permit) => {
                     self.dispatch_one(operation, &tenant, permit, received_at, queue, &mut reads)
                 }
-                Err(Denial::Unavailable(failure)) => Err(failure),
-                Err(Denial::Limited(failure, respond_at)) => {
+                Err(AdmissionDenial::Unavailable(failure)) => Err(failure),
+                Err(AdmissionDenial::Limited(failure, respond_at)) => {
                     queue.refuse_after_delay(tag, LimitRefusal { failure, respond_at });
                     continue;
                 }
-                Err(Denial::Forbidden(failure)) => {
+                Err(AdmissionDenial::Forbidden(failure)) => {
                     on_forbidden(operation, failure);
                     continue;
                 }
@@ -262,7 +262,7 @@ impl Dispatcher {
         let deadline = received_at + decode::deadline(deadline_ms)?;
         let mut request = check::required("request", request)?;
         let minted_token = minting::mint(&self.mac_keys, &mut request)?;
-        let kind = Kind::from_request(&request);
+        let kind = OperationKind::from_request(&request);
         permit.describe_operation(&request, &traceparent);
 
         let call = OperationContext { tag, kind, received_at, deadline, queue: Arc::clone(queue) };
@@ -273,8 +273,11 @@ impl Dispatcher {
 
         // A lagging node relays linearizable reads to the leader. Encode the request for that now,
         // because decoding consumes it.
-        let request_to_relay =
-            self.services.node.lags().then(|| relayed::encode_request(request.clone(), deadline));
+        let request_to_relay = self
+            .services
+            .node
+            .is_lagging()
+            .then(|| relayed::encode_request(request.clone(), deadline));
         let may_be_check = local::may_be_check(&request);
 
         match operation::decode(Some(request))? {
@@ -318,7 +321,7 @@ impl Dispatcher {
     /// Verifies the tokens, if there are any, and submits the command to the node.
     fn submit_write(
         self: &Arc<Self>,
-        write: Write,
+        write: WriteRequest,
         pending: PendingOperation,
         call: OperationContext,
     ) -> Result<(), Failure> {
@@ -382,7 +385,7 @@ impl Dispatcher {
 
     /// Verifies the MACs of all tokens in a write, and returns the least favourable result. A
     /// single forged token thus causes a whole transaction to be refused.
-    fn verify_macs(&self, write: &Write, tenant: &TenantId) -> Result<MacCheck, Failure> {
+    fn verify_macs(&self, write: &WriteRequest, tenant: &TenantId) -> Result<MacCheck, Failure> {
         let mut combined_mac_check = MacCheck::Genuine;
         for (token, mac) in write.presented_tokens() {
             match self.mac_keys.verify(tenant, token, mac)? {
@@ -413,7 +416,11 @@ impl Dispatcher {
     }
 
     /// Verifies a write's tokens again after a read barrier, and returns the refusal, if any.
-    fn recheck_tokens(&self, write: &Write, tenant: &TenantId) -> Result<Option<Refusal>, Failure> {
+    fn recheck_tokens(
+        &self,
+        write: &WriteRequest,
+        tenant: &TenantId,
+    ) -> Result<Option<Refusal>, Failure> {
         Ok(match self.verify_macs(write, tenant)? {
             MacCheck::Genuine => None,
             MacCheck::Forged => Some(Refusal::NotFound),
@@ -425,8 +432,8 @@ impl Dispatcher {
     /// Returns whether the write revokes an opaque token while its tenant is importing tokens. The
     /// state machine must record such a revocation even for an unknown token, because the import
     /// may add that token later.
-    fn may_be_imported(&self, write: &Write, tenant: &TenantId) -> Result<bool, Failure> {
-        let Operation::RevokeToken(RevokeToken { token: Presented::Opaque(_), .. }) =
+    fn may_be_imported(&self, write: &WriteRequest, tenant: &TenantId) -> Result<bool, Failure> {
+        let Operation::RevokeToken(RevokeToken { token: PresentedRefreshToken::Opaque(_), .. }) =
             &write.command.operation
         else {
             return Ok(false);
@@ -437,11 +444,11 @@ impl Dispatcher {
     /// Builds the response for a refusal that this node decides without proposing a command. The
     /// response carries this node's last applied position. Revoking a token that doesn't exist is
     /// reported as a success instead (RFC 7009 §2.2).
-    fn refuse(&self, kind: Kind, refusal: Refusal) -> Result<Response, Failure> {
+    fn refuse(&self, kind: OperationKind, refusal: Refusal) -> Result<Response, Failure> {
         let (position, at) =
             read_state(&self.services.node, |_, meta| Ok((meta.position, meta.clock)))?;
         let outcome = match (kind, refusal) {
-            (Kind::RevokeToken, Refusal::NotFound) => Ok(Done::NothingToRevoke),
+            (OperationKind::RevokeToken, Refusal::NotFound) => Ok(Success::NothingToRevoke),
             (_, refusal) => Err(refusal),
         };
         operation::reply(kind, Reply { position, at, outcome }, None)
@@ -538,7 +545,7 @@ fn poll_or_spawn(work: impl Future<Output = ()> + Send + 'static) {
 struct OperationContext {
     /// The number that the caller chose to match this operation with its response.
     tag: u64,
-    kind: Kind,
+    kind: OperationKind,
     received_at: Instant,
     deadline: Instant,
     queue: Arc<ResponseQueue>,

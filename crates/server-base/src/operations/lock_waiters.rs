@@ -26,11 +26,11 @@ use std::time::Duration;
 use jeton_core::command::{Command, Operation, Withdraw};
 use jeton_core::ids::{LockName, Position, RequestId, TenantId};
 use jeton_core::read;
-use jeton_core::reply::{Done, Flight, LeaseNotice, Reply};
+use jeton_core::reply::{FlightState, LeaseNotice, Reply, Success};
 use jeton_raft::{Node, ProposeError, ReplySink};
 use jeton_wire::Failure;
 use jeton_wire::lock::r#await;
-use jeton_wire::operation::{self, Kind, read_mark};
+use jeton_wire::operation::{self, OperationKind, read_mark};
 use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::query::FlightQuery;
 use parking_lot::{Mutex, MutexGuard};
@@ -38,7 +38,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::admission::Permit;
-use crate::calls::failures::{self, state_unreadable};
+use crate::calls::failures::{self, storage_failure};
 use crate::operations::response_queue::{ResponseQueue, Slot};
 
 /// Interval between scans for disconnected callers and expired deadlines.
@@ -85,7 +85,9 @@ pub(crate) struct AcquireReplySink {
 impl ReplySink for AcquireReplySink {
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>) {
         match result {
-            Ok(Reply { position, outcome: Ok(Done::Queued { asked: requested_at }), .. }) => {
+            Ok(Reply {
+                position, outcome: Ok(Success::Queued { asked: requested_at }), ..
+            }) => {
                 let caller = WaitingCaller::new(&self.caller, Slot(tag), self.deadline);
                 self.waiters.add_lock_waiter(
                     position,
@@ -153,10 +155,10 @@ impl FlightWaiter {
         let read_mark = read_mark(position, None);
         let response = match result {
             // `Flying` means that the holder is still working on the result.
-            Ok(Ok(Flight::Flying(_))) if self.caller.deadline > now => return None,
+            Ok(Ok(FlightState::Flying(_))) if self.caller.deadline > now => return None,
             Ok(Ok(flight)) => Ok(Response::Await(r#await::encode_response(read_mark, flight))),
-            Ok(Err(refusal)) => operation::refuse(Kind::Await, read_mark, refusal),
-            Err(error) => Err(state_unreadable(&error)),
+            Ok(Err(refusal)) => operation::refuse(OperationKind::Await, read_mark, refusal),
+            Err(error) => Err(storage_failure(&error)),
         };
         Some(response)
     }
@@ -409,9 +411,9 @@ impl LockWaiters {
             match result {
                 Ok(Some(reply)) => self.reply_to_waiters(queued_at, &reply),
                 Ok(None) => {}
-                // `state_unreadable` logs the error. Don't send the failure to the waiting caller,
+                // `storage_failure` logs the error. Don't send the failure to the waiting caller,
                 // which keeps waiting until its deadline.
-                Err(error) => drop(state_unreadable(&error)),
+                Err(error) => drop(storage_failure(&error)),
             }
         }
     }

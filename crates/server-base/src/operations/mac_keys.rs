@@ -9,7 +9,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use jeton_core::command::Presented;
+use jeton_core::command::PresentedRefreshToken;
 use jeton_core::ids::{Kid, Mac, SecretDigest, TenantId};
 use jeton_core::read;
 use jeton_core::reply::{Refusal, Rotated};
@@ -47,13 +47,13 @@ impl MacKeys {
     pub(crate) fn verify(
         &self,
         tenant: &TenantId,
-        token: &Presented,
+        token: &PresentedRefreshToken,
         mac: Option<&Mac>,
     ) -> Result<MacCheck, Failure> {
         let (token, mac) = match (token, mac) {
-            (Presented::Native(token), Some(mac)) => (token, mac),
-            (Presented::Native(_), None) => return Ok(MacCheck::Forged),
-            (Presented::Opaque(digest), _) => {
+            (PresentedRefreshToken::Native(token), Some(mac)) => (token, mac),
+            (PresentedRefreshToken::Native(_), None) => return Ok(MacCheck::Forged),
+            (PresentedRefreshToken::Opaque(digest), _) => {
                 let is_known = read_state(&self.node, |rows, _| {
                     read::may_contain_digest(rows, tenant, *digest)
                 })?;

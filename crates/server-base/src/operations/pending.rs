@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use jeton_core::command::{Command, Criteria, Operation, Part};
 use jeton_core::ids::{SecretDigest, TenantId};
-use jeton_wire::operation::Kind;
+use jeton_wire::operation::OperationKind;
 use jeton_wire::transaction::part;
 use tokio::time::Instant;
 
@@ -20,7 +20,7 @@ use crate::operations::minting::MintedToken;
 pub(crate) struct PendingOperation {
     /// The number that the caller chose to match this operation with its response.
     pub(crate) tag: u64,
-    pub(crate) kind: Kind,
+    pub(crate) kind: OperationKind,
     /// The tenant's name as given in the request. It is used only for metrics.
     pub(crate) tenant: Arc<str>,
     /// When the operation arrived.
@@ -100,7 +100,7 @@ impl TransactionParts {
 /// The data needed to build the response to one operation of a transaction.
 #[derive(Debug)]
 pub(crate) struct PendingPart {
-    pub(crate) kind: Kind,
+    pub(crate) kind: OperationKind,
     /// The digest of the new token's secret, if the operation issues a token.
     pub(crate) secret_digest: Option<SecretDigest>,
 }

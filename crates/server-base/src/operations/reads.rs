@@ -16,8 +16,8 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join, join_all, join3};
 use jeton_raft::{Consistency, ReadPoint};
 use jeton_wire::Failure;
-use jeton_wire::decode::{self, Read};
-use jeton_wire::operation::{self, Kind};
+use jeton_wire::decode::{self, ReadRequest};
+use jeton_wire::operation::{self, OperationKind};
 use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::query::Query;
 use tokio::time::Instant;
@@ -42,13 +42,13 @@ pub(crate) struct ReadExecutor {
 /// A read that waits for a read barrier, that is, until this node's state is fresh enough for it.
 #[derive(Debug)]
 pub(crate) struct PendingRead {
-    pub(crate) read: Read,
+    pub(crate) read: ReadRequest,
     /// The encoded operation, if this node lags and must relay the read to the leader.
     pub(crate) request_to_relay: Option<Bytes>,
     /// Whether the read may be served without a read barrier if local checks are on: see
     /// [`local::may_be_check`].
     pub(crate) may_be_check: bool,
-    pub(crate) kind: Kind,
+    pub(crate) kind: OperationKind,
     pub(crate) slot: Slot,
     pub(crate) deadline: Instant,
 }

@@ -31,7 +31,7 @@ use std::time::Duration;
 use jeton_core::reply::Reply;
 use jeton_raft::{ProposeError, ReplySink};
 use jeton_wire::Failure;
-use jeton_wire::operation::Kind;
+use jeton_wire::operation::OperationKind;
 use jeton_wire::pb::v1;
 use jeton_wire::pipeline;
 use parking_lot::Mutex;
@@ -60,9 +60,11 @@ const OVERDUE_SCAN_INTERVAL: Duration = Duration::from_millis(250);
 const VALUE_WEIGHT: usize = 16;
 
 /// Returns how much of the queue's capacity a pending operation takes.
-fn weight(kind: Kind) -> usize {
+fn weight(kind: OperationKind) -> usize {
     match kind {
-        Kind::Consume | Kind::LookUpRecord | Kind::Transact => VALUE_WEIGHT,
+        OperationKind::Consume | OperationKind::LookUpRecord | OperationKind::Transact => {
+            VALUE_WEIGHT
+        }
         _ => 1,
     }
 }
@@ -534,7 +536,7 @@ impl ReplySink for ResponseQueue {
 #[cfg(test)]
 mod tests {
     use jeton_core::ids::{Position, UnixMs};
-    use jeton_core::reply::{ConsumedRecord, Done};
+    use jeton_core::reply::{ConsumedRecord, Success};
 
     use super::*;
     use crate::operations::pending::Followup;
@@ -545,7 +547,7 @@ mod tests {
         PendingOperation {
             tenant: "".into(),
             tag,
-            kind: Kind::Touch,
+            kind: OperationKind::Touch,
             received_at,
             deadline,
             followup: Followup::Nothing,
@@ -660,7 +662,7 @@ mod tests {
             authenticated_at: None,
             expires_at: None,
         };
-        let outcome = Ok(Done::Consumed(Box::new(record)));
+        let outcome = Ok(Success::Consumed(Box::new(record)));
         Ok(Reply { position: Position(1), at: UnixMs(1), outcome })
     }
 
@@ -696,7 +698,7 @@ mod tests {
         // these operations fill the queue before any reply has arrived.
         for tag in 0..1_000 / VALUE_WEIGHT as u64 + 1 {
             queue.register_operation(PendingOperation {
-                kind: Kind::LookUpRecord,
+                kind: OperationKind::LookUpRecord,
                 ..pending_operation(tag)
             });
         }

@@ -7,9 +7,9 @@
 use std::sync::Arc;
 
 use jeton_core::ids::Mac;
-use jeton_core::reply::{Done, Reply, Transacted, TransactionRun};
+use jeton_core::reply::{Reply, Success, Transacted, TransactionRun};
 use jeton_raft::Consistency;
-use jeton_wire::operation::{self, Kind};
+use jeton_wire::operation::{self, OperationKind};
 use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::transaction::transact;
 use jeton_wire::{Failure, reply};
@@ -96,22 +96,22 @@ impl ResponseBuilder {
         let position = reply.position;
         let at = reply.at;
         let transaction_outcome = match reply.outcome {
-            Ok(Done::Transacted(done)) => *done,
+            Ok(Success::Transacted(transacted)) => *transacted,
             outcome => {
                 let reply = Reply { position, at, outcome };
-                return operation::reply(Kind::Transact, reply, None)
+                return operation::reply(OperationKind::Transact, reply, None)
                     .map(ReplyConversion::Response);
             }
         };
 
         let Some(macs) = self.macs_for(parts, &transaction_outcome)? else {
-            let outcome = Ok(Done::Transacted(Box::new(transaction_outcome)));
+            let outcome = Ok(Success::Transacted(Box::new(transaction_outcome)));
             return Ok(ReplyConversion::KeyUnknown(Reply { position, at, outcome }));
         };
 
         // `unmet` is `None` if all comparisons held, which selects the branch `then`.
         let branch = parts.branch(transaction_outcome.unmet.is_none());
-        let kinds: Vec<Kind> = branch.iter().map(|part| part.kind).collect();
+        let kinds: Vec<OperationKind> = branch.iter().map(|part| part.kind).collect();
         let response =
             transact::encode_response_with_parts(position, transaction_outcome, &kinds, &macs)?;
         Ok(ReplyConversion::Response(Response::Transact(response)))
@@ -122,13 +122,15 @@ impl ResponseBuilder {
     fn macs_for(
         &self,
         parts: &TransactionParts,
-        done: &Transacted,
+        transacted: &Transacted,
     ) -> Result<Option<Vec<Option<Mac>>>, Failure> {
         // Only a transaction that ran to its end issues tokens.
-        let TransactionRun::Completed(replies) = &done.ran else { return Ok(Some(Vec::new())) };
+        let TransactionRun::Completed(replies) = &transacted.ran else {
+            return Ok(Some(Vec::new()));
+        };
 
         let mut macs = Vec::with_capacity(replies.len());
-        for (part, part_reply) in parts.branch(done.unmet.is_none()).iter().zip(replies) {
+        for (part, part_reply) in parts.branch(transacted.unmet.is_none()).iter().zip(replies) {
             let Some(digest) = part.secret_digest else {
                 macs.push(None);
                 continue;
@@ -145,9 +147,9 @@ impl ResponseBuilder {
 
     fn mac_for(&self, secret: &IssuedSecret, reply: &Reply) -> Result<IssuedMac, Failure> {
         let (digest, token) = match &reply.outcome {
-            Ok(Done::FamilyCreated(created)) => (secret.digest, &created.first),
-            Ok(Done::Rotated(rotated)) => (secret.digest, rotated),
-            Ok(Done::Replayed(replayed)) => (replayed.successor, &replayed.rotated),
+            Ok(Success::FamilyCreated(created)) => (secret.digest, &created.first),
+            Ok(Success::Rotated(rotated)) => (secret.digest, rotated),
+            Ok(Success::Replayed(replayed)) => (replayed.successor, &replayed.rotated),
             _ => return Ok(IssuedMac::NotNeeded),
         };
 
@@ -167,8 +169,8 @@ pub(crate) fn log_security_events(pending: &PendingOperation, reply: &Reply) {
         (Followup::Mac(secret), _) => {
             security_events::log_replay_from_elsewhere(&secret.tenant, reply)
         }
-        (Followup::Macs(parts), Ok(Done::Transacted(done))) => {
-            if let TransactionRun::Completed(replies) = &done.ran {
+        (Followup::Macs(parts), Ok(Success::Transacted(transacted))) => {
+            if let TransactionRun::Completed(replies) = &transacted.ran {
                 for part_reply in replies {
                     security_events::log_replay_from_elsewhere(&parts.tenant, part_reply);
                 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use jeton_core::ids::{DurationMs, Position};
 use jeton_core::read::MatchScope;
-use jeton_core::reply::{Done, MatchCount, Refusal, Reply};
+use jeton_core::reply::{MatchCount, Refusal, Reply, Success};
 use jeton_raft::{Consistency, Node};
 use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::revocation::revoke_where;
@@ -43,7 +43,7 @@ pub(crate) fn count_or_retry(
 
     let Reply { position, at, outcome } = reply;
     let outcome = match outcome {
-        Ok(Done::RevokedWhere(revoked)) => {
+        Ok(Success::RevokedWhere(revoked)) => {
             let node = node.clone();
             let deadline = pending.deadline;
             let revocation = Arc::clone(revocation);

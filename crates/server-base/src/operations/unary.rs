@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jeton_wire::codec::decode_message;
-use jeton_wire::operation::{self, Kind};
+use jeton_wire::operation::{self, OperationKind};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation::Request as Operation;
 use jeton_wire::pb::v1::operation_result::Response as OperationResponse;
@@ -22,7 +22,7 @@ use jeton_core::ids::millis;
 /// Handles a unary gRPC call of an operation.
 pub async fn call(
     dispatcher: Arc<Dispatcher>,
-    kind: Kind,
+    kind: OperationKind,
     request: Request<Bytes>,
 ) -> Result<Response<Bytes>, Status> {
     let received_at = Instant::now();
@@ -45,7 +45,7 @@ pub async fn execute_for_caller<M: UnaryRequest>(
     deadline: Instant,
     message: M,
 ) -> Result<M::Response, Failure> {
-    let kind = Kind::from_path(M::PATH)
+    let kind = OperationKind::from_path(M::PATH)
         .ok_or_else(|| reply::internal_error("this is not an operation"))?;
 
     let mut request = Request::new(message.encode_to_vec().into());
@@ -61,7 +61,7 @@ pub async fn execute_for_caller<M: UnaryRequest>(
 /// Executes one operation, and returns the encoded response.
 pub async fn execute(
     dispatcher: &Arc<Dispatcher>,
-    kind: Kind,
+    kind: OperationKind,
     request: Operation,
     deadline_ms: u64,
     received_at: Instant,

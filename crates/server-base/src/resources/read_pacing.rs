@@ -13,11 +13,11 @@ use std::time::Duration;
 use jeton_core::budget::{Budget, Work};
 use jeton_core::error::Error;
 use jeton_core::ids::TenantId;
-use jeton_core::machine::Meta;
+use jeton_core::machine::StateMeta;
 use jeton_core::reply::Refusal;
-use jeton_core::tables::{Metered, TablesError};
+use jeton_core::tables::{MeteredTables, TablesError};
 use jeton_raft::{Node, RecentTenants, WorkDebt, timed_work};
-use jeton_storage::state::View;
+use jeton_storage::state::StateView;
 use jeton_wire::Failure;
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
@@ -27,7 +27,7 @@ use crate::calls::failures;
 
 /// Read access to the rows that counts each access against the work budget of the current read
 /// step.
-pub type MeteredRows<'a, 's> = Metered<'a, &'a View<'s>>;
+pub type MeteredRows<'a, 's> = MeteredTables<'a, &'a StateView<'s>>;
 
 /// Throttles expensive reads while only one tenant is active. Each such read adds its duration
 /// times this factor to the tenant's [`WorkDebt`]. With a factor of 2, these reads can occupy a
@@ -169,11 +169,11 @@ impl PacedReads<'_> {
     pub fn read_rows<T>(
         &self,
         work_max: Work,
-        query: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
+        query: impl FnOnce(&MeteredRows<'_, '_>, &StateMeta) -> Result<T, Error>,
     ) -> Result<Result<T, Refusal>, TablesError> {
         let budget = Budget::new(work_max);
         let start = Instant::now();
-        let result = self.node.query(|rows, meta| query(&Metered::new(rows, &budget), meta));
+        let result = self.node.query(|rows, meta| query(&MeteredTables::new(rows, &budget), meta));
 
         if budget.spent() > Work::ORDINARY {
             let duration = start.elapsed();

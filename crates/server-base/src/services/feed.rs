@@ -295,7 +295,7 @@ mod tests {
     fn old_cursor_leaves_the_cache_only_after_a_snapshot() {
         let tables = jeton_core::tables::MemTables::new();
         let clock_at = |clock: UnixMs| {
-            let meta = jeton_core::machine::Meta { clock, ..Default::default() };
+            let meta = jeton_core::machine::StateMeta { clock, ..Default::default() };
             FeedClock::load(&tables, &meta).expect("readable tables")
         };
         let cursor = Position(1);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jeton_core::text::hex;
 use jeton_wire::Failure;
-use jeton_wire::operation::Kind;
+use jeton_wire::operation::OperationKind;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Code;
@@ -80,14 +80,14 @@ impl fmt::Display for Trace {
 /// Logs a traced call that was slow or failed with a server error.
 pub(crate) fn log_if_slow_or_failed(
     trace_id: Trace,
-    kind: Kind,
+    kind: OperationKind,
     elapsed: Duration,
     failure: Option<&Failure>,
 ) {
     let server_errors = [Code::Unavailable, Code::DeadlineExceeded, Code::Internal, Code::Unknown];
     let failure = failure.filter(|failure| server_errors.contains(&failure.code));
     // These operations wait by design, so they never count as slow.
-    let is_blocking = matches!(kind, Kind::Acquire | Kind::Await);
+    let is_blocking = matches!(kind, OperationKind::Acquire | OperationKind::Await);
     let is_slow = elapsed >= SLOW_CALL_THRESHOLD && !is_blocking;
     let is_noteworthy = is_slow || failure.is_some();
     if !is_noteworthy || !may_log() {

@@ -18,7 +18,7 @@ use jeton_core::release;
 use jeton_core::text::hex;
 use jeton_raft::{Clock, Node};
 use jeton_wire::Failure;
-use jeton_wire::operation::Kind;
+use jeton_wire::operation::OperationKind;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -43,7 +43,7 @@ const STATUS_CODE_ERROR: u8 = 2;
 /// The timing and result of a traced call, from which its spans are built.
 pub(crate) struct TracedCall {
     pub(crate) trace: Trace,
-    pub(crate) kind: Kind,
+    pub(crate) kind: OperationKind,
     pub(crate) received_at: Instant,
     pub(crate) ended_at: Instant,
     /// The log position of the call's command, if it has one.

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use jeton_core::ids::Position;
-use jeton_wire::operation::Kind;
+use jeton_wire::operation::OperationKind;
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation_result::Response;
 use parking_lot::Mutex;
@@ -29,7 +29,7 @@ impl TracedCalls {
             let Some(trace) = Trace::parse(&operation.traceparent).or(trace) else { continue };
             let Some(request) = &operation.request else { continue };
 
-            let kind = Kind::from_request(request);
+            let kind = OperationKind::from_request(request);
             // The call's end time, position and failure are placeholders until the call completes.
             let ended_at = received_at;
             let position = None;

@@ -15,7 +15,7 @@ use jeton_core::ids::{ClientId, TenantId, UnixMs};
 use jeton_core::oauth_client::{Client, OauthClient, OauthKind};
 use jeton_raft::Clock;
 use jeton_server_api::http::form::{self, Form};
-use jeton_tls::Names;
+use jeton_tls::SubjectAltNames;
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
@@ -28,7 +28,7 @@ const BASIC_BYTES_MAX: usize = 2_048;
 
 /// Authenticates OAuth clients, both those configured in this node's settings and those stored in
 /// the cluster.
-pub struct Clients {
+pub struct ClientAuthenticator {
     configured_clients: Vec<Arc<GatewayClient>>,
     /// Public keys of the clients that authenticate with assertions.
     pub(super) keys: TokenVerifier,
@@ -56,7 +56,7 @@ impl ClientCredentials {
     fn matches_configured(
         &self,
         client: &GatewayClient,
-        certificate_names: Option<&Names>,
+        certificate_names: Option<&SubjectAltNames>,
     ) -> bool {
         // A presented secret must match. Without one, the caller needs the configured certificate,
         // unless the client is public.
@@ -99,7 +99,7 @@ fn from_stored(tenant: &TenantId, id: &str, client: OauthClient) -> GatewayClien
     }
 }
 
-impl Clients {
+impl ClientAuthenticator {
     pub fn new(configured: Vec<GatewayClient>, keys: TokenVerifier, clock: Arc<dyn Clock>) -> Self {
         Self { configured_clients: configured.into_iter().map(Arc::new).collect(), keys, clock }
     }
@@ -136,7 +136,7 @@ impl Clients {
         tenant: Option<&str>,
         headers: &HeaderMap,
         form: &Form,
-        certificate_names: Option<&Names>,
+        certificate_names: Option<&SubjectAltNames>,
         find_stored: impl Fn(&ClientId) -> Result<Vec<Client>, OAuthError>,
     ) -> Result<Arc<GatewayClient>, OAuthError> {
         let candidates = parse_credentials(headers, form)?;
@@ -275,7 +275,7 @@ mod tests {
         }
     }
 
-    fn clients() -> Clients {
+    fn clients() -> ClientAuthenticator {
         let configured_clients = vec![
             client("web", "acme", "s1"),
             client("web", "other", "s2"),
@@ -285,7 +285,11 @@ mod tests {
             client("both", "acme", ""),
             client("both", "other", ""),
         ];
-        Clients::new(configured_clients, TokenVerifier::default(), Arc::new(SystemClock))
+        ClientAuthenticator::new(
+            configured_clients,
+            TokenVerifier::default(),
+            Arc::new(SystemClock),
+        )
     }
 
     type LookupResult = Result<Vec<Client>, OAuthError>;

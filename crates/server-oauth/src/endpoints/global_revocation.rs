@@ -24,11 +24,11 @@ use jeton_core::ids::TenantId;
 use jeton_server_api::http::body::{self, BodyError};
 use jeton_server_api::http::form::Form;
 use jeton_server_api::http::json;
-use jeton_server_api::http::problem::Problem;
+use jeton_server_api::http::problem::ProblemDetails;
 use jeton_server_base::access::{self, AuthenticatedClient, Caller, ClientRight};
 use jeton_server_base::admission::Action;
 use jeton_server_base::calls::deadline::for_write;
-use jeton_server_base::calls::failures::{not_found_failure, unexecuted};
+use jeton_server_base::calls::failures::{not_executed_failure, not_found_failure};
 use jeton_server_base::operations::unary;
 use jeton_wire::failure::reason;
 use jeton_wire::pb::v1;
@@ -70,13 +70,13 @@ pub(super) async fn handle_request(
     State(endpoints): State<Arc<Endpoints>>,
     Path(tenant): Path<String>,
     request: Request,
-) -> Result<StatusCode, Problem> {
+) -> Result<StatusCode, ProblemDetails> {
     let received_at = Instant::now();
     let (parts, body) = request.into_parts();
     let deadline = received_at + json::request_timeout(&parts.headers)?;
     let tenant = check::tenant(&tenant)?;
     if !body::has_content_type(&parts.headers, "application/json") {
-        return Err(Problem::unsupported_media_type("application/json"));
+        return Err(ProblemDetails::unsupported_media_type("application/json"));
     }
 
     let endpoints = &*endpoints;
@@ -98,7 +98,7 @@ pub(super) async fn handle_request(
     admission.admit_after_catch_up(&caller, Some(&tenant), action, deadline).await?;
 
     let body = body::read(body, BODY_BYTES_MAX, deadline).await.map_err(|error| match error {
-        BodyError::TooLarge => Problem::too_large(BODY_BYTES_MAX),
+        BodyError::TooLarge => ProblemDetails::too_large(BODY_BYTES_MAX),
         BodyError::Incomplete => Violation::new("body", "was cut off, or took too long").into(),
     })?;
     let subject = parse_subject(&body, &revocation_caller, endpoints, &tenant)?;
@@ -120,7 +120,8 @@ pub(super) async fn handle_request(
             Err(not_found_failure("nobody was logged out: there is no such tenant").into())
         }
         Some(refusal) => {
-            Err(unexecuted(Code::Unavailable, reason::NOT_PROPOSED, refusal.message).into())
+            Err(not_executed_failure(Code::Unavailable, reason::NOT_PROPOSED, refusal.message)
+                .into())
         }
     }
 }
@@ -131,7 +132,7 @@ fn parse_subject(
     revocation_caller: &GlobalRevocationCaller,
     endpoints: &Endpoints,
     tenant: &TenantId,
-) -> Result<String, Problem> {
+) -> Result<String, ProblemDetails> {
     let parsed: GlobalRevocation = serde_json::from_slice(body).map_err(|_| {
         let problem = "must name a user: write {\"format\":\"opaque\",\"id\":…}, or the formats \
                        email and iss_sub (RFC 9493)";
@@ -159,7 +160,7 @@ fn parse_subject(
 async fn authenticate_caller(
     incoming: UnauthenticatedRequest<'_>,
     tenant: &TenantId,
-) -> Result<(Arc<Caller>, GlobalRevocationCaller), Problem> {
+) -> Result<(Arc<Caller>, GlobalRevocationCaller), ProblemDetails> {
     let header = incoming.request.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let (scheme, credential) = header.and_then(|text| text.split_once(' ')).unwrap_or_default();
     let credential = credential.trim();
@@ -197,7 +198,7 @@ async fn api_key_caller(
     incoming: UnauthenticatedRequest<'_>,
     tenant: &TenantId,
     key: &str,
-) -> Result<Arc<Caller>, Problem> {
+) -> Result<Arc<Caller>, ProblemDetails> {
     let access = &incoming.endpoints.dispatcher.services().access;
     let caller = access::caller(&incoming.request.extensions);
     if access.is_enabled() {

@@ -18,7 +18,7 @@ use axum::response::{IntoResponse as _, Response};
 use jeton_core::issuer;
 use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
 use jeton_core::text::hex;
-use jeton_server_base::calls::failures::not_created;
+use jeton_server_base::calls::failures::response_build_failure;
 use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_wire::pb::v1;
 use serde_json::{Value, json};
@@ -98,7 +98,7 @@ async fn sign(request: &ClientRequest, members: &Value) -> Result<Option<String>
 
     let sign = move || sign::sign(&stored_issuer.issuer, now, "token-introspection+jwt", &claims);
     let signed = request.endpoints.dispatcher.services().threads.run(&request.tenant, sign).await?;
-    Ok(Some(signed.map_err(|error| not_created(&error))?))
+    Ok(Some(signed.map_err(|error| response_build_failure(&error))?))
 }
 
 /// Returns the introspection response for a refresh token, or `None` if the token is inactive,

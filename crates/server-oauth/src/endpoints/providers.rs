@@ -13,7 +13,7 @@ use std::sync::Arc;
 use jeton_core::ids::TenantId;
 use jeton_core::issuer;
 use jeton_core::oauth_client::Reach;
-use jeton_server_base::calls::failures::{not_found_failure, unexecuted};
+use jeton_server_base::calls::failures::{not_executed_failure, not_found_failure};
 use jeton_server_base::calls::local_state::read_state;
 use jeton_wire::Failure;
 use jeton_wire::failure::reason;
@@ -71,7 +71,11 @@ impl GlobalRevocationCaller {
             let message = "nobody was logged out: this tenant has another client that may be \
                          an identity provider, so an operator must set subject_issuers to the \
                          issuer whose users are its subjects";
-            return Err(unexecuted(Code::PermissionDenied, reason::PERMISSION_DENIED, message));
+            return Err(not_executed_failure(
+                Code::PermissionDenied,
+                reason::PERMISSION_DENIED,
+                message,
+            ));
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ use jeton_core::ids::{KeyDigest, RecordKind};
 use jeton_core::read;
 use jeton_core::reply::Refusal;
 use jeton_server_base::admission::Permit;
-use jeton_server_base::calls::failures::state_unreadable;
+use jeton_server_base::calls::failures::storage_failure;
 use jeton_server_base::calls::local_state::cluster_time;
 use jeton_wire::pb::v1;
 use jeton_wire::record::get_record;
@@ -72,7 +72,7 @@ pub(super) async fn find_suspended(
     let now = cluster_time(node, request.deadline).await?;
     let record_lookup =
         node.query(|rows, _| read::record_to_delete(rows, now, &request.tenant, &kind, &key));
-    let Ok(found_record) = record_lookup.map_err(|error| state_unreadable(&error))? else {
+    let Ok(found_record) = record_lookup.map_err(|error| storage_failure(&error))? else {
         return Ok(None);
     };
     ReferenceToken::from_response(get_record::encode_response(

@@ -21,7 +21,7 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use jeton_core::oauth_client::Reach;
 use jeton_core::read;
-use jeton_server_base::calls::failures::state_unreadable;
+use jeton_server_base::calls::failures::storage_failure;
 use jeton_server_base::resources::random::random;
 use jeton_wire::decode;
 use jeton_wire::pb::v1;
@@ -136,7 +136,7 @@ fn family_owner_from_local_state(
     let Ok((token, _)) = decode::presented(Some(token.clone())) else { return Ok(None) };
     let node = &request.endpoints.dispatcher.services().node;
     let client_lookup = node.query(|rows, _| read::client_by_token(rows, &request.tenant, &token));
-    let client = client_lookup.map_err(|error| state_unreadable(&error))?;
+    let client = client_lookup.map_err(|error| storage_failure(&error))?;
     Ok(client.ok().map(|client| client.to_string()))
 }
 

@@ -14,7 +14,7 @@ use aws_lc_rs::signature::{
     EcdsaSigningAlgorithm, Ed25519KeyPair,
 };
 use jeton_core::ids::UnixMs;
-use jeton_core::issuer::{Hidden, Issuer, SigningKey};
+use jeton_core::issuer::{Issuer, SecretBytes, SigningKey};
 use jsonwebtoken::jwk::{Jwk, PublicKeyUse, ThumbprintHash};
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use pkcs8::der::asn1::{AnyRef, OctetStringRef, UintRef};
@@ -296,7 +296,7 @@ fn public_jwk(private: &[u8]) -> Result<Jwk, SigningError> {
 /// Builds a signing key whose id is the thumbprint of its public key (RFC 7638).
 pub(crate) fn signing_key(private: &[u8], signs_from: UnixMs) -> Result<SigningKey, SigningError> {
     let id = public_jwk(private)?.thumbprint(ThumbprintHash::SHA256)?;
-    let private = Hidden(private.to_vec());
+    let private = SecretBytes(private.to_vec());
     Ok(SigningKey { id: id.into(), private, signs_from, ends_at: None })
 }
 

@@ -16,7 +16,9 @@ use jeton_core::{identity, read, release};
 use jeton_raft::Node;
 use jeton_server_api::grpc::method_table::{Call, MethodResult, MethodTable};
 use jeton_server_base::access::stream_owners::has_owner_lost_access;
-use jeton_server_base::calls::failures::{not_found_failure, state_unreadable, unexecuted};
+use jeton_server_base::calls::failures::{
+    not_executed_failure, not_found_failure, storage_failure,
+};
 use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_server_base::http_client::is_insecure_url;
 use jeton_server_base::services::Services;
@@ -159,7 +161,11 @@ fn add_key(
 ) -> Result<(), Failure> {
     if !sign::is_backward_compatible(&key.private.0) && !all_members_run_this_release(services) {
         let message = "older members can't sign with such a key: upgrade all of them first";
-        return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message));
+        return Err(not_executed_failure(
+            Code::FailedPrecondition,
+            reason::NOT_POSSIBLE_NOW,
+            message,
+        ));
     }
 
     if !key_id.is_empty() {
@@ -326,7 +332,7 @@ async fn describe_stream(
 
     let outbox = Outbox::read(node, tenant, id, BACKLOG_READ_LIMIT, None).await;
     let behind_since =
-        outbox.map_err(|error| state_unreadable(&error))?.and_then(|outbox| outbox.behind_since());
+        outbox.map_err(|error| storage_failure(&error))?.and_then(|outbox| outbox.behind_since());
 
     let access_problem = read_state(node, |rows, meta| {
         Ok(has_owner_lost_access(rows, tenant, id, &stored.stream)?.then(|| pb::DeliveryProblem {

@@ -369,8 +369,12 @@ impl EventConverter<'_> {
     }
 
     fn family_subject(&self, family: FamilyId) -> Result<Value, TablesError> {
-        let family_view =
-            none_if_refused(read::past_family(self.tables, self.now, self.tenant, family))?;
+        let family_view = none_if_refused(read::family_including_ended(
+            self.tables,
+            self.now,
+            self.tenant,
+            family,
+        ))?;
         let user = family_view.as_ref().and_then(|view| self.user_subject(&view.subject));
         let client = family_view.map(|view| opaque_subject(view.client.as_str()));
         let session = Some(opaque_subject(&family.to_string()));

@@ -21,7 +21,7 @@ use jeton_core::feed::{self, FeedEntry};
 use jeton_core::ids::{ClientId, DurationMs, Position, StreamId, TenantId, UnixMs};
 use jeton_core::issuer::{self, Issuer};
 use jeton_core::limits::{ACKNOWLEDGED_AHEAD_MAX, FEED_RETENTION};
-use jeton_core::stream::{self, Acknowledged, Delivery, EventPosition, Status, StoredStream};
+use jeton_core::stream::{self, AcknowledgedEvents, Delivery, EventPosition, Status, StoredStream};
 use jeton_core::tables::{ReadTables, TablesError};
 use jeton_raft::Node;
 use jeton_server_base::access::stream_owners::has_owner_lost_access;
@@ -146,7 +146,7 @@ pub(crate) struct Outbox {
     client: Option<ClientId>,
     issuer: Issuer,
     /// The receiver's progress, as stored in the cluster.
-    acknowledged: Acknowledged,
+    acknowledged: AcknowledgedEvents,
     /// The pending events in feed order, at most `pending_max` of them.
     pending_events: Vec<PendingEvent>,
     /// Reading stops once this many events are pending.
@@ -410,7 +410,7 @@ impl Outbox {
 
     /// Computes the stream's new acknowledged position, given that its receiver has now accepted
     /// the events in `received`.
-    pub(crate) fn progress_after(&self, received: &HashSet<EventPosition>) -> Acknowledged {
+    pub(crate) fn progress_after(&self, received: &HashSet<EventPosition>) -> AcknowledgedEvents {
         let first_missing =
             self.pending_events.iter().position(|item| !received.contains(&item.position));
         let (delivered, rest) =
@@ -443,7 +443,7 @@ impl Outbox {
 
         let received_out_of_order =
             rest.iter().map(|item| item.position).filter(|event| received.contains(event));
-        Acknowledged { through, at, ahead: received_out_of_order.collect() }
+        AcknowledgedEvents { through, at, ahead: received_out_of_order.collect() }
     }
 
     /// Returns whether to store the stream's position in the revocation feed although no event was
@@ -515,7 +515,7 @@ impl Outbox {
         &self,
         permit: &Permit,
         node: &Node,
-        progress: Acknowledged,
+        progress: AcknowledgedEvents,
         deadline: Instant,
     ) -> Result<(), Failure> {
         let is_already_stored =
@@ -632,7 +632,7 @@ mod tests {
             stored: StoredStream { stream: stream.clone(), version: 1 },
             client: None,
             issuer: Issuer { url: empty_text(), endpoints: empty_text(), keys: Vec::new() },
-            acknowledged: Acknowledged { through, at: UnixMs(HOUR), ahead: Vec::new() },
+            acknowledged: AcknowledgedEvents { through, at: UnixMs(HOUR), ahead: Vec::new() },
             pending_events: next.iter().map(make_pending_event).collect(),
             pending_max: next.len(),
             scanned_to: ReadProgress {

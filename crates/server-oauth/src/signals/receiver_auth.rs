@@ -15,7 +15,7 @@ use jeton_core::stream::{self, Stream};
 use jeton_raft::Node;
 use jeton_server_base::access::{AuthenticatedClient, Caller, ClientRight};
 use jeton_server_base::admission::{Action, LimitPolicy, Permit};
-use jeton_server_base::calls::failures::unexecuted;
+use jeton_server_base::calls::failures::not_executed_failure;
 use jeton_server_base::calls::local_state::{cluster_time, read_state};
 use jeton_server_base::operations::unary;
 use jeton_server_base::services::Services;
@@ -142,8 +142,9 @@ async fn verify_access_token(
         return Ok(None);
     }
 
-    let unauthenticated =
-        |message: &'static str| unexecuted(Code::Unauthenticated, reason::UNAUTHENTICATED, message);
+    let unauthenticated = |message: &'static str| {
+        not_executed_failure(Code::Unauthenticated, reason::UNAUTHENTICATED, message)
+    };
     let verification = transmitter.token_keys.verify(tenant.as_str(), token.trim());
     let Verification::Signed { kind, claims } = verification else {
         return Err(unauthenticated(
@@ -156,7 +157,7 @@ async fn verify_access_token(
     let now = cluster_time(node, deadline).await?;
     let access_claims = claims.to_access_claims().map_err(|malformed| {
         let message = format!("the access token can't be checked for revocations: {malformed}");
-        unexecuted(Code::Unauthenticated, reason::UNAUTHENTICATED, message)
+        not_executed_failure(Code::Unauthenticated, reason::UNAUTHENTICATED, message)
     })?;
     let client = match claims.id("client_id") {
         Ok(Some(client)) if claims.is_access_token(kind.as_deref()) => client,

@@ -3,7 +3,7 @@
 
 use jeton_core::ids::UnixMs;
 use jeton_core::limits::ACKNOWLEDGED_AHEAD_MAX;
-use jeton_server_base::audit::{Actor, AuditEvent, Outcome};
+use jeton_server_base::audit::{Actor, AuditEvent, AuditOutcome};
 use jeton_server_base::http_client::redact_text;
 use serde_json::{Value, json};
 use tracing::warn;
@@ -86,7 +86,7 @@ pub(crate) fn record_refusal(
         let name = if owner.is_empty() { None } else { Some(owner.clone()) };
         let actor = Actor { name, ..Actor::default() };
         let details = json!({ "stream": stream.as_str(), "jti": jti, "event": event });
-        let outcome = Outcome::Failure { reason: &cause.code, message };
+        let outcome = AuditOutcome::Failure { reason: &cause.code, message };
         let action = if is_last_attempt { "GiveUpEvent" } else { "RefuseEvent" };
         let tenant = Some(tenant.as_str());
         let request = Some(&details);

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use jeton_core::ids::{StreamId, TenantId, UnixMs};
 use jeton_core::stream::{self, EventPosition};
-use jeton_raft::{Node, Status, Trouble, TroubleKind};
+use jeton_raft::{Alarm, AlarmKind, Node, NodeStatus};
 use jeton_wire::pb::admin_v1::DeliveryProblem;
 use parking_lot::Mutex;
 use prost::Message;
@@ -232,7 +232,7 @@ impl RetrySchedules {
     }
 
     /// Returns a health problem if delivery to a receiver keeps failing.
-    pub(crate) fn trouble(&self) -> Option<Trouble> {
+    pub(crate) fn alarm(&self) -> Option<Alarm> {
         let by_stream = self.0.lock();
         let mut lasting_problems = Vec::new();
         for (stream_key, refused) in by_stream.iter() {
@@ -261,13 +261,13 @@ impl RetrySchedules {
             "see why with `jeton stream list --tenant {tenant}`, correct it there, then run \
              `jeton stream retry {stream} --tenant {tenant}`"
         );
-        Some(Trouble::new(TroubleKind::ReceiverFails, summary, &advice))
+        Some(Alarm::new(AlarmKind::ReceiverFails, summary, &advice))
     }
 }
 
 /// Returns the problem of a stream's receiver, as the members of the cluster report it.
 pub(crate) fn delivery_problem(
-    status: &Status,
+    status: &NodeStatus,
     tenant: &TenantId,
     stream: &StreamId,
 ) -> Option<DeliveryProblem> {
@@ -321,12 +321,12 @@ mod tests {
                 refused.postpone(position, true);
             });
         }
-        assert_eq!(retries.trouble(), None);
+        assert_eq!(retries.alarm(), None);
 
         tokio::time::advance(PROBLEM_REPORT_DELAY + Duration::from_millis(1)).await;
-        let trouble = retries.trouble().expect("the problem is reported after the delay");
+        let alarm = retries.alarm().expect("the problem is reported after the delay");
         assert_eq!(
-            trouble.description,
+            alarm.description,
             "the receiver mail of the tenant acme refuses an event, and 1 others have problems, \
              too"
         );
@@ -338,6 +338,6 @@ mod tests {
                 retries.with_receiver(&make_stream_key(stream), |refused| refused.forget(position))
             );
         }
-        assert_eq!((retries.trouble(), retries.report()), (None, DeliveryProblemReport::default()));
+        assert_eq!((retries.alarm(), retries.report()), (None, DeliveryProblemReport::default()));
     }
 }

@@ -19,7 +19,7 @@ use jeton_core::issuer::{self, Issuer};
 use jeton_core::status_list::StatusList;
 use jeton_core::tracked;
 use jeton_raft::Node;
-use jeton_server_base::calls::failures::not_created;
+use jeton_server_base::calls::failures::response_build_failure;
 use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_server_base::services::Services;
 use jeton_wire::Failure;
@@ -163,7 +163,7 @@ impl StatusLists {
             Ok::<_, Failure>(Some(signed))
         });
 
-        let signed_list = build_task.await.map_err(|error| not_created(&error))??;
+        let signed_list = build_task.await.map_err(|error| response_build_failure(&error))??;
         let max_age_s = cache_ttl_s(ttl_s);
         Ok(signed_list.map(|SignedList { token, gzipped_token, .. }| StatusListResponse {
             token,
@@ -247,7 +247,7 @@ fn build_list(
         "status_list": { "bits": 1, "lst": encode_bits(list.bits()) },
     });
     let token = sign::sign(&stored_issuer.issuer, now, "statuslist+jwt", &claims);
-    let token: Bytes = token.map_err(|error| not_created(&error))?.into();
+    let token: Bytes = token.map_err(|error| response_build_failure(&error))?.into();
 
     let gzipped_token = gzip(&token);
     let change_count = list.changes();

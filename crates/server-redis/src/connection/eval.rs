@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use jeton_core::command::{RedisError, RedisKeyGuard};
 use jeton_core::ids::TenantId;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use jeton_server_base::admission::{LimitPolicy, Permit};
 use jeton_wire::resp::Request;
 use tokio::time::Instant;
@@ -45,8 +45,8 @@ fn parse_key_count(argument: &[u8]) -> Result<usize, RedisError> {
 }
 
 /// Returns the reply of a job that consists of a single script.
-fn only_reply(replies: Vec<RedisAnswer>) -> RedisAnswer {
-    replies.into_iter().next().unwrap_or(RedisAnswer::Nil)
+fn only_reply(replies: Vec<RedisReply>) -> RedisReply {
+    replies.into_iter().next().unwrap_or(RedisReply::Nil)
 }
 
 impl RedisConnectionState {
@@ -71,7 +71,7 @@ impl RedisConnectionState {
     pub(super) async fn run_script_batch(
         &mut self,
         commands: &[Vec<Bytes>],
-    ) -> Option<Vec<RedisAnswer>> {
+    ) -> Option<Vec<RedisReply>> {
         // If some scripts passed the rate limits for the previous batch but did not fit into it,
         // run only those scripts now.
         let mut permits = std::mem::take(&mut self.pending_permits);

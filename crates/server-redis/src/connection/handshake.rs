@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use jeton_core::command::{RedisCommandSpec, RedisError};
-use jeton_core::reply::RedisAnswer;
-use jeton_wire::resp::Version;
+use jeton_core::reply::RedisReply;
+use jeton_wire::resp::RespVersion;
 use tokio::time::Instant;
 
 use super::transaction::{Transaction, WatchedKeys};
@@ -19,14 +19,14 @@ const CLIENT_NAME_BYTES_MAX: usize = 1_024;
 const LIBRARY_NAME_BYTES_MAX: usize = 64;
 
 /// Builds a bulk string reply.
-pub(crate) fn text(text: impl Into<String>) -> RedisAnswer {
-    RedisAnswer::Text(Bytes::from(text.into()))
+pub(crate) fn text(text: impl Into<String>) -> RedisReply {
+    RedisReply::Text(Bytes::from(text.into()))
 }
 
 pub(crate) fn map_reply(
-    fields: impl IntoIterator<Item = (&'static str, RedisAnswer)>,
-) -> RedisAnswer {
-    RedisAnswer::Map(fields.into_iter().map(|(name, value)| (text(name), value)).collect())
+    fields: impl IntoIterator<Item = (&'static str, RedisReply)>,
+) -> RedisReply {
+    RedisReply::Map(fields.into_iter().map(|(name, value)| (text(name), value)).collect())
 }
 
 impl RedisConnectionState {
@@ -43,21 +43,19 @@ impl RedisConnectionState {
 
         Some(match (name, args) {
             ("hello", _) => self.hello(args).await,
-            ("auth", [password]) => self.log_in(b"", password).await.map(|_| RedisAnswer::Ok),
-            ("auth", [user, password]) => {
-                self.log_in(user, password).await.map(|_| RedisAnswer::Ok)
-            }
+            ("auth", [password]) => self.log_in(b"", password).await.map(|_| RedisReply::Ok),
+            ("auth", [user, password]) => self.log_in(user, password).await.map(|_| RedisReply::Ok),
             ("auth", _) => Err(RedisError::arity("auth")),
             ("quit", _) => {
                 self.should_close = true;
-                Ok(RedisAnswer::Ok)
+                Ok(RedisReply::Ok)
             }
             ("reset", _) => {
                 self.reset();
-                Ok(RedisAnswer::Word("RESET".into()))
+                Ok(RedisReply::Word("RESET".into()))
             }
-            ("ping", []) => Ok(RedisAnswer::Word("PONG".into())),
-            ("ping", [message]) => Ok(RedisAnswer::Text(message.clone())),
+            ("ping", []) => Ok(RedisReply::Word("PONG".into())),
+            ("ping", [message]) => Ok(RedisReply::Text(message.clone())),
             ("ping", _) => Err(RedisError::arity("ping")),
             ("multi", _) if self.transaction.is_some() => {
                 Err(RedisError::new("ERR MULTI calls can not be nested"))
@@ -69,11 +67,11 @@ impl RedisConnectionState {
             ("discard", _) => {
                 self.transaction = None;
                 self.watched_keys = WatchedKeys::default();
-                Ok(RedisAnswer::Ok)
+                Ok(RedisReply::Ok)
             }
             ("unwatch", _) => {
                 self.watched_keys = WatchedKeys::default();
-                Ok(RedisAnswer::Ok)
+                Ok(RedisReply::Ok)
             }
             ("watch", _) if self.transaction.is_some() => {
                 Err(RedisError::new("ERR WATCH inside MULTI is not allowed"))
@@ -89,7 +87,7 @@ impl RedisConnectionState {
                 self.transaction = Some(Transaction::new(
                     self.server.pinned_memory.new_reservation(Some(&tenant)),
                 ));
-                Ok(RedisAnswer::Ok)
+                Ok(RedisReply::Ok)
             }
             Err(error) => {
                 // Close the connection, so that the pipelined commands after `MULTI` don't run
@@ -108,11 +106,11 @@ impl RedisConnectionState {
         let reply = match (name, args) {
             ("exec" | "discard" | "multi" | "watch" | "quit" | "reset", _)
             | ("eval" | "evalsha" | "eval_ro" | "evalsha_ro", _) => return None,
-            ("ping", []) => RedisAnswer::Word("PONG".into()),
-            ("ping" | "echo", [message]) => RedisAnswer::Text(Bytes::copy_from_slice(message)),
+            ("ping", []) => RedisReply::Word("PONG".into()),
+            ("ping" | "echo", [message]) => RedisReply::Text(Bytes::copy_from_slice(message)),
             // Inside `MULTI`, `UNWATCH` has no effect, because `EXEC` checks the watched keys
             // before it runs any queued command.
-            ("unwatch", _) => RedisAnswer::Ok,
+            ("unwatch", _) => RedisReply::Ok,
             _ => return Some(Err(self.refuse_in_transaction(name, args))),
         };
         Some(Ok(transaction.push_reply(reply)))
@@ -135,8 +133,8 @@ impl RedisConnectionState {
         let mut remaining_args = args.iter();
         let version = match remaining_args.next().map(|version| &version[..]) {
             None => self.version,
-            Some(b"2") => Version::Two,
-            Some(b"3") => Version::Three,
+            Some(b"2") => RespVersion::Resp2,
+            Some(b"3") => RespVersion::Resp3,
             Some(_) => return Err(RedisError::new("NOPROTO unsupported protocol version")),
         };
 
@@ -161,11 +159,11 @@ impl RedisConnectionState {
         Ok(map_reply([
             ("server", text("redis")),
             ("version", text(REDIS_VERSION)),
-            ("proto", RedisAnswer::Int(version.number())),
-            ("id", RedisAnswer::Int(self.connection_id as i64)),
+            ("proto", RedisReply::Int(version.number())),
+            ("id", RedisReply::Int(self.connection_id as i64)),
             ("mode", text("standalone")),
             ("role", text("master")),
-            ("modules", RedisAnswer::List(Vec::new())),
+            ("modules", RedisReply::List(Vec::new())),
         ]))
     }
 
@@ -187,9 +185,9 @@ impl RedisConnectionState {
                     let highest_db = jeton_core::limits::KEY_DATABASES - 1;
                     RedisError::new(&format!("ERR DB index is out of range: use 0 to {highest_db}"))
                 })?;
-                Ok(RedisAnswer::Ok)
+                Ok(RedisReply::Ok)
             }
-            ("echo", [message]) => Ok(RedisAnswer::Text(message.clone())),
+            ("echo", [message]) => Ok(RedisReply::Text(message.clone())),
             ("client", [subcommand, rest @ ..]) => {
                 self.client_command(&to_lowercase(subcommand), rest)
             }
@@ -197,19 +195,19 @@ impl RedisConnectionState {
                 super::info::config(&to_lowercase(subcommand), rest)
             }
             ("command", args) => Ok(describe_commands(args)),
-            ("role", []) => Ok(RedisAnswer::List(vec![
+            ("role", []) => Ok(RedisReply::List(vec![
                 text("master"),
-                RedisAnswer::Int(0),
-                RedisAnswer::List(vec![]),
+                RedisReply::Int(0),
+                RedisReply::List(vec![]),
             ])),
             ("lastsave", []) => {
                 // Report the current time, because every acknowledged write is already on disk.
                 let now = self.server.services_if_serving()?.node.view(|_, meta| Ok(meta.clock));
                 let now = now.map_err(|error| RedisError::new(&format!("ERR {error}")))?.0;
-                Ok(RedisAnswer::Int((now / 1_000) as i64))
+                Ok(RedisReply::Int((now / 1_000) as i64))
             }
-            ("readonly" | "readwrite" | "asking", _) => Ok(RedisAnswer::Ok),
-            ("wait", [_, _]) => Ok(RedisAnswer::count(self.durable_replicas()?)),
+            ("readonly" | "readwrite" | "asking", _) => Ok(RedisReply::Ok),
+            ("wait", [_, _]) => Ok(RedisReply::count(self.durable_replicas()?)),
             ("cluster", [subcommand, rest @ ..]) => self.cluster(&to_lowercase(subcommand), rest),
             ("sentinel", [subcommand, rest @ ..]) => self.sentinel(&to_lowercase(subcommand), rest),
             ("exec", _) => Err(RedisError::new("ERR EXEC without MULTI")),
@@ -238,23 +236,23 @@ impl RedisConnectionState {
         Ok(match (subcommand, args) {
             ("setname", [name]) => {
                 self.set_name(name)?;
-                RedisAnswer::Ok
+                RedisReply::Ok
             }
-            ("getname", []) if self.name.is_empty() => RedisAnswer::Nil,
-            ("getname", []) => RedisAnswer::Text(self.name.clone()),
-            ("id", []) => RedisAnswer::Int(self.connection_id as i64),
+            ("getname", []) if self.name.is_empty() => RedisReply::Nil,
+            ("getname", []) => RedisReply::Text(self.name.clone()),
+            ("id", []) => RedisReply::Int(self.connection_id as i64),
             ("setinfo", [attribute, value]) => {
                 if to_lowercase(attribute) == "lib-name" {
                     let value =
                         String::from_utf8_lossy(&value[..value.len().min(LIBRARY_NAME_BYTES_MAX)]);
                     self.library = value.into_owned();
                 }
-                RedisAnswer::Ok
+                RedisReply::Ok
             }
-            ("no-evict" | "no-touch", [_]) => RedisAnswer::Ok,
+            ("no-evict" | "no-touch", [_]) => RedisReply::Ok,
             // Accept the option, although Jeton never sends maintenance notifications. A stopping
             // node just closes its connections.
-            ("maint_notifications", _) => RedisAnswer::Ok,
+            ("maint_notifications", _) => RedisReply::Ok,
             ("info" | "list", _) => {
                 let address =
                     self.slot.remote.from.map_or_else(String::new, |address| address.to_string());
@@ -300,26 +298,26 @@ impl CommandInfo {
         key_commands.chain(server_commands).collect()
     }
 
-    fn to_reply(&self) -> RedisAnswer {
-        let arity = RedisAnswer::Int(self.arity);
-        let flags = RedisAnswer::List(vec![RedisAnswer::Word(self.flag.into())]);
-        let [first, last, step] = self.keys.map(RedisAnswer::Int);
-        RedisAnswer::List(vec![text(self.name), arity, flags, first, last, step])
+    fn to_reply(&self) -> RedisReply {
+        let arity = RedisReply::Int(self.arity);
+        let flags = RedisReply::List(vec![RedisReply::Word(self.flag.into())]);
+        let [first, last, step] = self.keys.map(RedisReply::Int);
+        RedisReply::List(vec![text(self.name), arity, flags, first, last, step])
     }
 }
 
 /// Handles `COMMAND`. Some clients use it to learn which arguments of each command are keys.
-fn describe_commands(args: &[Bytes]) -> RedisAnswer {
+fn describe_commands(args: &[Bytes]) -> RedisReply {
     let all_commands = CommandInfo::all();
 
     let subcommand = args.first().map(|subcommand| to_lowercase(subcommand));
     match (subcommand.as_deref(), args) {
         (None, _) | (Some("info"), [_]) => {
-            RedisAnswer::List(all_commands.iter().map(CommandInfo::to_reply).collect())
+            RedisReply::List(all_commands.iter().map(CommandInfo::to_reply).collect())
         }
-        (Some("count"), _) => RedisAnswer::count(all_commands.len()),
+        (Some("count"), _) => RedisReply::count(all_commands.len()),
         (Some("list"), _) => {
-            RedisAnswer::List(all_commands.iter().map(|command| text(command.name)).collect())
+            RedisReply::List(all_commands.iter().map(|command| text(command.name)).collect())
         }
         (Some("info"), [_, names @ ..]) => {
             let find_command = |name: &Bytes| {
@@ -327,13 +325,13 @@ fn describe_commands(args: &[Bytes]) -> RedisAnswer {
             };
             let descriptions = names
                 .iter()
-                .map(|name| find_command(name).map_or(RedisAnswer::NilList, CommandInfo::to_reply));
-            RedisAnswer::List(descriptions.collect())
+                .map(|name| find_command(name).map_or(RedisReply::NilList, CommandInfo::to_reply));
+            RedisReply::List(descriptions.collect())
         }
         (Some("getkeys"), [_, words @ ..]) => {
             let spec = words.first().and_then(|name| RedisCommandSpec::find(&to_lowercase(name)));
-            spec.map_or(RedisAnswer::NilList, |command| RedisAnswer::texts(command.names(words)))
+            spec.map_or(RedisReply::NilList, |command| RedisReply::texts(command.names(words)))
         }
-        _ => RedisAnswer::Map(Vec::new()),
+        _ => RedisReply::Map(Vec::new()),
     }
 }

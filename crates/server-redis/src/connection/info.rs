@@ -10,7 +10,7 @@ use jeton_core::ids::TenantId;
 use jeton_core::limits::KEY_DATABASES;
 use jeton_core::redis::{self, pattern};
 use jeton_core::release;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use jeton_core::tables::ReadTables as _;
 use jeton_server_base::resources::memory;
 use tokio::time::Instant;
@@ -47,12 +47,12 @@ const KEY_COUNT_TTL: Duration = Duration::from_secs(5);
 pub(super) fn config(subcommand: &str, args: &[Bytes]) -> CommandResult {
     match (subcommand, args) {
         ("get", patterns) => config_get(patterns),
-        ("resetstat", _) => Ok(RedisAnswer::Ok),
+        ("resetstat", _) => Ok(RedisReply::Ok),
         ("set", [name, flags]) if to_lowercase(name) == KEYSPACE_EVENTS_SETTING => {
             let message = "ERR CONFIG SET failed: Jeton sends only the keyspace events del and \
                          expired, and always does: use the flags K, E, g, x and e";
             let is_supported = flags.iter().all(|flag| b"gxeKE".contains(flag));
-            if is_supported { Ok(RedisAnswer::Ok) } else { Err(RedisError::new(message)) }
+            if is_supported { Ok(RedisReply::Ok) } else { Err(RedisError::new(message)) }
         }
         _ => Err(RedisError::new(
             "ERR CONFIG SET isn't supported by Jeton: its own settings are in its file",

@@ -9,18 +9,18 @@ use std::io;
 
 use bytes::Bytes;
 use jeton_core::budget::Work;
-use jeton_core::command::{AnyCommand, RedisCommand, RedisCommandSpec, RedisError, RunKeys};
+use jeton_core::command::{GenericCommand, RedisCommand, RedisCommandSpec, RedisError, RunKeys};
 use jeton_core::error::Error;
 use jeton_core::ids::{TenantId, UnixMs};
 use jeton_core::redis;
-use jeton_core::reply::RedisAnswer;
-use jeton_server_base::admission::{Action, Denial, LimitPolicy, Permit};
-use jeton_server_base::calls::failures::state_unreadable;
+use jeton_core::reply::RedisReply;
+use jeton_server_base::admission::{Action, AdmissionDenial, LimitPolicy, Permit};
+use jeton_server_base::calls::failures::storage_failure;
 use jeton_server_base::calls::local_state::catch_up;
 use jeton_server_base::resources::read_pacing::{MeteredRows, PacedReads};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Output, RedisConnectionState};
+use super::{RedisConnectionState, ReplyBuffer};
 use crate::errors::{count_refusal, failure_to_error, refusal_to_error};
 use crate::proposal::{
     COMMAND_TIMEOUT, GuardedResult, METHOD, check_level, check_not_stalled, propose, random,
@@ -41,7 +41,7 @@ pub(crate) struct CommandGroup {
     /// One element per request, in order. `Some` holds a reply that is known without running a
     /// command, such as a syntax error. Each `None` is a placeholder for the reply of the next
     /// command in `commands`.
-    replies: Vec<Option<RedisAnswer>>,
+    replies: Vec<Option<RedisReply>>,
     /// The parsed commands to run.
     commands: Vec<RedisCommand>,
     /// The name and properties of each command in `commands`.
@@ -75,7 +75,7 @@ impl From<RedisError> for AdmissionError {
 
 impl CommandGroup {
     /// Adds the reply to a request that needs no execution, such as a syntax error.
-    pub(crate) fn push_reply(&mut self, reply: impl Into<RedisAnswer>) {
+    pub(crate) fn push_reply(&mut self, reply: impl Into<RedisReply>) {
         self.replies.push(Some(reply.into()));
     }
 
@@ -91,7 +91,7 @@ impl RedisConnectionState {
         group: &mut CommandGroup,
         spec: &'static RedisCommandSpec,
         words: &[Bytes],
-        out: &mut Output,
+        out: &mut ReplyBuffer,
     ) -> io::Result<()> {
         let parsed = spec.parse(&words[1..], random());
         let command = match parsed.and_then(|command| self.require_level(command)) {
@@ -114,10 +114,10 @@ impl RedisConnectionState {
             |name: &&Bytes| spec.writes && self.server.subjects.matches_unique_name_rule(name);
         let session_keys: Vec<Bytes> =
             spec.names(words).filter(is_written_session_key).cloned().collect();
-        // Deleting a key or setting its expiry (`SetEnd`) can't store a session.
+        // Deleting a key or setting its expiry (`SetExpiry`) can't store a session.
         let may_save = !matches!(
             command,
-            RedisCommand::Any(AnyCommand::SetEnd { .. } | AnyCommand::Delete { .. })
+            RedisCommand::Any(GenericCommand::SetExpiry { .. } | GenericCommand::Delete { .. })
         );
         let may_hide_logout =
             may_save && session_keys.iter().any(|name| group.session_keys.contains(name));
@@ -176,10 +176,10 @@ impl RedisConnectionState {
         let action = action.audited_as(flushes.then_some("FlushKeys"));
         let requester = admission.requester(&self.caller);
         admission.admit(&requester, Some(tenant.as_str()), action).map_err(|denial| match *denial {
-            Denial::Limited(failure, not_before) => {
+            AdmissionDenial::Limited(failure, not_before) => {
                 AdmissionError { error: failure_to_error(failure), not_before: Some(not_before) }
             }
-            Denial::Forbidden(failure) | Denial::Unavailable(failure) => {
+            AdmissionDenial::Forbidden(failure) | AdmissionDenial::Unavailable(failure) => {
                 failure_to_error(failure).into()
             }
         })
@@ -215,7 +215,7 @@ impl RedisConnectionState {
     pub(crate) async fn run_group(
         &mut self,
         group: &mut CommandGroup,
-        out: &mut Output,
+        out: &mut ReplyBuffer,
     ) -> io::Result<()> {
         let CommandGroup {
             replies,
@@ -280,7 +280,7 @@ impl RedisConnectionState {
         commands: &[RedisCommand],
         first_spec: &RedisCommandSpec,
         has_writes: bool,
-    ) -> Vec<RedisAnswer> {
+    ) -> Vec<RedisReply> {
         let mut results = self.run_commands(permit, tenant, commands, has_writes).await;
 
         let is_first_reply_too_large = results.as_ref().is_ok_and(Vec::is_empty);
@@ -293,19 +293,23 @@ impl RedisConnectionState {
             // Even the first reply alone exceeds the size limit.
             Ok(results) if results.is_empty() => vec![RedisError::ReadLimitExceeded.into()],
             Ok(results) => results,
-            Err(error) => vec![RedisAnswer::Error(error); commands.len()],
+            Err(error) => vec![RedisReply::Error(error); commands.len()],
         }
     }
 
     /// Writes a reply, and counts any size or cost refusals in it.
-    pub(crate) async fn send_reply(&self, out: &mut Output, reply: RedisAnswer) -> io::Result<()> {
+    pub(crate) async fn send_reply(
+        &self,
+        out: &mut ReplyBuffer,
+        reply: RedisReply,
+    ) -> io::Result<()> {
         // A transaction returns a list of replies.
         let replies = match &reply {
-            RedisAnswer::List(replies) => &replies[..],
+            RedisReply::List(replies) => &replies[..],
             single => std::slice::from_ref(single),
         };
         for reply in replies {
-            if let RedisAnswer::Error(error) = reply
+            if let RedisReply::Error(error) = reply
                 && let Some(services) = self.server.services.get()
             {
                 count_refusal(&services.metrics, self.tenant.as_ref(), error);
@@ -322,7 +326,7 @@ impl RedisConnectionState {
         tenant: &TenantId,
         commands: &[RedisCommand],
         writes: bool,
-    ) -> Result<Vec<RedisAnswer>, RedisError> {
+    ) -> Result<Vec<RedisReply>, RedisError> {
         loop {
             let run = RunKeys {
                 db: self.db,
@@ -354,7 +358,7 @@ impl RedisConnectionState {
             check_not_stalled(&services.node, self.received_at)?;
             // `PUBLISH` replies with the number of subscribers on this node.
             for command in &mut run.steps {
-                if let RedisCommand::Any(AnyCommand::Publish { message, receivers }) = command {
+                if let RedisCommand::Any(GenericCommand::Publish { message, receivers }) = command {
                     *receivers = self.server.channels.count_receivers(tenant, message) as u32;
                     tokio::task::consume_budget().await;
                 }
@@ -365,7 +369,8 @@ impl RedisConnectionState {
         // If this node lags behind the leader, submit the read as a log entry instead of waiting to
         // catch up. If the replies exceed the size limit for a log entry, fall back to the ordinary
         // read below.
-        if services.node.lags() && check_not_stalled(&services.node, self.received_at).is_ok() {
+        if services.node.is_lagging() && check_not_stalled(&services.node, self.received_at).is_ok()
+        {
             let results = propose_as_log_entry(run.clone()).await?;
             // `whole` means that either all commands run or none, as in a transaction.
             let replies_min = if run.whole { run.steps.len() } else { 1 };
@@ -436,7 +441,7 @@ impl KeyReader<'_> {
         let query_result =
             reads.read_rows(Work::COMMAND, |rows, meta| query(rows, now.max(meta.clock)));
         let query_result =
-            query_result.map_err(|error| failure_to_error(state_unreadable(&error)))?;
+            query_result.map_err(|error| failure_to_error(storage_failure(&error)))?;
         query_result.map_err(|refusal| refusal_to_error(reads.tenant, &refusal))
     }
 }

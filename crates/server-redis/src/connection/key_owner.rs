@@ -8,7 +8,7 @@ use bytes::Bytes;
 use jeton_core::command::RedisError;
 use jeton_core::ids::{SubjectId, TenantId};
 use jeton_core::redis::owner::{self, OwnerFinding, OwnerReport, PathContent};
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 
 use super::RedisConnectionState;
 
@@ -19,7 +19,7 @@ impl RedisConnectionState {
         &self,
         tenant: &TenantId,
         args: &[Bytes],
-    ) -> Result<RedisAnswer, RedisError> {
+    ) -> Result<RedisReply, RedisError> {
         let [name] = args else { return Err(RedisError::arity("jeton.owner")) };
         let _permit = self.admit_operation(tenant).await?;
 
@@ -46,10 +46,10 @@ impl RedisConnectionState {
             }
         };
 
-        let text = |text: &str| RedisAnswer::Text(text.to_owned().into());
-        Ok(RedisAnswer::Map(vec![
+        let text = |text: &str| RedisReply::Text(text.to_owned().into());
+        Ok(RedisReply::Map(vec![
             (text("state"), text(state)),
-            (text("subject"), subject.map_or(RedisAnswer::Nil, |subject| text(subject.as_str()))),
+            (text("subject"), subject.map_or(RedisReply::Nil, |subject| text(subject.as_str()))),
             (text("reason"), text(&reason)),
         ]))
     }

@@ -8,12 +8,12 @@ use bytes::Bytes;
 use jeton_core::command::{RedisCommand, RedisCommandSpec, RedisError};
 use jeton_core::ids::TenantId;
 use jeton_core::limits::KEY_NAME_BYTES_MAX;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use jeton_server_base::admission::{LimitPolicy, Permit};
 use jeton_wire::resp::{MULTI_KEY_COMMANDS, REQUEST_BYTES_MAX, REQUEST_WORDS_MAX};
 use tokio::time::Instant;
 
-use super::{CommandResult, Output, RedisConnectionState};
+use super::{CommandResult, RedisConnectionState, ReplyBuffer};
 use crate::pinned_memory::PinnedMemoryReservation;
 
 /// Maximum keys per part of a split command. A command with more keys is split if its key names or
@@ -34,13 +34,13 @@ impl RedisConnectionState {
         &mut self,
         spec: &'static RedisCommandSpec,
         names: &[Bytes],
-        out: &mut Output,
+        out: &mut ReplyBuffer,
     ) -> io::Result<()> {
         let started = Instant::now();
         let mut memory = self.server.pinned_memory.new_reservation(None);
         let reply = self.run_in_parts(spec, names, &mut memory).await;
         self.record_command(spec.name, started);
-        self.send_reply(out, reply.unwrap_or_else(RedisAnswer::Error)).await
+        self.send_reply(out, reply.unwrap_or_else(RedisReply::Error)).await
     }
 
     /// Runs a command part by part, and combines the replies: counts, as from `DEL`, are added up,
@@ -72,8 +72,8 @@ impl RedisConnectionState {
             let unused_random_seed = 0;
             let command = spec.parse(key_chunk, unused_random_seed)?;
             match self.run_part(&permit, &tenant, command, key_chunk, spec.writes).await {
-                Ok(RedisAnswer::Int(count)) => sum += count,
-                Ok(RedisAnswer::List(part_values)) => {
+                Ok(RedisReply::Int(count)) => sum += count,
+                Ok(RedisReply::List(part_values)) => {
                     let bytes = part_values
                         .iter()
                         .map(|value| size_of_val(value) + value.estimated_size())
@@ -94,7 +94,7 @@ impl RedisConnectionState {
             done_count += key_chunk.len();
         }
 
-        Ok(if values.is_empty() { RedisAnswer::Int(sum) } else { RedisAnswer::List(values) })
+        Ok(if values.is_empty() { RedisReply::Int(sum) } else { RedisReply::List(values) })
     }
 
     /// Runs `command`, which names `keys`. Fails with `ReadLimitExceeded` if the request or its
@@ -116,7 +116,7 @@ impl RedisConnectionState {
         let mut replies = self.run_commands(permit, tenant, &[command], writes).await?;
         match replies.pop() {
             None => Err(RedisError::ReadLimitExceeded),
-            Some(RedisAnswer::Error(error)) => Err(error),
+            Some(RedisReply::Error(error)) => Err(error),
             Some(reply) => Ok(reply),
         }
     }

@@ -4,10 +4,10 @@ use std::io;
 use std::sync::Arc;
 
 use jeton_core::command::RedisError;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use jeton_server_base::connections::accept::Connection;
 use jeton_server_base::connections::limit::ConnectionSlot;
-use jeton_wire::resp::Version;
+use jeton_wire::resp::RespVersion;
 use tokio::io::AsyncWriteExt as _;
 use tracing::info;
 
@@ -15,13 +15,13 @@ use tracing::info;
 const FLUSH_THRESHOLD_BYTES: usize = 64 * 1024;
 
 /// Buffers replies to the client.
-pub(crate) struct Output {
+pub(crate) struct ReplyBuffer {
     pub(super) connection: Connection,
     pub(super) slot: Arc<ConnectionSlot>,
     pub(super) bytes: Vec<u8>,
 }
 
-impl Output {
+impl ReplyBuffer {
     /// Writes the buffer to the socket. Until that completes, its bytes count towards the node's
     /// limit on output that clients have yet to read. Fails with `TimedOut` if the node evicts this
     /// connection to stay within that limit.
@@ -53,8 +53,8 @@ impl Output {
     /// slow client doesn't keep two copies in memory.
     pub(super) async fn write_reply(
         &mut self,
-        version: Version,
-        reply: RedisAnswer,
+        version: RespVersion,
+        reply: RedisReply,
     ) -> io::Result<()> {
         if self.slot.unread.can_buffer(reply.estimated_size()) {
             version.write(&reply, &mut self.bytes);
@@ -70,7 +70,11 @@ impl Output {
     }
 
     /// Encodes a push message for a subscriber, and flushes if the buffer is full.
-    pub(super) async fn push(&mut self, version: Version, parts: &[RedisAnswer]) -> io::Result<()> {
+    pub(super) async fn push(
+        &mut self,
+        version: RespVersion,
+        parts: &[RedisReply],
+    ) -> io::Result<()> {
         version.push(parts, &mut self.bytes);
         if self.bytes.len() >= FLUSH_THRESHOLD_BYTES { self.send().await } else { Ok(()) }
     }

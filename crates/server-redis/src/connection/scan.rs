@@ -6,7 +6,7 @@ use jeton_core::budget::{Budget, Work};
 use jeton_core::command::RedisError;
 use jeton_core::ids::TenantId;
 use jeton_core::redis::{self, pattern};
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use jeton_core::tables::ReadTables as _;
 use jeton_server_base::calls::failures;
 use tokio::time::timeout;
@@ -55,7 +55,7 @@ impl KeyScanner<'_> {
         cursor: u64,
         rows_max: usize,
         filter: &ScanOptions<'_>,
-    ) -> Result<(Vec<RedisAnswer>, u64), RedisError> {
+    ) -> Result<(Vec<RedisReply>, u64), RedisError> {
         let tenant = self.reader.reads.tenant;
         let db = self.db;
         let page = self.reader.read_rows(|rows, now| {
@@ -72,7 +72,7 @@ impl KeyScanner<'_> {
                     && filter.kind.as_ref().is_none_or(|filter| filter == kind.name())
             };
             let names =
-                page.keys.into_iter().filter(is_match).map(|(name, _)| RedisAnswer::Text(name));
+                page.keys.into_iter().filter(is_match).map(|(name, _)| RedisReply::Text(name));
             let names = names.collect();
             rows.spend(budget.spent());
             Ok((names, page.next, budget, allowance))
@@ -141,7 +141,7 @@ async fn list_keys(
         names.extend(page);
         cursor = next;
         if cursor == 0 {
-            return Ok(RedisAnswer::List(names));
+            return Ok(RedisReply::List(names));
         }
     }
 }
@@ -156,7 +156,7 @@ async fn count_keys(scanner: &mut KeyScanner<'_>) -> CommandResult {
         count += page.len();
         cursor = next;
         if cursor == 0 {
-            return Ok(RedisAnswer::count(count));
+            return Ok(RedisReply::count(count));
         }
     }
 }
@@ -178,7 +178,7 @@ async fn random_key(scanner: &mut KeyScanner<'_>) -> CommandResult {
             }
         }
     }
-    Ok(RedisAnswer::Nil)
+    Ok(RedisReply::Nil)
 }
 
 /// Handles `SCAN`.
@@ -222,6 +222,6 @@ async fn scan(scanner: &mut KeyScanner<'_>, cursor: &[u8], options: &[Bytes]) ->
         }
     }
 
-    let cursor = RedisAnswer::Text(cursor.to_string().into());
-    Ok(RedisAnswer::List(vec![cursor, RedisAnswer::List(names)]))
+    let cursor = RedisReply::Text(cursor.to_string().into());
+    Ok(RedisReply::List(vec![cursor, RedisReply::List(names)]))
 }

@@ -5,12 +5,12 @@
 //! only cached on the node that received it.
 
 use bytes::Bytes;
-use jeton_core::command::{AnyCommand, HashCommand, RedisCommand, RedisError, RunKeys};
+use jeton_core::command::{GenericCommand, HashCommand, RedisCommand, RedisError, RunKeys};
 use jeton_core::ids::TenantId;
 use jeton_core::level::Level;
 use jeton_core::limits::KEY_VALUE_BYTES_MAX;
 use jeton_core::redis;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use jeton_server_base::admission::Permit;
 
 use super::{CommandResult, RedisConnectionState};
@@ -40,8 +40,8 @@ fn has_script(digest: &str) -> RedisCommand {
     HashCommand::Has { name: SCRIPTS_KEY, field: digest.to_owned().into() }.into()
 }
 
-fn into_text(mut replies: Vec<RedisAnswer>) -> Option<Bytes> {
-    if let RedisAnswer::Text(text) = replies.pop()? { Some(text) } else { None }
+fn into_text(mut replies: Vec<RedisReply>) -> Option<Bytes> {
+    if let RedisReply::Text(text) = replies.pop()? { Some(text) } else { None }
 }
 
 impl RedisConnectionState {
@@ -86,7 +86,7 @@ impl RedisConnectionState {
         tenant: &TenantId,
         steps: Vec<RedisCommand>,
         access: StoreAccess,
-    ) -> Result<Vec<RedisAnswer>, RedisError> {
+    ) -> Result<Vec<RedisReply>, RedisError> {
         if cluster_level(&self.server.services()?.node) < Level::OF_STORED_SCRIPTS {
             return Ok(Vec::new());
         }
@@ -122,23 +122,23 @@ impl RedisConnectionState {
         let cache = &self.server.scripts.cache;
         let mut replies = Vec::new();
         for (index, digest) in digests.iter().enumerate() {
-            let is_stored = store_replies.get(index) == Some(&RedisAnswer::from(true));
+            let is_stored = store_replies.get(index) == Some(&RedisReply::from(true));
             let is_cached = cache.lock().get(tenant, &to_lowercase(digest)).is_some();
-            replies.push(RedisAnswer::from(is_stored || is_cached));
+            replies.push(RedisReply::from(is_stored || is_cached));
         }
-        Ok(RedisAnswer::List(replies))
+        Ok(RedisReply::List(replies))
     }
 
     /// Handles `SCRIPT FLUSH`: deletes the tenant's scripts from the store and this node's cache.
     async fn flush_scripts(&self, permit: &Permit, tenant: &TenantId) -> CommandResult {
-        let delete = AnyCommand::Delete { names: vec![SCRIPTS_KEY] }.into();
+        let delete = GenericCommand::Delete { names: vec![SCRIPTS_KEY] }.into();
         self.run_on_script_store(permit, tenant, vec![delete], StoreAccess::Write).await?;
         self.server.scripts.cache.lock().flush(tenant);
 
         // The leader may confirm the deletion before this node has applied it. A linearizable read
         // without commands waits until this node has applied it, too.
         self.run_on_script_store(permit, tenant, Vec::new(), StoreAccess::Read).await?;
-        Ok(RedisAnswer::Ok)
+        Ok(RedisReply::Ok)
     }
 
     /// Handles `SCRIPT LOAD`: stores the script in the cluster if possible, and otherwise caches it
@@ -150,8 +150,8 @@ impl RedisConnectionState {
         // The replies are `[is_stored, script_count]`, or empty if the feature level is too low.
         let has_capacity = match replies[..] {
             // The script is already stored.
-            [RedisAnswer::Int(1), _] => return Ok(RedisAnswer::Text(digest.into())),
-            [_, RedisAnswer::Int(..STORED_SCRIPTS_MAX)] => text.len() <= KEY_VALUE_BYTES_MAX,
+            [RedisReply::Int(1), _] => return Ok(RedisReply::Text(digest.into())),
+            [_, RedisReply::Int(..STORED_SCRIPTS_MAX)] => text.len() <= KEY_VALUE_BYTES_MAX,
             _ => false,
         };
 
@@ -162,7 +162,7 @@ impl RedisConnectionState {
         if !is_stored {
             self.server.scripts.cache.lock().put(tenant, &digest.as_str().into(), text);
         }
-        Ok(RedisAnswer::Text(digest.into()))
+        Ok(RedisReply::Text(digest.into()))
     }
 
     /// Stores a script in the cluster. Returns `false` if the caller should cache it instead.
@@ -197,7 +197,7 @@ impl RedisConnectionState {
         let text = [&b"do return end; "[..], &source[..]].concat().into();
         let script = Item::Script(Script { text, only_reads: true, ..Script::default() });
         match self.run_scripts(permit, tenant, vec![script], Vec::new()).await?.as_deref() {
-            Some([RedisAnswer::Error(error)]) => Err(error.clone()),
+            Some([RedisReply::Error(error)]) => Err(error.clone()),
             _ => Ok(()),
         }
     }

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use jeton_core::command::RedisError;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 
 use super::handshake::{map_reply, text};
 use super::{CommandResult, RedisConnectionState};
@@ -30,20 +30,20 @@ impl NodeAddress {
         Some(Self { id: format!("{node:040x}"), host, port: port.parse().ok()? })
     }
 
-    fn to_slots_entry(&self) -> RedisAnswer {
+    fn to_slots_entry(&self) -> RedisReply {
         let host = text(&*self.host);
-        let port = RedisAnswer::Int(self.port);
-        RedisAnswer::List(vec![host, port, text(&*self.id), RedisAnswer::List(Vec::new())])
+        let port = RedisReply::Int(self.port);
+        RedisReply::List(vec![host, port, text(&*self.id), RedisReply::List(Vec::new())])
     }
 
-    fn to_shards_entry(&self, role: &str) -> RedisAnswer {
+    fn to_shards_entry(&self, role: &str) -> RedisReply {
         map_reply([
             ("id", text(&*self.id)),
-            ("port", RedisAnswer::Int(self.port)),
+            ("port", RedisReply::Int(self.port)),
             ("ip", text(&*self.host)),
             ("endpoint", text(&*self.host)),
             ("role", text(role)),
-            ("replication-offset", RedisAnswer::Int(1)),
+            ("replication-offset", RedisReply::Int(1)),
             ("health", text("online")),
         ])
     }
@@ -57,7 +57,7 @@ impl NodeAddress {
         format!("{id} {host}:{port}@{bus_port} {flags} 0 0 1 connected{slots}\n")
     }
 
-    fn to_sentinel_entry(&self, name: &str, flags: &str, other_sentinels: usize) -> RedisAnswer {
+    fn to_sentinel_entry(&self, name: &str, flags: &str, other_sentinels: usize) -> RedisReply {
         map_reply([
             ("name", text(name)),
             ("ip", text(&*self.host)),
@@ -103,20 +103,20 @@ impl RedisConnectionState {
 
     pub(crate) fn cluster(&self, subcommand: &str, args: &[Bytes]) -> CommandResult {
         let (local, others) = self.node_addresses()?;
-        let all_slots = || [0, HASH_SLOTS - 1].map(RedisAnswer::Int);
+        let all_slots = || [0, HASH_SLOTS - 1].map(RedisReply::Int);
         Ok(match subcommand {
             "slots" => {
                 let nodes = std::iter::once(&local).chain(&others).map(NodeAddress::to_slots_entry);
-                RedisAnswer::List(vec![RedisAnswer::List(
+                RedisReply::List(vec![RedisReply::List(
                     all_slots().into_iter().chain(nodes).collect(),
                 )])
             }
             "shards" => {
                 let replicas = others.iter().map(|node| node.to_shards_entry("replica"));
                 let nodes = std::iter::once(local.to_shards_entry("master")).chain(replicas);
-                RedisAnswer::List(vec![map_reply([
-                    ("slots", RedisAnswer::List(all_slots().to_vec())),
-                    ("nodes", RedisAnswer::List(nodes.collect())),
+                RedisReply::List(vec![map_reply([
+                    ("slots", RedisReply::List(all_slots().to_vec())),
+                    ("nodes", RedisReply::List(nodes.collect())),
                 ])])
             }
             "nodes" => {
@@ -135,7 +135,7 @@ impl RedisConnectionState {
                 others.len() + 1
             )),
             "myid" => text(local.id),
-            "countkeysinslot" | "keyslot" if !args.is_empty() => RedisAnswer::Int(0),
+            "countkeysinslot" | "keyslot" if !args.is_empty() => RedisReply::Int(0),
             _ => return Err(RedisError::new("ERR unknown subcommand of CLUSTER")),
         })
     }
@@ -145,7 +145,7 @@ impl RedisConnectionState {
         let other_node_count = others.len();
         Ok(match subcommand {
             "get-master-addr-by-name" => {
-                RedisAnswer::List(vec![text(local.host), text(local.port.to_string())])
+                RedisReply::List(vec![text(local.host), text(local.port.to_string())])
             }
             "master" => {
                 let name = args
@@ -154,7 +154,7 @@ impl RedisConnectionState {
                 local.to_sentinel_entry(&name, "master", other_node_count)
             }
             // redis-py searches this list for its configured master name.
-            "masters" => RedisAnswer::List(
+            "masters" => RedisReply::List(
                 MASTER_NAMES
                     .map(|name| local.to_sentinel_entry(name, "master", other_node_count))
                     .into(),
@@ -163,9 +163,9 @@ impl RedisConnectionState {
                 let other_sentinels = others
                     .iter()
                     .map(|node| node.to_sentinel_entry(&node.id, "sentinel", other_node_count));
-                RedisAnswer::List(other_sentinels.collect())
+                RedisReply::List(other_sentinels.collect())
             }
-            "slaves" | "replicas" => RedisAnswer::List(Vec::new()),
+            "slaves" | "replicas" => RedisReply::List(Vec::new()),
             _ => return Err(RedisError::new("ERR unknown subcommand of SENTINEL")),
         })
     }

@@ -9,16 +9,16 @@ use jeton_core::budget::{Budget, Work};
 use jeton_core::command::RedisError;
 use jeton_core::ids::TenantId;
 use jeton_core::redis::pattern;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use jeton_core::tables::ReadTables as _;
 use jeton_raft::Consistency;
 use jeton_server_base::calls::local_state::{catch_up, wait_for_read_point};
-use jeton_wire::resp::Version;
+use jeton_wire::resp::RespVersion;
 use tokio::time::{Instant, timeout};
 use tracing::info;
 
 use super::handshake::text;
-use super::{CommandResult, Output, RedisConnectionState};
+use super::{CommandResult, RedisConnectionState, ReplyBuffer};
 use crate::channels::{Mailbox, MatchedMessage, Subscriptions, TopicKind};
 use crate::command_table::{self, to_lowercase};
 use crate::proposal::COMMAND_TIMEOUT;
@@ -45,16 +45,16 @@ impl RedisConnectionState {
     /// Restricts the commands of a subscribed RESP 2 connection, whose client can't distinguish
     /// replies from messages. Returns a special reply for `PING`, an error for a forbidden command,
     /// and `None` if the command should run normally.
-    pub(super) fn subscriber_reply(&self, name: &str, args: &[Bytes]) -> Option<RedisAnswer> {
-        if self.subscriber.is_none() || self.version != Version::Two {
+    pub(super) fn subscriber_reply(&self, name: &str, args: &[Bytes]) -> Option<RedisReply> {
+        if self.subscriber.is_none() || self.version != RespVersion::Resp2 {
             return None;
         }
         if matches!(name, "quit" | "reset") || subscription_command(name).is_some() {
             return None;
         }
         if name == "ping" && args.len() < 2 {
-            let echo = RedisAnswer::Text(args.first().cloned().unwrap_or_default());
-            return Some(RedisAnswer::List(vec![text("pong"), echo]));
+            let echo = RedisReply::Text(args.first().cloned().unwrap_or_default());
+            return Some(RedisReply::List(vec![text("pong"), echo]));
         }
 
         let message = format!(
@@ -70,7 +70,7 @@ impl RedisConnectionState {
         name: &str,
         SubscriptionCommand { kind, subscribes }: SubscriptionCommand,
         topics: &[Bytes],
-        out: &mut Output,
+        out: &mut ReplyBuffer,
     ) -> io::Result<()> {
         let started = Instant::now();
         let mut topics = topics.to_vec();
@@ -115,9 +115,9 @@ impl RedisConnectionState {
     }
 
     /// Builds the confirmation of the command `name`, with the connection's subscription count.
-    fn confirmation(&self, name: &str, kind: TopicKind, topic: Option<&Bytes>) -> [RedisAnswer; 3] {
+    fn confirmation(&self, name: &str, kind: TopicKind, topic: Option<&Bytes>) -> [RedisReply; 3] {
         let count = self.subscriber.as_ref().map_or(0, |subscriber| subscriber.count(kind));
-        [text(name), RedisAnswer::text(topic), RedisAnswer::count(count)]
+        [text(name), RedisReply::text(topic), RedisReply::count(count)]
     }
 
     /// Prepares a subscribe or unsubscribe command. Checks the client's permission and rate limits,
@@ -156,7 +156,7 @@ impl RedisConnectionState {
 
     /// Checks the subscriber's access, and sends the messages in its mailbox. After an error, the
     /// caller must close the connection.
-    pub(super) async fn forward_messages(&mut self, out: &mut Output) -> io::Result<()> {
+    pub(super) async fn forward_messages(&mut self, out: &mut ReplyBuffer) -> io::Result<()> {
         let Some(subscriber) = &self.subscriber else { return Ok(()) };
         let mailbox = Arc::clone(&subscriber.mailbox);
 
@@ -196,7 +196,7 @@ impl RedisConnectionState {
         &self,
         mailbox: &Mailbox,
         count: usize,
-        out: &mut Output,
+        out: &mut ReplyBuffer,
     ) -> io::Result<()> {
         for MatchedMessage { message, pattern, .. } in
             std::iter::from_fn(|| mailbox.pop()).take(count)
@@ -214,7 +214,7 @@ impl RedisConnectionState {
             {
                 let mut parts = vec![text(format!("{}message", kind.prefix()))];
                 let texts = pattern.iter().chain([&message.channel, &message.text]);
-                parts.extend(texts.cloned().map(RedisAnswer::Text));
+                parts.extend(texts.cloned().map(RedisReply::Text));
                 out.push(self.version, &parts).await?;
             }
         }
@@ -256,12 +256,12 @@ fn pubsub_reply(
 ) -> CommandResult {
     let kind = if subcommand.starts_with("shard") { TopicKind::Shard } else { TopicKind::Channel };
     Ok(match (subcommand, args) {
-        ("numpat", []) => RedisAnswer::count(subscriptions.names(TopicKind::Pattern).len()),
+        ("numpat", []) => RedisReply::count(subscriptions.names(TopicKind::Pattern).len()),
         ("numsub" | "shardnumsub", names) => {
             let pair = |name| {
-                [RedisAnswer::text(Some(name)), RedisAnswer::count(subscriptions.count(kind, name))]
+                [RedisReply::text(Some(name)), RedisReply::count(subscriptions.count(kind, name))]
             };
-            RedisAnswer::List(names.iter().flat_map(pair).collect())
+            RedisReply::List(names.iter().flat_map(pair).collect())
         }
         ("channels" | "shardchannels", [] | [_]) => {
             let names = subscriptions.names(kind).take_while(|name| {
@@ -270,7 +270,7 @@ fn pubsub_reply(
             });
             let is_match =
                 |name: &&Bytes| args.iter().all(|glob| pattern::matches(glob, name, budget));
-            RedisAnswer::texts(names.filter(is_match))
+            RedisReply::texts(names.filter(is_match))
         }
         _ => return Err(RedisError::new("ERR unknown subcommand of PUBSUB, or wrong arguments")),
     })

@@ -9,7 +9,7 @@ use jeton_core::command::{RedisCommand, RedisCommandSpec, RedisError, RedisKeyGu
 use jeton_core::ids::TenantId;
 use jeton_core::limits::KEY_NAME_BYTES_MAX;
 use jeton_core::redis;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use jeton_server_base::admission::{LimitPolicy, Permit};
 use jeton_wire::resp::REQUEST_BYTES_MAX;
 
@@ -49,7 +49,7 @@ impl Transaction {
 
     /// Queues a command on keys. As in Redis, a wrong number of arguments aborts the transaction,
     /// whereas any other argument error becomes the command's reply in `EXEC`.
-    pub(crate) fn push(&mut self, spec: &'static RedisCommandSpec, words: &[Bytes]) -> RedisAnswer {
+    pub(crate) fn push(&mut self, spec: &'static RedisCommandSpec, words: &[Bytes]) -> RedisReply {
         if !spec.accepts_arity(words.len()) {
             return self.refuse(RedisError::arity(spec.name));
         }
@@ -62,20 +62,20 @@ impl Transaction {
     }
 
     /// Adds a command whose reply is known already.
-    pub(crate) fn push_reply(&mut self, reply: RedisAnswer) -> RedisAnswer {
+    pub(crate) fn push_reply(&mut self, reply: RedisReply) -> RedisReply {
         let bytes = reply.estimated_size();
         self.bytes += bytes;
         self.add(Item::KnownReply(reply), &[], bytes)
     }
 
-    pub(crate) fn push_script(&mut self, script: Script, args: &[Bytes]) -> RedisAnswer {
+    pub(crate) fn push_script(&mut self, script: Script, args: &[Bytes]) -> RedisReply {
         let is_new = !self.is_aborted && self.digests.insert(Arc::clone(&script.digest));
         let text_bytes = if is_new { script.text.len() } else { 0 };
         self.add(Item::Script(script), args, text_bytes)
     }
 
     /// Queues an item. `more_bytes` is the item's memory use besides its arguments.
-    fn add(&mut self, item: Item, words: &[Bytes], more_bytes: usize) -> RedisAnswer {
+    fn add(&mut self, item: Item, words: &[Bytes], more_bytes: usize) -> RedisReply {
         self.bytes += words.iter().map(|word| word.len() + ARGUMENT_OVERHEAD_BYTES).sum::<usize>();
         let is_full = self.items.len() >= MULTI_COMMANDS_MAX;
         if is_full || self.bytes > MULTI_BYTES_MAX {
@@ -95,11 +95,11 @@ impl Transaction {
             }
             self.items.push(item);
         }
-        RedisAnswer::Word("QUEUED".into())
+        RedisReply::Word("QUEUED".into())
     }
 
     /// Marks the transaction as aborted, and returns `error` as the reply.
-    pub(crate) fn refuse(&mut self, error: RedisError) -> RedisAnswer {
+    pub(crate) fn refuse(&mut self, error: RedisError) -> RedisReply {
         self.is_aborted = true;
         error.into()
     }
@@ -164,7 +164,7 @@ impl RedisConnectionState {
         });
         let guards = guards.await?;
         self.watched_keys.keys.extend(guards.into_iter().map(|guard| (db, guard)));
-        Ok(RedisAnswer::Ok)
+        Ok(RedisReply::Ok)
     }
 
     /// Handles `EXEC`. Replies with a nil list if a watched key has changed.
@@ -179,7 +179,7 @@ impl RedisConnectionState {
             return Err(RedisError::new(message));
         }
         if watched_keys.is_changed {
-            return Ok(RedisAnswer::NilList);
+            return Ok(RedisReply::NilList);
         }
         if let Some((db, _)) = watched_keys.keys.iter().find(|(db, _)| *db != self.db) {
             return Err(RedisError::new(&format!(
@@ -199,7 +199,7 @@ impl RedisConnectionState {
         } else {
             self.run_without_scripts(&permit, tenant, transaction, guards).await?
         };
-        Ok(replies.map_or(RedisAnswer::NilList, RedisAnswer::List))
+        Ok(replies.map_or(RedisReply::NilList, RedisReply::List))
     }
 
     async fn run_without_scripts(
@@ -230,7 +230,7 @@ impl RedisConnectionState {
         let mut results = results.into_iter();
         let replies = transaction.items.into_iter().map(|item| match item {
             Item::KnownReply(reply) => reply,
-            Item::Command { .. } | Item::Script(_) => results.next().unwrap_or(RedisAnswer::Nil),
+            Item::Command { .. } | Item::Script(_) => results.next().unwrap_or(RedisReply::Nil),
         });
         Ok(Some(replies.collect()))
     }

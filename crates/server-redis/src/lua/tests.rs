@@ -9,7 +9,7 @@ use super::*;
 const AMPLE_TIME_LIMIT: Duration = Duration::from_secs(600);
 
 fn interpreter(budget: &Rc<ScriptBudget>) -> Interpreter {
-    let echo_last_argument: CommandCallback = Rc::new(|words| Ok(RedisAnswer::text(words.last())));
+    let echo_last_argument: CommandCallback = Rc::new(|words| Ok(RedisReply::text(words.last())));
     Interpreter::new(budget, &echo_last_argument).unwrap()
 }
 
@@ -18,11 +18,11 @@ fn script(text: &str) -> Script {
     Script { digest, text: text.to_owned().into(), ..Script::default() }
 }
 
-fn format_reply(reply: RedisAnswer) -> String {
+fn format_reply(reply: RedisReply) -> String {
     match reply {
-        RedisAnswer::Text(text) => String::from_utf8_lossy(&text).into_owned(),
-        RedisAnswer::Int(number) => number.to_string(),
-        RedisAnswer::Error(error) => error.to_string(),
+        RedisReply::Text(text) => String::from_utf8_lossy(&text).into_owned(),
+        RedisReply::Int(number) => number.to_string(),
+        RedisReply::Error(error) => error.to_string(),
         other => format!("{other:?}"),
     }
 }
@@ -222,12 +222,12 @@ fn scripts_in_one_interpreter_share_a_budget_and_are_compiled_only_once() {
     // is compiled just once.
     let long_script = script(&format!("return 1 --{}", "-".repeat(100_000)));
     for _ in 0..100 {
-        assert_eq!(interpreter.run(&long_script), RedisAnswer::Int(1));
+        assert_eq!(interpreter.run(&long_script), RedisReply::Int(1));
     }
 
     // The remaining budget is enough for one run of this loop, but not for two.
     let busy_loop = script("for _ = 1, 60000 do end");
-    assert_eq!(interpreter.run(&busy_loop), RedisAnswer::Nil);
+    assert_eq!(interpreter.run(&busy_loop), RedisReply::Nil);
     interpreter.run(&busy_loop);
     assert_eq!(budget.refusal().and_then(RedisError::limit), Some("SCRIPT_STEPS_MAX"));
 }
@@ -285,11 +285,11 @@ fn random_patterns_give_same_results_as_builtin_lua() {
 
         let budget = Rc::new(ScriptBudget::with_limits(usize::MAX, AMPLE_TIME_LIMIT));
         let reply = interpreter(&budget).run(&script(&text));
-        let RedisAnswer::List(actual) = reply else { panic!("seed {seed}: {reply:?}") };
+        let RedisReply::List(actual) = reply else { panic!("seed {seed}: {reply:?}") };
 
         assert_eq!(actual.len(), expected.len());
         for (actual, expected) in actual.iter().zip(expected) {
-            let expected = RedisAnswer::Text(expected.as_bytes().to_vec().into());
+            let expected = RedisReply::Text(expected.as_bytes().to_vec().into());
             assert_eq!(*actual, expected, "seed {seed}");
         }
     }

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use jeton_core::command::RedisError;
-use jeton_core::reply::{RedisAnswer, format_float};
+use jeton_core::reply::{RedisReply, format_float};
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
 use super::budget::ScriptBudget;
@@ -53,7 +53,7 @@ pub(super) fn to_table(lua: &Lua, budget: &ScriptBudget, texts: &[Bytes]) -> mlu
 }
 
 /// Converts a command's reply to a Lua value.
-pub(super) fn to_lua(lua: &Lua, budget: &ScriptBudget, reply: &RedisAnswer) -> mlua::Result<Value> {
+pub(super) fn to_lua(lua: &Lua, budget: &ScriptBudget, reply: &RedisReply) -> mlua::Result<Value> {
     budget.spend(VALUE_STEPS)?;
 
     let text = |text: &[u8]| {
@@ -61,7 +61,7 @@ pub(super) fn to_lua(lua: &Lua, budget: &ScriptBudget, reply: &RedisAnswer) -> m
         lua.create_string(text).map(Value::String)
     };
     let status = |word: &str| lua.create_table_from([("ok", word)]).map(Value::Table);
-    let to_lua_list = |replies: &mut dyn Iterator<Item = &RedisAnswer>| {
+    let to_lua_list = |replies: &mut dyn Iterator<Item = &RedisReply>| {
         let table = lua.create_table()?;
         for reply in replies {
             table.raw_push(to_lua(lua, budget, reply)?)?;
@@ -70,16 +70,16 @@ pub(super) fn to_lua(lua: &Lua, budget: &ScriptBudget, reply: &RedisAnswer) -> m
     };
 
     match reply {
-        RedisAnswer::Ok => status("OK"),
-        RedisAnswer::Word(word) => status(word),
-        RedisAnswer::Error(error) => error_table(lua, &error.to_string()).map(Value::Table),
+        RedisReply::Ok => status("OK"),
+        RedisReply::Word(word) => status(word),
+        RedisReply::Error(error) => error_table(lua, &error.to_string()).map(Value::Table),
         // As in Redis, a nil reply becomes `false`, because a Lua table can't hold `nil`.
-        RedisAnswer::Nil | RedisAnswer::NilList => Ok(Value::Boolean(false)),
-        RedisAnswer::Int(number) => Ok(Value::Number(*number as f64)),
-        RedisAnswer::Text(bytes) => text(bytes),
-        RedisAnswer::Float(number) => text(format_float(*number).as_bytes()),
-        RedisAnswer::List(replies) | RedisAnswer::Set(replies) => to_lua_list(&mut replies.iter()),
-        RedisAnswer::Map(pairs) | RedisAnswer::Pairs(pairs) => {
+        RedisReply::Nil | RedisReply::NilList => Ok(Value::Boolean(false)),
+        RedisReply::Int(number) => Ok(Value::Number(*number as f64)),
+        RedisReply::Text(bytes) => text(bytes),
+        RedisReply::Float(number) => text(format_float(*number).as_bytes()),
+        RedisReply::List(replies) | RedisReply::Set(replies) => to_lua_list(&mut replies.iter()),
+        RedisReply::Map(pairs) | RedisReply::Pairs(pairs) => {
             to_lua_list(&mut pairs.iter().flat_map(|(key, value)| [key, value]))
         }
     }
@@ -97,32 +97,32 @@ pub(super) fn to_reply(
     budget: &ScriptBudget,
     value: &Value,
     depth: usize,
-) -> mlua::Result<RedisAnswer> {
+) -> mlua::Result<RedisReply> {
     budget.spend(VALUE_STEPS)?;
-    budget.charge_reply(size_of::<RedisAnswer>())?;
+    budget.charge_reply(size_of::<RedisReply>())?;
 
     Ok(match value {
-        Value::Integer(number) => RedisAnswer::Int(*number),
+        Value::Integer(number) => RedisReply::Int(*number),
         // As in Redis, a number is truncated to an integer.
-        Value::Number(number) => RedisAnswer::Int(*number as i64),
+        Value::Number(number) => RedisReply::Int(*number as i64),
         Value::String(text) => {
             budget.charge_reply(text.as_bytes().len())?;
-            RedisAnswer::Text(Bytes::copy_from_slice(&text.as_bytes()))
+            RedisReply::Text(Bytes::copy_from_slice(&text.as_bytes()))
         }
-        Value::Boolean(true) => RedisAnswer::Int(1),
+        Value::Boolean(true) => RedisReply::Int(1),
         Value::Table(table) if depth < DEPTH_MAX => table_to_reply(budget, table, depth)?,
         Value::Table(_) => RedisError::new("ERR reached lua stack limit").into(),
-        _ => RedisAnswer::Nil,
+        _ => RedisReply::Nil,
     })
 }
 
 /// Converts a table to an error (`{err = …}`), a status (`{ok = …}`), a RESP 3 type, or a list.
-fn table_to_reply(budget: &ScriptBudget, table: &Table, depth: usize) -> mlua::Result<RedisAnswer> {
+fn table_to_reply(budget: &ScriptBudget, table: &Table, depth: usize) -> mlua::Result<RedisReply> {
     if let Some(text) = table.raw_get::<Option<LuaString>>("err")? {
         return Ok(RedisError::new(&to_reply_line(budget, &text)?).into());
     }
     if let Some(text) = table.raw_get::<Option<LuaString>>("ok")? {
-        return Ok(RedisAnswer::Word(to_reply_line(budget, &text)?.into()));
+        return Ok(RedisReply::Word(to_reply_line(budget, &text)?.into()));
     }
     if let Some(typed) = typed_reply(budget, table, depth + 1)? {
         return Ok(typed);
@@ -136,7 +136,7 @@ fn table_to_reply(budget: &ScriptBudget, table: &Table, depth: usize) -> mlua::R
             value => replies.push(to_reply(budget, &value, depth + 1)?),
         }
     }
-    Ok(RedisAnswer::List(replies))
+    Ok(RedisReply::List(replies))
 }
 
 /// Converts a table that names a RESP 3 type: `{double = …}`, `{map = …}` or `{set = …}`.
@@ -144,22 +144,22 @@ fn typed_reply(
     budget: &ScriptBudget,
     table: &Table,
     depth: usize,
-) -> mlua::Result<Option<RedisAnswer>> {
+) -> mlua::Result<Option<RedisReply>> {
     let convert = |value: Value| to_reply(budget, &value, depth);
     Ok(Some(match (table.raw_get("double")?, table.raw_get("map")?, table.raw_get("set")?) {
-        (Value::Number(number), ..) => RedisAnswer::Float(number),
-        (Value::Integer(number), ..) => RedisAnswer::Float(number as f64),
+        (Value::Number(number), ..) => RedisReply::Float(number),
+        (Value::Integer(number), ..) => RedisReply::Float(number as f64),
         (_, Value::Table(map), _) => {
             let mut pairs = Vec::new();
             for pair in map.pairs::<Value, Value>() {
                 let (key, value) = pair?;
                 pairs.push((convert(key)?, convert(value)?));
             }
-            RedisAnswer::Map(pairs)
+            RedisReply::Map(pairs)
         }
         (.., Value::Table(set)) => {
             let members = set.pairs::<Value, Value>().map(|pair| convert(pair?.0));
-            RedisAnswer::Set(members.collect::<mlua::Result<_>>()?)
+            RedisReply::Set(members.collect::<mlua::Result<_>>()?)
         }
         _ => return Ok(None),
     }))

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use jeton_core::command::{RedisCommand, RedisError, RedisKeyGuard};
 use jeton_core::redis::Draft;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 
 use super::batch_state::BatchState;
 use super::{Item, ScriptJob, not_run_error};
@@ -59,7 +59,7 @@ pub(super) struct BatchOutcome {
 /// What becomes of a job after it has run.
 enum JobOutcome {
     /// The job joins the batch. Its replies are `None` if a key that it watches has changed.
-    Completed { replies: Option<Vec<RedisAnswer>>, guards: Vec<RedisKeyGuard> },
+    Completed { replies: Option<Vec<RedisReply>>, guards: Vec<RedisKeyGuard> },
     /// The job's client gets this error, and the job's writes are discarded.
     Failed(RedisError),
     /// The job doesn't fit beside the earlier jobs. It runs again at the start of the next batch.
@@ -124,7 +124,7 @@ impl BatchOutcome {
 /// Decides whether the job that has just run stays in the batch. The first job is never deferred,
 /// because it has had the batch's limits to itself.
 fn classify_job(
-    result: mlua::Result<Option<Vec<RedisAnswer>>>,
+    result: mlua::Result<Option<Vec<RedisReply>>>,
     budget: &ScriptBudget,
     state: &BatchState,
     is_first: bool,
@@ -153,7 +153,7 @@ fn run_job(
     state: &Rc<RefCell<BatchState>>,
     job: &ScriptJob,
     budget: &Rc<ScriptBudget>,
-) -> mlua::Result<Option<Vec<RedisAnswer>>> {
+) -> mlua::Result<Option<Vec<RedisReply>>> {
     if !state.borrow_mut().guards_hold(&job.guards, budget)? {
         return Ok(None);
     }
@@ -295,7 +295,7 @@ mod tests {
         for call in ["call", "pcall"] {
             let batch = run(&[&format!("return redis.{call}('SETRANGE', 'a', 300000, 'x')")]);
             let Ok(Some(replies)) = &batch.replies[0] else { panic!("{call} has no reply") };
-            let RedisAnswer::Error(error) = &replies[0] else { panic!("{replies:?}") };
+            let RedisReply::Error(error) = &replies[0] else { panic!("{replies:?}") };
             assert_eq!(error.limit(), Some("KEY_VALUE_BYTES_MAX"));
         }
     }

@@ -3,7 +3,7 @@
 //! The commands change only an uncommitted copy of the keys. Write commands are also collected for
 //! the batch's log entry, whose size limits are enforced here.
 //!
-//! A command can fail in two ways. `Ok(RedisAnswer::Error(_))` is an ordinary Redis error, which a
+//! A command can fail in two ways. `Ok(RedisReply::Error(_))` is an ordinary Redis error, which a
 //! script may catch. `Err(_)` aborts the whole script or transaction.
 
 use bytes::Bytes;
@@ -12,9 +12,9 @@ use jeton_core::codec::encode;
 use jeton_core::command::{RedisCommand, RedisCommandSpec, RedisError, RedisKeyGuard};
 use jeton_core::limits::KEY_ANSWER_BYTES_MAX;
 use jeton_core::redis::Draft;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use jeton_core::tables::TablesError;
-use jeton_server_base::calls::failures::state_unreadable;
+use jeton_server_base::calls::failures::storage_failure;
 use jeton_wire::resp::REQUEST_BYTES_MAX;
 
 use crate::command_table;
@@ -84,9 +84,9 @@ impl BatchState {
     ///
     /// An error that passes through Lua keeps only its text. If the script returns the text of a
     /// size-limit error, this restores the original error, which also identifies the limit.
-    pub(super) fn finish_script(&mut self, reply: RedisAnswer) -> RedisAnswer {
+    pub(super) fn finish_script(&mut self, reply: RedisReply) -> RedisReply {
         let Some(limit_error) = self.size_limit_error.take() else { return reply };
-        if let RedisAnswer::Error(RedisError::Message(text)) = &reply
+        if let RedisReply::Error(RedisError::Message(text)) = &reply
             && **text == limit_error.to_string()
         {
             return limit_error.into();
@@ -136,14 +136,14 @@ impl BatchState {
         command: &RedisCommand,
         writes: bool,
         budget: &ScriptBudget,
-    ) -> mlua::Result<RedisAnswer> {
+    ) -> mlua::Result<RedisReply> {
         let reply = self.draft.run(command).map_err(|error| abort_job(budget, &error))?;
         match &reply {
-            RedisAnswer::Error(error @ (RedisError::TooCostly | RedisError::ReadLimitExceeded)) => {
+            RedisReply::Error(error @ (RedisError::TooCostly | RedisError::ReadLimitExceeded)) => {
                 self.is_full = true;
                 return Err(budget.refuse(error.clone()));
             }
-            RedisAnswer::Error(error) => self.remember_size_limit_error(error),
+            RedisReply::Error(error) => self.remember_size_limit_error(error),
             _ if writes => self.record_write(command, &reply, budget)?,
             _ => {}
         }
@@ -154,7 +154,7 @@ impl BatchState {
     fn record_write(
         &mut self,
         command: &RedisCommand,
-        reply: &RedisAnswer,
+        reply: &RedisReply,
         budget: &ScriptBudget,
     ) -> mlua::Result<()> {
         self.written_bytes += encode(command).len();
@@ -179,7 +179,7 @@ impl BatchState {
         &mut self,
         words: &[Bytes],
         budget: &ScriptBudget,
-    ) -> mlua::Result<RedisAnswer> {
+    ) -> mlua::Result<RedisReply> {
         let name_len = words[0].len().min(COMMAND_NAME_BYTES_MAX);
         let name = command_table::to_lowercase(&words[0][..name_len]);
         let args = &words[1..];
@@ -214,14 +214,14 @@ impl BatchState {
     }
 
     /// Runs a command that uses no key. Of these, scripts may call only `TIME`, `PING` and `ECHO`.
-    fn run_keyless_command(&mut self, name: &str, args: &[Bytes]) -> RedisAnswer {
+    fn run_keyless_command(&mut self, name: &str, args: &[Bytes]) -> RedisReply {
         match (name, args) {
             ("time", []) => {
                 let now = self.draft.now();
                 time_reply(*self.cached_time.get_or_insert_with(|| unique_micros(now)))
             }
-            ("ping", []) => RedisAnswer::Word("PONG".into()),
-            ("echo" | "ping", [message]) => RedisAnswer::Text(message.clone()),
+            ("ping", []) => RedisReply::Word("PONG".into()),
+            ("echo" | "ping", [message]) => RedisReply::Text(message.clone()),
             _ if command_table::is_redis_command(name) => {
                 command_table::not_allowed_in_script(name).into()
             }
@@ -245,6 +245,6 @@ impl BatchState {
 fn abort_job(budget: &ScriptBudget, error: &TablesError) -> mlua::Error {
     budget.refuse(match error.0.downcast_ref::<RedisError>() {
         Some(refusal) => refusal.clone(),
-        None => failure_to_error(state_unreadable(error)),
+        None => failure_to_error(storage_failure(error)),
     })
 }

@@ -16,7 +16,7 @@ use jeton_core::redis::{self, Draft, FoundKey, KeySource, PagesOrigin};
 use jeton_core::tables::TablesError;
 use jeton_raft::{Consistency, Node};
 use jeton_server_base::admission::Permit;
-use jeton_server_base::calls::failures::state_unreadable;
+use jeton_server_base::calls::failures::storage_failure;
 use jeton_server_base::calls::local_state::catch_up;
 use jeton_server_base::services::Services;
 use jeton_storage::background;
@@ -347,7 +347,7 @@ impl KeyWorker {
                 redis::guards_hold(rows, now.max(meta.clock), tenant, *db, &guards)
             });
             let guards_hold =
-                guards_hold.map_err(|error| failure_to_error(state_unreadable(&error)))?;
+                guards_hold.map_err(|error| failure_to_error(storage_failure(&error)))?;
             let guards_hold = guards_hold.map_err(|refusal| refusal_to_error(tenant, &refusal))?;
             return Ok(if guards_hold { WriteOutcome::Done } else { WriteOutcome::Conflict });
         }

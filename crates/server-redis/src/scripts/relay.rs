@@ -14,7 +14,7 @@ use bytes::Bytes;
 use jeton_core::codec;
 use jeton_core::command::RedisKeyGuard;
 use jeton_core::ids::TenantId;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use jeton_raft::ProposeError;
 use jeton_raft::peer::MESSAGE_BYTES_MAX;
 use jeton_server_base::access::Caller;
@@ -41,7 +41,7 @@ struct Call {
     tenant: TenantId,
     db: u8,
     /// The sending node's `redis_subjects` rules, which determine the owners of keys.
-    subjects: RedisAnswer,
+    subjects: RedisReply,
     /// Each job's commands and scripts, with the conditions on its watched keys.
     jobs: Vec<(Vec<Item>, Vec<RedisKeyGuard>)>,
 }

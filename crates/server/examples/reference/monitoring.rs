@@ -1,7 +1,7 @@
 //! Generates the monitoring configuration from the list of metrics: a Grafana dashboard with an
 //! overview and a panel per metric, and Prometheus alerting rules.
 
-use jeton_server::metrics::list::{METRICS, Metric, Type};
+use jeton_server::metrics::list::{METRICS, Metric, MetricType};
 use serde_json::{Value, json};
 
 /// Output paths, relative to the repository root.
@@ -240,7 +240,7 @@ fn metric_queries(metric: &Metric) -> Vec<(String, String)> {
     };
 
     match metric.kind {
-        Type::Gauge => {
+        MetricType::Gauge => {
             // Grafana wants times in milliseconds.
             let scale = if is_timestamp(metric) { " * 1000" } else { "" };
             vec![(
@@ -248,7 +248,7 @@ fn metric_queries(metric: &Metric) -> Vec<(String, String)> {
                 format_legend(&[&["instance"], *labels].concat()),
             )]
         }
-        Type::Counter => {
+        MetricType::Counter => {
             // Some counters count the same events on every node, and must not be summed.
             let is_replicated = metric.help_text().contains("take the largest over the nodes");
             let aggregate = if is_replicated { "max" } else { "sum" };
@@ -262,7 +262,7 @@ fn metric_queries(metric: &Metric) -> Vec<(String, String)> {
                 legend,
             )]
         }
-        Type::Histogram => {
+        MetricType::Histogram => {
             let group_by = [&["le"], *labels].concat().join(", ");
             let rates = format!(
                 "sum by ({group_by}) (rate({name}_bucket{CLUSTER_SELECTOR}[$__rate_interval]))"

@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use jeton_raft::{Clock, Incoming, Node, Seams};
-use jeton_server_base::access::Access;
+use jeton_raft::{Clock, IncomingPeerConnections, Node, NodeDependencies};
+use jeton_server_base::access::AccessControl;
 use jeton_server_base::audit::security_events::EventLog;
-use jeton_server_base::audit::{self, Audit};
+use jeton_server_base::audit::{self, AuditLog};
 use jeton_server_base::connections::accept;
-use jeton_server_base::limits::Limits;
+use jeton_server_base::limits::Limiter;
 use jeton_server_base::logins::history::History;
 use jeton_server_base::metrics::{Metrics, SecurityStatus};
 use jeton_server_base::operations::event_fanout::EventFanout;
@@ -16,7 +16,7 @@ use jeton_server_base::traces::collector::Collector;
 use jeton_server_base::traces::otlp::SpanExporter;
 use jeton_server_oauth::jwt::verify::TokenVerifier;
 use jeton_storage::disk::Disk;
-use jeton_tls::waiting::{Wait, run_detached};
+use jeton_tls::waiting::{SlowCallGuard, run_detached};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -30,10 +30,11 @@ use crate::start_error::StartError;
 
 impl App {
     /// Builds the server. In a simulation, `simulated_clients` supplies the client connections, and
-    /// no ports are bound. `seams` holds the clock, disk and network, which a simulation replaces.
+    /// no ports are bound. `dependencies` holds the clock, disk and network, which a simulation
+    /// replaces.
     pub(super) async fn open(
-        seams: Seams,
-        simulated_clients: Option<Incoming>,
+        dependencies: NodeDependencies,
+        simulated_clients: Option<IncomingPeerConnections>,
         config: Config,
     ) -> Result<Self, StartError> {
         // Skip validation in simulations. Their settings, such as tiny files and zero consensus
@@ -42,7 +43,7 @@ impl App {
             config.check()?;
         }
 
-        let clock = Arc::clone(&seams.clock);
+        let clock = Arc::clone(&dependencies.clock);
         let (certificates, token_keys, client_keys) = match simulated_clients {
             Some(_) => read_keys(&config)?,
             // Read on another thread, so that the node can be stopped while file I/O hangs.
@@ -84,13 +85,13 @@ impl App {
         })?;
 
         let events = build_event_fanout(&config, &metrics, &clock, simulated_clients.is_some());
-        let seams = Seams {
+        let dependencies = NodeDependencies {
             events: Some(events.clone()),
             peer_listener,
             tls: certificates.peer_port(),
-            ..seams
+            ..dependencies
         };
-        let starting_node = Node::begin(node_config, seams).await?;
+        let starting_node = Node::begin(node_config, dependencies).await?;
 
         // The data directory is now locked by this process, so it is safe to delete files in it.
         if simulated_clients.is_none() {
@@ -105,17 +106,17 @@ impl App {
         let span_exporter = collector
             .map(|target| SpanExporter::new(target, Arc::clone(&clock), lost_spans_counter));
         let operators = config.access_control.then(|| config.access_operators.clone());
-        let access = Access::new(operators, Arc::clone(&clock), audit);
+        let access = AccessControl::new(operators, Arc::clone(&clock), audit);
 
         let incoming = match simulated_clients {
-            Some(connections) => accept::Incoming::Simulated(connections),
+            Some(connections) => accept::ConnectionSource::Simulated(connections),
             None => {
                 let socket =
                     client_socket.expect("the socket is bound unless this is a simulation");
                 let listener = accept::listen(socket).map_err(|error| {
                     StartError::from_listen_error(config.client_listen, "client_listen", error)
                 })?;
-                accept::Incoming::Tcp(listener)
+                accept::ConnectionSource::Tcp(listener)
             }
         };
 
@@ -124,7 +125,7 @@ impl App {
 
         let limited_counter = Arc::clone(&metrics.limited);
         let near_limit_counter = Arc::clone(&metrics.near_limit);
-        let limits = Arc::new(Limits::new(&config.limits, limited_counter, near_limit_counter));
+        let limits = Arc::new(Limiter::new(&config.limits, limited_counter, near_limit_counter));
 
         let components = Components {
             config,
@@ -261,11 +262,11 @@ fn open_audit_log(
     data_disk: &dyn Disk,
     metrics: &Metrics,
     clock: &Arc<dyn Clock>,
-) -> Result<Arc<Audit>, StartError> {
+) -> Result<Arc<AuditLog>, StartError> {
     let file = &config.audit_log;
     let clock = Arc::clone(clock);
     if file.as_os_str().is_empty() {
-        return Ok(Audit::disabled(clock));
+        return Ok(AuditLog::disabled(clock));
     }
 
     let is_audit_required = config.audit_log_required;
@@ -277,8 +278,8 @@ fn open_audit_log(
     let counters = Arc::clone(&metrics.audit);
 
     // While this guard exists, a hanging start can report which file it is waiting for.
-    let _wait = Wait::for_file(file);
-    Audit::open(
+    let _wait = SlowCallGuard::for_file(file);
+    AuditLog::open(
         file,
         data_disk,
         &config.data_dir,

@@ -18,7 +18,7 @@ use tonic_health::pb::health_server::HealthServer;
 
 use crate::config::Config;
 use crate::health::HealthChecks;
-use crate::port::Port;
+use crate::port::ClientPortRouter;
 use crate::process::logging;
 
 /// Builds the gRPC and HTTP routes of a started node.
@@ -27,7 +27,7 @@ pub(super) fn build_routes(
     endpoints: Endpoints,
     transmitter: &Arc<Transmitter>,
     health: HealthServer<HealthChecks>,
-) -> Port {
+) -> ClientPortRouter {
     let dispatcher = &endpoints.dispatcher;
     let services = dispatcher.services();
     let cluster_id = services.node.cluster();
@@ -80,7 +80,7 @@ pub(super) fn build_routes(
 
     let oauth_routes =
         endpoints::routes(endpoints).merge(signals::http::routes(Arc::clone(transmitter)));
-    Port {
+    ClientPortRouter {
         cluster: cluster_id.to_string().into(),
         grpc,
         web: HttpRouter::new(api, config.console, oauth_routes),

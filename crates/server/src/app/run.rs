@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use jeton_raft::bootstrap::StartProgress;
-use jeton_raft::{Health as NodeHealth, Node};
+use jeton_raft::{Node, NodeHealth};
 use jeton_server_api::grpc;
 use jeton_server_api::grpc::in_process::LocalService;
 use jeton_server_base::admission::Admission;
@@ -23,7 +23,7 @@ use jeton_server_base::resources::accounts::Account;
 use jeton_server_base::resources::memory;
 use jeton_server_base::resources::threads::BlockingTaskRunner;
 use jeton_server_base::services::Services;
-use jeton_server_oauth::endpoints::{Clients, Endpoints};
+use jeton_server_oauth::endpoints::{ClientAuthenticator, Endpoints};
 use jeton_server_oauth::signals::Transmitter;
 use jeton_server_oauth::signals::push::PushDelivery;
 use jeton_server_redis::{RedisServer, detect_protocol};
@@ -38,7 +38,7 @@ use tracing::{error, info, warn};
 use super::{App, Components, RunError, routes};
 use crate::config::Config;
 use crate::health::{self, HealthChecks};
-use crate::port::Port;
+use crate::port::ClientPortRouter;
 use crate::port::gate::Gate;
 use crate::port::http_server::serve;
 use crate::port::relayed_calls::RelayedCalls;
@@ -81,12 +81,12 @@ impl App {
         let _ = metrics.limit.set(Arc::clone(&limit));
         let account = Arc::clone(&limit.node_account);
         let connections = match incoming {
-            accept::Incoming::Tcp(listener) => {
+            accept::ConnectionSource::Tcp(listener) => {
                 let proxies = TrustedProxies::new(&config.trusted_proxies);
                 let port = ClientPort { listener, limit, tls: certificates.client(), proxies };
                 accept::accept(port).left_stream()
             }
-            accept::Incoming::Simulated(connections) => {
+            accept::ConnectionSource::Simulated(connections) => {
                 accept::accept_simulated(connections, limit).right_stream()
             }
         };
@@ -234,7 +234,7 @@ impl Components {
     fn open_port(
         &self,
         services: &Arc<Services>,
-        port: &Arc<OnceLock<Port>>,
+        port: &Arc<OnceLock<ClientPortRouter>>,
         redis: &Arc<RedisServer>,
         health: HealthServer<HealthChecks>,
     ) -> Arc<Transmitter> {
@@ -262,7 +262,7 @@ impl Components {
 
         let configured_clients = config.gateway_clients.clone();
         let keys = self.client_keys.clone();
-        let clients = Clients::new(configured_clients, keys, Arc::clone(&self.clock));
+        let clients = ClientAuthenticator::new(configured_clients, keys, Arc::clone(&self.clock));
         let subject_issuers = config.subject_issuers.clone();
         let endpoints = Endpoints { dispatcher, clients, token_keys, subject_issuers };
 

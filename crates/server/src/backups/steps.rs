@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_raft::{Trouble, TroubleKind};
+use jeton_raft::{Alarm, AlarmKind};
 use jeton_server_base::metrics::Metrics;
 use jeton_tls::waiting::run_detached;
 use tokio::time::{Instant, timeout};
@@ -40,15 +40,15 @@ impl StepRunner {
     }
 
     /// Sets or clears a problem that `jeton cluster check` reports.
-    pub(super) fn report(&self, kind: TroubleKind, problem: Option<String>, advice: &str) {
-        let mut troubles = self.metrics.backup_troubles.lock();
-        troubles.retain(|trouble| trouble.kind != kind);
-        troubles.extend(problem.map(|problem| Trouble::new(kind, problem, advice)));
+    pub(super) fn report(&self, kind: AlarmKind, problem: Option<String>, advice: &str) {
+        let mut alarms = self.metrics.backup_alarms.lock();
+        alarms.retain(|alarm| alarm.kind != kind);
+        alarms.extend(problem.map(|problem| Alarm::new(kind, problem, advice)));
     }
 
     pub(super) fn report_failure(&self, failure: Option<BackupError>) {
         let problem = failure.map(|reason| format!("it can't make backups by itself: {reason}"));
-        self.report(TroubleKind::BackupFailed, problem, FAILURE_ADVICE);
+        self.report(AlarmKind::BackupFailed, problem, FAILURE_ADVICE);
     }
 
     /// Runs blocking file I/O on another thread. The timeout grows with the estimated `bytes`.
@@ -113,12 +113,7 @@ mod tests {
     async fn timeout_of_a_backup_transfer_grows_with_its_size() {
         let step_runner = StepRunner::new(Arc::default());
         let get_reported_problem = || {
-            step_runner
-                .metrics
-                .backup_troubles
-                .lock()
-                .first()
-                .map(|trouble| trouble.description.clone())
+            step_runner.metrics.backup_alarms.lock().first().map(|alarm| alarm.description.clone())
         };
 
         // A transfer of 1 GiB may take ten minutes without being reported as a problem.

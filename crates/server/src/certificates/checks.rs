@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jeton_core::ids::UnixMs;
 use jeton_core::text::rounded_duration;
-use jeton_raft::{Status, Trouble, TroubleKind};
+use jeton_raft::{Alarm, AlarmKind, NodeStatus};
 use jeton_tls::{Certificate, Validity};
 
 use super::Certificates;
@@ -20,9 +20,9 @@ const RENEWAL_ADVICE: &str = "replace its files: the node reads them within 30 s
 /// Checks the expiry of all certificates, and the host name in the client port's certificate.
 pub(crate) fn find_problems(
     certificates: &Certificates,
-    status: &Status,
+    status: &NodeStatus,
     now: UnixMs,
-) -> Vec<Trouble> {
+) -> Vec<Alarm> {
     let local_member = status.members.iter().find(|member| member.id == status.node);
     let advertised_address = local_member.map_or("", |local| local.member.client_addr.as_str());
 
@@ -46,7 +46,7 @@ pub(crate) fn find_problems(
         if let Some(error) = &*tls.reload_error.lock() {
             let message = format!("its certificate files for {setting} can't be used: {error}");
             let advice = "correct the files before you restart the node: it reads them within 30 s";
-            problems.push(Trouble::new(TroubleKind::RestartFails, message, advice));
+            problems.push(Alarm::new(AlarmKind::RestartFails, message, advice));
         }
     }
     if let Some(port) = certificates.client() {
@@ -55,7 +55,7 @@ pub(crate) fn find_problems(
     problems
 }
 
-fn check_own_expiry(port: &str, certificate: &Certificate, now: UnixMs) -> Option<Trouble> {
+fn check_own_expiry(port: &str, certificate: &Certificate, now: UnixMs) -> Option<Alarm> {
     let Certificate { not_before, not_after, .. } = *certificate;
     let validity = Validity { holder: certificate.names.to_list_text(), not_before, not_after };
     check_expiry(&format!("its certificate for {port}"), &validity, RENEWAL_ADVICE, now)
@@ -63,12 +63,12 @@ fn check_own_expiry(port: &str, certificate: &Certificate, now: UnixMs) -> Optio
 
 /// Reports a certificate that has expired or expires soon. The message begins with `name`.
 /// The times in `validity` are Unix seconds.
-fn check_expiry(name: &str, validity: &Validity, advice: &str, now: UnixMs) -> Option<Trouble> {
+fn check_expiry(name: &str, validity: &Validity, advice: &str, now: UnixMs) -> Option<Alarm> {
     let Validity { not_before, not_after, .. } = *validity;
     let time_until_expiry = Duration::from_secs(not_after.saturating_sub(now.0 / 1_000));
     if time_until_expiry.is_zero() {
         let message = format!("{name} has expired, so new connections fail");
-        return Some(Trouble::new(TroubleKind::CertificateEnded, message, advice));
+        return Some(Alarm::new(AlarmKind::CertificateExpired, message, advice));
     }
 
     let lifetime = Duration::from_secs(not_after.saturating_sub(not_before));
@@ -77,11 +77,11 @@ fn check_expiry(name: &str, validity: &Validity, advice: &str, now: UnixMs) -> O
         return None;
     }
     let message = format!("{name} expires in {}", rounded_duration(time_until_expiry));
-    Some(Trouble::new(TroubleKind::CertificateEnds, message, advice))
+    Some(Alarm::new(AlarmKind::CertificateExpiring, message, advice))
 }
 
 /// Reports a certificate that doesn't cover the address that this node advertises to clients.
-fn check_host_name(certificate: &Certificate, advertised_address: &str) -> Option<Trouble> {
+fn check_host_name(certificate: &Certificate, advertised_address: &str) -> Option<Alarm> {
     let (host, _port) = advertised_address.rsplit_once(':')?;
     let host = host.trim_matches(['[', ']']);
     if certificate.names.covers(host) {
@@ -91,12 +91,12 @@ fn check_host_name(certificate: &Certificate, advertised_address: &str) -> Optio
     let message = format!("clients are directed to {host}, but its certificate is for {names}");
     let advice = "give it a certificate that names this address, or set client_advertise to a \
                   name in it";
-    Some(Trouble::new(TroubleKind::CertificateAddress, message, advice))
+    Some(Alarm::new(AlarmKind::CertificateAddress, message, advice))
 }
 
 #[cfg(test)]
 mod tests {
-    use jeton_tls::Names;
+    use jeton_tls::SubjectAltNames;
 
     use super::*;
 
@@ -105,7 +105,7 @@ mod tests {
     fn certificate(days: u64) -> Certificate {
         let dns = vec!["one.example".to_owned()];
         Certificate {
-            names: Names { dns, ..Names::default() },
+            names: SubjectAltNames { dns, ..SubjectAltNames::default() },
             not_before: 0,
             not_after: days * SECONDS_PER_DAY,
             allows_server_auth: true,
@@ -118,23 +118,29 @@ mod tests {
     fn warning_starts_shortly_before_a_certificate_expires() {
         let problem_kind_at = |days, now: u64| {
             check_own_expiry("peer_tls", &certificate(days), UnixMs(now * 1_000))
-                .map(|trouble| trouble.kind)
+                .map(|alarm| alarm.kind)
         };
 
         assert_eq!(problem_kind_at(365, 350 * SECONDS_PER_DAY), None);
-        assert_eq!(problem_kind_at(365, 352 * SECONDS_PER_DAY), Some(TroubleKind::CertificateEnds));
+        assert_eq!(
+            problem_kind_at(365, 352 * SECONDS_PER_DAY),
+            Some(AlarmKind::CertificateExpiring)
+        );
 
         assert_eq!(problem_kind_at(1, SECONDS_PER_DAY / 2), None);
-        assert_eq!(problem_kind_at(1, SECONDS_PER_DAY - 3600), Some(TroubleKind::CertificateEnds));
-        assert_eq!(problem_kind_at(1, SECONDS_PER_DAY), Some(TroubleKind::CertificateEnded));
+        assert_eq!(
+            problem_kind_at(1, SECONDS_PER_DAY - 3600),
+            Some(AlarmKind::CertificateExpiring)
+        );
+        assert_eq!(problem_kind_at(1, SECONDS_PER_DAY), Some(AlarmKind::CertificateExpired));
     }
 
     #[test]
     fn certificate_must_cover_the_advertised_address() {
         assert_eq!(check_host_name(&certificate(1), "one.example:7401"), None);
-        let trouble = check_host_name(&certificate(1), "10.0.0.15:7401").unwrap();
+        let alarm = check_host_name(&certificate(1), "10.0.0.15:7401").unwrap();
         assert_eq!(
-            trouble.description,
+            alarm.description,
             "clients are directed to 10.0.0.15, but its certificate is for one.example"
         );
     }

@@ -12,7 +12,7 @@ use jeton_server_api::grpc::admin::address::address_problem;
 use jeton_server_base::http_client;
 use jeton_server_base::traces::collector;
 use jeton_storage::state::StateEngine;
-use jeton_tls::Mode;
+use jeton_tls::TlsMode;
 
 use super::features::advertised_address;
 use super::{Config, ConfigError, MIB};
@@ -133,7 +133,7 @@ impl Config {
             ("peer_tls_authorities", self.peer_tls, &self.peer_tls_authorities),
         ];
         for (key, mode, path) in files {
-            if mode != Mode::Off && path.as_os_str().is_empty() {
+            if mode != TlsMode::Off && path.as_os_str().is_empty() {
                 errors.add(key, missing_file_message);
             }
         }
@@ -155,7 +155,7 @@ impl Config {
         }
 
         let is_loopback = self.client_listen.ip().is_loopback();
-        if self.access_control && self.client_tls == Mode::Off && !is_loopback {
+        if self.access_control && self.client_tls == TlsMode::Off && !is_loopback {
             let problem = "is true, but client_tls is off, so callers can't prove their identity: \
                            set client_tls, too";
             errors.add("access_control", problem);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use jeton_server_base::files::text;
 use jeton_storage::encrypted_backup::Passphrase;
 use jeton_storage::encryption::OperatorKeys;
-use jeton_tls::waiting::{Wait, run_detached};
+use jeton_tls::waiting::{SlowCallGuard, run_detached};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
@@ -74,7 +74,7 @@ impl<'s> KeySource<'s> {
             Self::Command(line) => {
                 let advice = "check the key service that it asks; it is ended after 10 minutes";
                 // The guard logs a periodic "still waiting" warning until it is dropped.
-                let _wait = Wait::begin(format!("the {name} in encryption_keys"), advice);
+                let _wait = SlowCallGuard::begin(format!("the {name} in encryption_keys"), advice);
                 timeout(KEY_COMMAND_TIMEOUT, run_command(line)).await.map_err(|_| {
                     let message = "it printed no key within 10 minutes: check the key service that \
                                  it asks, and start again";

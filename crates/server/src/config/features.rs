@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jeton_raft::NodeConfig;
 use jeton_server_base::resources::memory;
-use jeton_tls::Files;
+use jeton_tls::PemFiles;
 
 use super::{Config, parse_cluster_id};
 use crate::backups::BackupSettings;
@@ -35,13 +35,13 @@ impl Config {
         TlsSettings {
             min_version: self.tls_oldest,
             client_mode: self.client_tls,
-            client_files: Files {
+            client_files: PemFiles {
                 certificate: self.client_tls_certificate.clone(),
                 key: self.client_tls_key.clone(),
                 authorities: self.client_tls_authorities.clone(),
             },
             peer_mode: self.peer_tls,
-            peer_files: Files {
+            peer_files: PemFiles {
                 certificate: self.peer_tls_certificate.clone(),
                 key: self.peer_tls_key.clone(),
                 authorities: self.peer_tls_authorities.clone(),

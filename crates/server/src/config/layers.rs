@@ -140,7 +140,7 @@ pub(super) fn most_similar_name<'k>(
 
 /// The sources of the configuration. Flags override the environment, which overrides the file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Layers {
+pub struct ConfigLayers {
     /// A TOML file: its name for messages, and its text.
     pub file: Option<(PathBuf, String)>,
     /// Environment variables. Those that match no setting are ignored, even if they start with
@@ -150,7 +150,7 @@ pub struct Layers {
     pub flags: Vec<(String, String)>,
 }
 
-impl Layers {
+impl ConfigLayers {
     /// Reads the configuration file at `path`. The environment and flags override its values.
     ///
     /// # Errors

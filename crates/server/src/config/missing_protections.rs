@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use jeton_tls::Mode;
+use jeton_tls::TlsMode;
 
 use super::Config;
 
@@ -12,13 +12,13 @@ pub(crate) fn find_missing_protections(config: &Config) -> Vec<(&'static str, &'
     let is_exposed = |address: SocketAddr| !address.ip().is_loopback();
     let mut missing_protections = Vec::new();
 
-    if is_exposed(config.client_listen) && config.client_tls != Mode::Require {
+    if is_exposed(config.client_listen) && config.client_tls != TlsMode::Require {
         let message = "clients may connect without TLS: anyone on the network path can read and \
                      change their traffic (set client_tls)";
         missing_protections.push(("client_tls", message));
     }
 
-    if is_exposed(config.peer_listen) && config.peer_tls != Mode::Require {
+    if is_exposed(config.peer_listen) && config.peer_tls != TlsMode::Require {
         let message = "peers may connect without TLS: anyone who reaches this port can take part \
                      in the cluster (set peer_tls)";
         missing_protections.push(("peer_tls", message));

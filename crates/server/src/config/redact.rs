@@ -47,7 +47,7 @@ fn without_credentials(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Layers;
+    use crate::config::ConfigLayers;
 
     #[test]
     fn secrets_in_settings_are_redacted() {
@@ -63,7 +63,7 @@ mod tests {
         ];
         let flags = flags.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
 
-        let report = Layers { flags: flags.collect(), ..Layers::default() }.explain();
+        let report = ConfigLayers { flags: flags.collect(), ..ConfigLayers::default() }.explain();
         let redacted = report.config.without_secrets();
         assert!(!redacted.contains("5ec4e7"), "{redacted}");
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use jeton_core::ip::with_brackets;
 use jeton_storage::state::StateEngine;
-use jeton_tls::{Mode, Oldest};
+use jeton_tls::{MinTlsVersion, TlsMode};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 use toml::Table;
@@ -157,8 +157,8 @@ string_settings! {
     LogFormat, "\"text\" or \"json\"", LogFormat::to_string;
     Timing, "\"local\" or \"regions\"", Timing::to_string;
     StateEngine, "\"native\" or \"sled\"", StateEngine::to_string;
-    Mode, "\"off\", \"prefer\" or \"require\"", Mode::to_string;
-    Oldest, "\"1.2\" or \"1.3\"", Oldest::to_string;
+    TlsMode, "\"off\", \"prefer\" or \"require\"", TlsMode::to_string;
+    MinTlsVersion, "\"1.2\" or \"1.3\"", MinTlsVersion::to_string;
 }
 
 /// An element of a TOML array of tables, such as `[[gateway_clients]]`.

@@ -1,7 +1,7 @@
 //! Warns operators if a running node would fail to start again.
 //!
 //! A background task periodically checks the configuration, and the files that it names. The health
-//! monitor adds each finding to the node's status as a `Trouble`: a problem with advice.
+//! monitor adds each finding to the node's status as an `Alarm`: a problem with advice.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use jeton_raft::{Node, Trouble, TroubleKind};
+use jeton_raft::{Alarm, AlarmKind, Node};
 use jeton_server_base::connections::accept;
 use jeton_server_base::services::check_requests::CheckRequests;
 use jeton_tls::waiting::run_detached;
-use jeton_tls::{HandshakeRefusal, Port};
+use jeton_tls::{HandshakeRefusal, TlsPort};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -51,7 +51,7 @@ pub(crate) struct RestartCheck {
 /// The result of one check.
 #[derive(Clone, Default)]
 pub(crate) struct RestartFindings {
-    pub(crate) troubles: Vec<Trouble>,
+    pub(crate) alarms: Vec<Alarm>,
     /// The number of the last request before the check began.
     pub(crate) request: u64,
 }
@@ -115,51 +115,46 @@ impl RestartCheck {
             let running = Arc::clone(&running_config);
             let read_files = move || {
                 let loaded = load();
-                let mut troubles =
-                    check_data(&checked_node, &running.data_dir, loaded.as_ref().ok());
+                let mut alarms = check_data(&checked_node, &running.data_dir, loaded.as_ref().ok());
                 let mut peer_port = None;
                 if let Ok(next) = &loaded {
-                    troubles.extend(check_new_address(
-                        "client_listen",
-                        next.client_listen,
-                        &running,
-                    ));
-                    troubles.extend(check_new_address("peer_listen", next.peer_listen, &running));
+                    alarms.extend(check_new_address("client_listen", next.client_listen, &running));
+                    alarms.extend(check_new_address("peer_listen", next.peer_listen, &running));
                     peer_port = load_changed_peer_port(&running, next);
                 }
-                (loaded, troubles, peer_port)
+                (loaded, alarms, peer_port)
             };
             let result = run_detached("checking the configuration", read_files).await;
-            let Ok((loaded, mut troubles, peer_port)) = result else { continue };
+            let Ok((loaded, mut alarms, peer_port)) = result else { continue };
             let log_damage = self.log_damage.lock().clone();
-            troubles.extend(log_damage.map(|damage| restart_fails(&damage, LOG_ADVICE)));
+            alarms.extend(log_damage.map(|damage| restart_fails(&damage, LOG_ADVICE)));
             if let Some(port) = peer_port {
-                troubles.extend(check_handshakes(&node, &port).await);
+                alarms.extend(check_handshakes(&node, &port).await);
             }
             match loaded {
                 Ok(config) => {
                     let mut errors = start_check::find_errors(config, KeyCommands::Skip).await;
                     errors.retain(|error| !is_reported_elsewhere(error, &certificates));
                     for error in &errors {
-                        troubles.push(restart_fails(&start_check::describe(error), ADVICE));
+                        alarms.push(restart_fails(&start_check::describe(error), ADVICE));
                     }
                 }
                 // The error may quote a line of the file, which may contain a secret.
                 Err(_) => {
-                    troubles
+                    alarms
                         .push(restart_fails("its configuration is unreadable or invalid", ADVICE));
                 }
             }
 
-            *self.findings.lock() = RestartFindings { troubles, request };
+            *self.findings.lock() = RestartFindings { alarms, request };
             tokio::time::sleep(RESTART_CHECK_PAUSE).await;
         }
     }
 }
 
 /// Checks that a start with `next_config` would find the data on which the node runs now.
-fn check_data(node: &Node, data_dir: &Path, next_config: Option<&Config>) -> Vec<Trouble> {
-    let mut troubles = Vec::new();
+fn check_data(node: &Node, data_dir: &Path, next_config: Option<&Config>) -> Vec<Alarm> {
+    let mut alarms = Vec::new();
     if let Some(config) = next_config
         && config.data_dir.canonicalize().ok() != data_dir.canonicalize().ok()
     {
@@ -169,18 +164,18 @@ fn check_data(node: &Node, data_dir: &Path, next_config: Option<&Config>) -> Vec
             data_dir.display()
         );
         let advice = "correct data_dir; to move the data, stop the node first";
-        troubles.push(restart_fails(&reason, advice));
+        alarms.push(restart_fails(&reason, advice));
     }
     if let Some(file) = node.incomplete_log_file() {
         let reason = format!("{} is missing or damaged", file.display());
         let advice = "don't restart the node while it repairs its log; if this lasts, replace it";
-        troubles.push(restart_fails(&reason, advice));
+        alarms.push(restart_fails(&reason, advice));
     }
-    troubles
+    alarms
 }
 
 /// Checks that `address` can be bound, unless the running node itself occupies it.
-fn check_new_address(key: &str, address: SocketAddr, running: &Config) -> Option<Trouble> {
+fn check_new_address(key: &str, address: SocketAddr, running: &Config) -> Option<Alarm> {
     let overlaps = |own: SocketAddr| {
         let has_wildcard = own.ip().is_unspecified() || address.ip().is_unspecified();
         own.port() == address.port() && (has_wildcard || own.ip() == address.ip())
@@ -199,7 +194,7 @@ fn check_new_address(key: &str, address: SocketAddr, running: &Config) -> Option
 
 /// Loads the peer certificate of the next start, if its settings have changed. The node tests the
 /// files in use by itself, and `start_check` reports files that can't be loaded.
-fn load_changed_peer_port(running: &Config, next: &Config) -> Option<Arc<Port>> {
+fn load_changed_peer_port(running: &Config, next: &Config) -> Option<Arc<TlsPort>> {
     let is_unchanged = running.peer_tls == next.peer_tls
         && running.peer_tls_certificate == next.peer_tls_certificate
         && running.peer_tls_key == next.peer_tls_key
@@ -211,7 +206,7 @@ fn load_changed_peer_port(running: &Config, next: &Config) -> Option<Arc<Port>> 
 }
 
 /// Connects to the other members with the certificate of `port`, and returns the first refusal.
-async fn check_handshakes(node: &Node, port: &Port) -> Option<Trouble> {
+async fn check_handshakes(node: &Node, port: &TlsPort) -> Option<Alarm> {
     let status = node.status();
     let mut handshakes = Vec::new();
     for peer in &status.members {
@@ -222,7 +217,7 @@ async fn check_handshakes(node: &Node, port: &Port) -> Option<Trouble> {
     join_all(handshakes).await.into_iter().flatten().next()
 }
 
-async fn check_handshake(port: &Port, address: String) -> Option<Trouble> {
+async fn check_handshake(port: &TlsPort, address: String) -> Option<Alarm> {
     let probe = HandshakeRefusal::probe(port, &address);
     let refusal = tokio::time::timeout(HANDSHAKE_TIMEOUT, probe).await.ok()??;
     let (HandshakeRefusal::ByMember(cause) | HandshakeRefusal::ByThisNode(cause)) = refusal;
@@ -230,8 +225,8 @@ async fn check_handshake(port: &Port, address: String) -> Option<Trouble> {
     Some(restart_fails(&reason, PEER_TLS_ADVICE))
 }
 
-fn restart_fails(reason: &str, advice: &'static str) -> Trouble {
-    Trouble::new(TroubleKind::RestartFails, format!("its next start would fail: {reason}"), advice)
+fn restart_fails(reason: &str, advice: &'static str) -> Alarm {
+    Alarm::new(AlarmKind::RestartFails, format!("its next start would fail: {reason}"), advice)
 }
 
 /// Returns whether another health check already covers `error`. There are two such cases:

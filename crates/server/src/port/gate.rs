@@ -27,7 +27,7 @@ use std::sync::{Arc, OnceLock};
 use jeton_raft::bootstrap::StartProgress;
 use jeton_server_api::grpc::in_process::{LocalService, ResponseFuture};
 use jeton_server_api::http::json::ReceivedAt;
-use jeton_server_base::access::{self, Access, CATCH_UP_TIMEOUT, Caller};
+use jeton_server_base::access::{self, AccessControl, CATCH_UP_TIMEOUT, Caller};
 use jeton_server_base::calls::{deadline, failures};
 use jeton_server_base::connections::limit::{self, ConnectionSlot, RemoteEndpoint};
 use jeton_server_base::connections::proxies::TrustedProxies;
@@ -38,7 +38,7 @@ use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, Request, Response};
 
 use crate::port::web_pages::OriginPolicy;
-use crate::port::{self, Port};
+use crate::port::{self, ClientPortRouter};
 
 /// Prefix of the health service's paths.
 const HEALTH_PATH_PREFIX: &str = "/grpc.health.v1.Health/";
@@ -52,12 +52,12 @@ pub(crate) struct Gate {
     /// The service that reports the cluster's status while the node is still starting.
     pub(crate) startup_service: LocalService,
     pub(crate) progress: Arc<StartProgress>,
-    pub(crate) access: Arc<Access>,
+    pub(crate) access: Arc<AccessControl>,
     /// The proxies that may report their callers' addresses.
     pub(crate) proxies: TrustedProxies,
     pub(crate) origin_policy: Arc<OriginPolicy>,
     /// The routes, which are set once the node has started.
-    pub(crate) routes: Arc<OnceLock<Port>>,
+    pub(crate) routes: Arc<OnceLock<ClientPortRouter>>,
 }
 
 impl Gate {
@@ -176,8 +176,8 @@ fn refuse(request: &Request<Body>, failure: Failure) -> ResponseFuture {
 /// check may have failed only because the node had not yet applied the caller's new identity or
 /// role. Handles the request if access is granted.
 async fn handle_after_catch_up(
-    port: Port,
-    access: Arc<Access>,
+    port: ClientPortRouter,
+    access: Arc<AccessControl>,
     caller: Arc<Caller>,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, Infallible> {
@@ -197,7 +197,7 @@ async fn handle_after_catch_up(
 
 /// Handles a request. The response counts towards the connection's buffer limit until the caller
 /// has read it.
-fn handle_with_backpressure(port: &Port, request: Request<Body>) -> ResponseFuture {
+fn handle_with_backpressure(port: &ClientPortRouter, request: Request<Body>) -> ResponseFuture {
     let path = request.uri().path();
     let has_connection = request.extensions().get::<Arc<ConnectionSlot>>().is_some();
     if !has_connection || unread_responses::is_stream(path) {
@@ -218,7 +218,7 @@ fn handle_with_backpressure(port: &Port, request: Request<Body>) -> ResponseFutu
 /// Handles a request for one page of a listing, after waiting until there is buffer space for the
 /// response.
 async fn handle_listing(
-    port: Port,
+    port: ClientPortRouter,
     unread_responses: Arc<UnreadResponses>,
     request: Request<Body>,
 ) -> Result<Response<Body>, Infallible> {

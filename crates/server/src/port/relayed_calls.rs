@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use jeton_raft::{RelayHandler, Status};
+use jeton_raft::{NodeStatus, RelayHandler};
 use jeton_server_api::grpc::admin::{cluster, local_checks};
 use jeton_server_api::grpc::browse::overview;
 use jeton_server_api::grpc::login_history;
@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use tonic::codegen::http::Extensions;
 use tonic::codegen::http::uri::PathAndQuery;
 
-use crate::port::Port;
+use crate::port::ClientPortRouter;
 
 /// Handles calls relayed by other nodes. The references are weak to avoid a cycle: the node owns
 /// this handler, and the referenced components own the node.
@@ -33,13 +33,13 @@ pub(crate) struct RelayedCalls {
     pub(crate) dispatcher: Weak<Dispatcher>,
     /// Delivers revocation events to their receivers.
     pub(crate) transmitter: Weak<Transmitter>,
-    pub(crate) port: Weak<OnceLock<Port>>,
+    pub(crate) port: Weak<OnceLock<ClientPortRouter>>,
     pub(crate) redis: Weak<RedisServer>,
 }
 
 impl RelayHandler for RelayedCalls {
     /// Encodes this node's status for another member. Empty once the server has been dropped.
-    fn report(&self, status: &Status) -> Bytes {
+    fn report(&self, status: &NodeStatus) -> Bytes {
         let Some(dispatcher) = self.dispatcher.upgrade() else { return Bytes::new() };
         let Some(transmitter) = self.transmitter.upgrade() else { return Bytes::new() };
 

@@ -13,7 +13,7 @@
 
 use std::net::IpAddr;
 
-use jeton_server_base::calls::failures::unexecuted;
+use jeton_server_base::calls::failures::not_executed_failure;
 use jeton_wire::Failure;
 use jeton_wire::failure::reason;
 use tonic::Code;
@@ -66,7 +66,7 @@ impl OriginPolicy {
             "web pages of {rejected_origin} may not call this node, because it has no access \
              control: add the origin to the setting web_origins, or set access_control"
         );
-        Err(unexecuted(Code::PermissionDenied, reason::PERMISSION_DENIED, message))
+        Err(not_executed_failure(Code::PermissionDenied, reason::PERMISSION_DENIED, message))
     }
 
     fn accepts_origin(&self, origin: &str, host: Option<&Authority>, headers: &HeaderMap) -> bool {

@@ -6,7 +6,7 @@ use v1::access_denied::Basis;
 use v1::consistency::Level;
 use v1::revoke_access_token_response::Outcome;
 
-use crate::rig::{CLIENT, Rig, TENANT, id, name, with_deadline};
+use crate::test_server::{CLIENT, TENANT, TestServer, id, name, with_deadline};
 
 fn revoke_request(jti: &str, number: u8) -> v1::RevokeAccessTokenRequest {
     v1::RevokeAccessTokenRequest {
@@ -22,9 +22,14 @@ fn client_claims() -> v1::AccessClaims {
     v1::AccessClaims { client: CLIENT.to_owned(), ..v1::AccessClaims::default() }
 }
 
-async fn check(rig: &Rig, tokens: Vec<v1::AccessClaims>) -> v1::CheckAccessResponse {
+async fn check(server: &TestServer, tokens: Vec<v1::AccessClaims>) -> v1::CheckAccessResponse {
     let request = v1::CheckAccessRequest { tenant: TENANT.to_owned(), tokens, consistency: None };
-    rig.revocations().check_access(with_deadline(request)).await.expect("a response").into_inner()
+    server
+        .revocations()
+        .check_access(with_deadline(request))
+        .await
+        .expect("a response")
+        .into_inner()
 }
 
 /// Returns for each token the criterion by which it was denied, such as its `jti` or family, or
@@ -44,8 +49,8 @@ fn denial_bases(response: v1::CheckAccessResponse) -> Vec<Option<Basis>> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn batch_check_evaluates_each_access_token_separately() {
-    let rig = Rig::start().await;
-    let family = rig.family(1).await;
+    let server = TestServer::start().await;
+    let family = server.family(1).await;
     let with_jti = |jti: &str| v1::AccessClaims { jti: jti.to_owned(), ..client_claims() };
     let alice_claims = |position| v1::AccessClaims {
         subject: "alice".to_owned(),
@@ -65,12 +70,12 @@ async fn batch_check_evaluates_each_access_token_separately() {
     };
 
     // At first, all five tokens are active.
-    let response = check(&rig, tokens_at_position(0)).await;
+    let response = check(&server, tokens_at_position(0)).await;
     let position_before_revocation = response.read.expect("read metadata").position;
     assert_eq!(denial_bases(response), [None; 5]);
 
     // Revoke the token "a" by its `jti`, and then all of Alice's logins.
-    let revocation = rig
+    let revocation = server
         .revocations()
         .revoke_access_token(with_deadline(revoke_request("a", 20)))
         .await
@@ -84,32 +89,33 @@ async fn batch_check_evaluates_each_access_token_separately() {
         subject: "alice".to_owned(),
         ..v1::RevokeWhereRequest::default()
     };
-    rig.revocations().revoke_where(with_deadline(revoke_alice)).await.expect("a response");
+    server.revocations().revoke_where(with_deadline(revoke_alice)).await.expect("a response");
 
     // Only the token "b" is still active. In `expected`, `Basis::Unspecified` marks the active
     // token.
-    let actual = denial_bases(check(&rig, tokens_at_position(position_before_revocation)).await);
+    let actual = denial_bases(check(&server, tokens_at_position(position_before_revocation)).await);
     let expected = [Basis::Jti, Basis::Unspecified, Basis::Position, Basis::Iat, Basis::Family];
     let expected = expected.map(|basis| (basis != Basis::Unspecified).then_some(basis));
     assert_eq!(actual, expected);
 
     // A batch of the maximum size is accepted.
-    let large_batch_results = denial_bases(check(&rig, vec![with_jti("a"); 256]).await);
+    let large_batch_results = denial_bases(check(&server, vec![with_jti("a"); 256]).await);
     assert_eq!(large_batch_results, vec![Some(Basis::Jti); 256]);
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn access_check_uses_the_requested_consistency_and_reports_the_age_of_its_data() {
-    let rig = Rig::start().await;
-    let position = check(&rig, vec![client_claims()]).await.read.expect("read metadata").position;
+    let server = TestServer::start().await;
+    let position =
+        check(&server, vec![client_claims()]).await.read.expect("read metadata").position;
     for level in [Level::BoundedMaxAgeMs(60_000), Level::AtLeastPosition(position)] {
         let request = v1::CheckAccessRequest {
             tenant: TENANT.to_owned(),
             tokens: vec![client_claims()],
             consistency: Some(v1::Consistency { level: Some(level) }),
         };
-        let response = rig
+        let response = server
             .revocations()
             .check_access(with_deadline(request))
             .await
@@ -126,7 +132,7 @@ async fn access_check_uses_the_requested_consistency_and_reports_the_age_of_its_
         tokens: vec![client_claims()],
         consistency: None,
     };
-    let response = rig
+    let response = server
         .revocations()
         .check_access(with_deadline(request))
         .await
@@ -134,5 +140,5 @@ async fn access_check_uses_the_requested_consistency_and_reports_the_age_of_its_
         .into_inner();
     let refusal = response.refusal.expect("there is no such tenant");
     assert_eq!((refusal.code(), response.answers.len()), (v1::refusal::Code::TenantUnknown, 0));
-    rig.stop().await;
+    server.stop().await;
 }

@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tonic::{Code, Request, Status};
 
 use crate::audit;
-use crate::rig::{Rig, TENANT, config, id, with_deadline};
+use crate::test_server::{TENANT, TestServer, config, id, with_deadline};
 use crate::web::{HttpResponse, request};
 
 /// The test callers, each identified by a letter, with their roles.
@@ -155,19 +155,20 @@ const PATH_PERMISSIONS: &[(&str, &str)] = &[
 
 /// A server with access control on, and the key of each caller.
 struct SecuredServer {
-    rig: Rig,
+    test_server: TestServer,
     keys: BTreeMap<char, ApiKey>,
 }
 
 impl SecuredServer {
     async fn start() -> Self {
-        let rig = Rig::start().await;
+        let test_server = TestServer::start().await;
         let create_other_tenant = admin::CreateTenantRequest {
             tenant: "other".to_owned(),
             request_id: id(251),
             ..Default::default()
         };
-        rig.tenants()
+        test_server
+            .tenants()
             .create_tenant(with_deadline(create_other_tenant))
             .await
             .expect("another tenant");
@@ -191,18 +192,18 @@ impl SecuredServer {
             };
 
             let set_request = admin::SetIdentityRequest { identity: Some(identity) };
-            let mut access = AccessServiceClient::new(rig.channel.clone());
+            let mut access = AccessServiceClient::new(test_server.channel.clone());
             access.set_identity(with_deadline(set_request)).await.expect("an identity");
             keys.insert(*letter, key);
         }
 
-        let dir = rig.stop().await;
+        let dir = test_server.stop().await;
         let mut config = config(dir.path());
         config.access_control = true;
         config.audit_log = dir.path().join("audit.jsonl");
         let operator_key = Some(keys[&'o'].clone());
-        let rig = Rig::start_as(dir, config, operator_key).await;
-        Self { rig, keys }
+        let test_server = TestServer::start_as(dir, config, operator_key).await;
+        Self { test_server, keys }
     }
 
     fn authorization_header(&self, caller: char) -> Option<String> {
@@ -222,7 +223,7 @@ impl SecuredServer {
         let mut headers = vec![("content-type", "application/json")];
         let header = self.authorization_header(caller);
         headers.extend(header.as_deref().map(|header| ("authorization", header)));
-        request(self.rig.addr, method, path, &headers, body.as_bytes()).await
+        request(self.test_server.addr, method, path, &headers, body.as_bytes()).await
     }
 }
 
@@ -231,7 +232,7 @@ impl SecuredServer {
     async fn status(&self, caller: char, path: &str) -> u16 {
         let key = self.authorization_header(caller).map(|key| format!("Authorization: {key}\r\n"));
         let key = key.unwrap_or_default();
-        let mut stream = TcpStream::connect(self.rig.addr).await.expect("a connection");
+        let mut stream = TcpStream::connect(self.test_server.addr).await.expect("a connection");
         let head = format!("GET {path} HTTP/1.1\r\nHost: node\r\n{key}\r\n");
         stream.write_all(head.as_bytes()).await.expect("sent");
 
@@ -247,7 +248,7 @@ impl SecuredServer {
     async fn assert_audited(&self, mut refused: Vec<(String, char)>) {
         let has_all_refusals =
             |lines: &[Value]| lines.iter().filter(is_refusal_line).count() >= refused.len();
-        let lines = audit::wait_for_audit_lines(&self.rig, has_all_refusals).await;
+        let lines = audit::wait_for_audit_lines(&self.test_server, has_all_refusals).await;
         let audited_refusals = lines.iter().filter(is_refusal_line).map(|line| {
             let caller = line["user.name"].as_str().and_then(|name| name.chars().next());
             (line["event.action"].as_str().expect("a name").to_owned(), caller.unwrap_or(ANONYMOUS))
@@ -261,7 +262,8 @@ impl SecuredServer {
         assert_eq!((mismatch, audited_refusals.len()), (None, refused.len()));
 
         // Neither a key nor its hash may appear in the log.
-        let text = std::fs::read_to_string(self.rig.dir.path().join("audit.jsonl")).expect("a log");
+        let text = std::fs::read_to_string(self.test_server.dir.path().join("audit.jsonl"))
+            .expect("a log");
         for key in self.keys.values() {
             let hash = jeton_core::text::hex::encode(&key.hash().0);
             assert!(!text.contains(key.reveal()) && !text.contains(&hash));
@@ -363,13 +365,13 @@ async fn every_method_and_path_admits_only_permitted_roles() {
         let header = server.authorization_header('a').expect("a key");
         let headers =
             [("content-type", "application/x-www-form-urlencoded"), ("authorization", &header)];
-        let response = request(server.rig.addr, "POST", path, &headers, b"token=x").await;
+        let response = request(server.test_server.addr, "POST", path, &headers, b"token=x").await;
         assert_eq!(response.json()["error"], "invalid_client", "{path}");
         refused_calls.push((path.rsplit('/').next().expect("a path").to_owned(), 'a'));
     }
 
     server.assert_audited(refused_calls).await;
-    server.rig.stop().await;
+    server.test_server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -390,12 +392,12 @@ async fn support_role_can_revoke_only_by_subject() {
             revoke(json!({ "tenant": "other", "subject": "alice", "dryRun": dry })).await;
         assert_eq!(in_other_tenant.status, 403, "{in_other_tenant:?}");
     }
-    server.rig.stop().await;
+    server.test_server.stop().await;
 }
 
 /// Opens a streaming call as `caller`, and returns its initial status code.
 async fn stream_status(server: &SecuredServer, caller: char, method: &str) -> Code {
-    let channel = server.rig.channel.clone();
+    let channel = server.test_server.channel.clone();
     let tenant = TENANT.to_owned();
     let to_status_code =
         |status: Result<(), Status>| status.map_or_else(|status| status.code(), |()| Code::Ok);
@@ -452,7 +454,7 @@ async fn pipeline_codes(
     let message = v1::PipelineRequest::decode(&*bytes).expect("the same message");
 
     let request = server.request_as(caller, tokio_stream::iter([message]));
-    let mut responses = PipelineServiceClient::new(server.rig.channel.clone())
+    let mut responses = PipelineServiceClient::new(server.test_server.channel.clone())
         .pipeline(request)
         .await
         .expect("every known caller may open a pipeline")
@@ -529,14 +531,15 @@ async fn each_operation_in_a_pipeline_or_transaction_is_authorized_separately() 
 
     // The audit lines of refused operations carry the trace id.
     let is_traced_refusal = |line: &Value| is_refusal_line(&line) && line["trace.id"] == trace_id;
-    audit::wait_for_audit_lines(&server.rig, |lines| lines.iter().any(is_traced_refusal)).await;
-    server.rig.stop().await;
+    audit::wait_for_audit_lines(&server.test_server, |lines| lines.iter().any(is_traced_refusal))
+        .await;
+    server.test_server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn identity_removal_applies_immediately_even_to_open_streams() {
     let server = SecuredServer::start().await;
-    let mut access = AccessServiceClient::new(server.rig.channel.clone());
+    let mut access = AccessServiceClient::new(server.test_server.channel.clone());
 
     // The resource server `r` opens a watch.
     let start =
@@ -544,7 +547,8 @@ async fn identity_removal_applies_immediately_even_to_open_streams() {
     let (sender, receiver) = tokio::sync::mpsc::channel(8);
     sender.send(v1::WatchRequest { request: Some(start) }).await.expect("sent");
     let request = server.request_as('r', tokio_stream::wrappers::ReceiverStream::new(receiver));
-    let watch_stream = WatchServiceClient::new(server.rig.channel.clone()).watch(request).await;
+    let watch_stream =
+        WatchServiceClient::new(server.test_server.channel.clone()).watch(request).await;
     let mut watch_stream = watch_stream.expect("the caller may watch").into_inner();
     watch_stream.message().await.expect("the watch has started");
 
@@ -562,7 +566,7 @@ async fn identity_removal_applies_immediately_even_to_open_streams() {
             server.authorization_header('r').expect("a key"),
             body.len()
         );
-        let mut call = TcpStream::connect(server.rig.addr).await.expect("a connection");
+        let mut call = TcpStream::connect(server.test_server.addr).await.expect("a connection");
         call.write_all(head.as_bytes()).await.expect("sent");
         pending_calls.push((path, body, call));
     }
@@ -594,13 +598,13 @@ async fn identity_removal_applies_immediately_even_to_open_streams() {
     // Cause an event. The watch must fail instead of delivering it.
     let reauthenticate = v1::RequireReauthenticationRequest {
         tenant: TENANT.to_owned(),
-        request: crate::rig::name(9),
+        request: crate::test_server::name(9),
         subject: "alice".to_owned(),
         ..Default::default()
     };
     let reauthenticate = server.request_as('a', reauthenticate);
-    server.rig.revocations().require_reauthentication(reauthenticate).await.expect("done");
+    server.test_server.revocations().require_reauthentication(reauthenticate).await.expect("done");
     let watch_error = watch_stream.message().await.expect_err("the watch must fail");
     assert_eq!(watch_error.code(), Code::Unauthenticated);
-    server.rig.stop().await;
+    server.test_server.stop().await;
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use jeton_client::{ApiKey, Entropy as _, OsEntropy, SeededEntropy};
 use jeton_core::ids::UnixMs;
 use jeton_core::text::hex;
-use jeton_raft::{Clock, Seams, SystemClock};
+use jeton_raft::{Clock, NodeDependencies, SystemClock};
 use jeton_server::config::Setting;
 use jeton_server::{App, Config};
 use jeton_wire::Failure;
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::audit::wait_for_audit_lines;
 use crate::pipelines::blocked_read;
 use crate::redis::Redis;
-use crate::rig::{CLIENT, Rig, TENANT, TEST_TIMEOUT, config, with_deadline};
+use crate::test_server::{CLIENT, TENANT, TEST_TIMEOUT, TestServer, config, with_deadline};
 use crate::web::{call, get, request};
 
 /// An endpoint that can end logins or stop the delivery of revocations.
@@ -129,8 +129,8 @@ impl Caller {
     }
 
     /// Opens a Redis connection and sends `AUTH`, ignoring the reply.
-    async fn connect_redis(&self, rig: &Rig) -> Redis {
-        let mut redis = Redis::connect(rig).await;
+    async fn connect_redis(&self, server: &TestServer) -> Redis {
+        let mut redis = Redis::connect(server).await;
         redis.execute(&["AUTH", TENANT, self.key.reveal()]).await;
         redis
     }
@@ -143,14 +143,17 @@ struct Login {
 }
 
 /// Creates both callers and a login, then restarts the node with the test's settings.
-async fn start_node(change: impl FnOnce(&mut Config)) -> (Rig, Login) {
-    start_node_with(Seams::default(), change).await
+async fn start_node(change: impl FnOnce(&mut Config)) -> (TestServer, Login) {
+    start_node_with(NodeDependencies::default(), change).await
 }
 
-async fn start_node_with(seams: Seams, change: impl FnOnce(&mut Config)) -> (Rig, Login) {
+async fn start_node_with(
+    dependencies: NodeDependencies,
+    change: impl FnOnce(&mut Config),
+) -> (TestServer, Login) {
     let dir = tempfile::tempdir().expect("a directory");
     let base_config = config(dir.path());
-    let rig = crate::signals::start_in(dir, base_config).await;
+    let server = crate::signals::start_in(dir, base_config).await;
 
     for (caller, role) in [(Caller::allowed(), "AUTH_SERVER"), (Caller::forbidden(), "AUDITOR")] {
         let hash = encode_base64(&caller.key.hash().0);
@@ -158,22 +161,22 @@ async fn start_node_with(seams: Seams, change: impl FnOnce(&mut Config)) -> (Rig
         let identity =
             json!({ "name": caller.name, "keys": [{ "sha256": hash }], "grants": grants });
         let body = json!({ "identity": identity });
-        let set_response = call(rig.addr, "/admin/v1/AccessService/SetIdentity", &body).await;
+        let set_response = call(server.addr, "/admin/v1/AccessService/SetIdentity", &body).await;
         assert_eq!(set_response.status, 200, "{}", set_response.body);
     }
 
     let body = json!({ "tenant": TENANT, "subject": "alice", "client": CLIENT, "mint": true });
-    let family_response = call(rig.addr, "/v1/TokenService/CreateFamily", &body).await.json();
+    let family_response = call(server.addr, "/v1/TokenService/CreateFamily", &body).await.json();
     let token = family_response["token"].as_str().expect("a token").to_owned();
     let login = Login { token, family: family_response["created"]["familyId"].clone() };
 
     let session = json!({ "tenant": TENANT, "session": "browser", "subject": "alice" });
     let session_response =
-        call(rig.addr, "/v1/SessionService/CreateSession", &session).await.json();
+        call(server.addr, "/v1/SessionService/CreateSession", &session).await.json();
     assert!(session_response["created"].is_object(), "{session_response}");
 
     // Restart with the OAuth clients, an audit log and the test's own settings.
-    let dir = rig.stop().await;
+    let dir = server.stop().await;
     let mut config = config(dir.path());
     let hash = hex::encode(&Sha256::digest("secret"));
     let client = |id, rights| {
@@ -185,8 +188,8 @@ async fn start_node_with(seams: Seams, change: impl FnOnce(&mut Config)) -> (Rig
 
     config.audit_log = dir.path().join("audit.jsonl");
     change(&mut config);
-    let app = App::build_with(seams, config).await.expect("a server");
-    (Rig::run(app, dir, Some(Caller::allowed().key)).await, login)
+    let app = App::build_with(dependencies, config).await.expect("a server");
+    (TestServer::run(app, dir, Some(Caller::allowed().key)).await, login)
 }
 
 fn encode_base64(bytes: &[u8]) -> String {
@@ -195,7 +198,7 @@ fn encode_base64(bytes: &[u8]) -> String {
 
 /// Tries to end the login through an endpoint.
 async fn try_revoke(
-    rig: &Rig,
+    server: &TestServer,
     endpoint: Endpoint,
     caller: &Caller,
     login: &Login,
@@ -208,7 +211,7 @@ async fn try_revoke(
 
     let post = async |path: &str, authorization: &str, content_type: &str, body: String| {
         let headers = [("authorization", authorization), ("content-type", content_type)];
-        let response = request(rig.addr, "POST", path, &headers, body.as_bytes()).await;
+        let response = request(server.addr, "POST", path, &headers, body.as_bytes()).await;
         if response.status < 300 {
             AdmissionOutcome::Admitted
         } else {
@@ -233,7 +236,7 @@ async fn try_revoke(
             let end_request =
                 v1::EndSessionRequest { tenant, request, session, ..Default::default() };
             let mut sessions =
-                v1::session_service_client::SessionServiceClient::new(rig.channel.clone());
+                v1::session_service_client::SessionServiceClient::new(server.channel.clone());
             let end_result = sessions.end_session(caller.authenticated(end_request)).await;
             end_result.map_or_else(
                 |status| AdmissionOutcome::from_error(status.message()),
@@ -248,8 +251,10 @@ async fn try_revoke(
             let request = Some(v1::operation::Request::RevokeWhere(revoke_request));
             let operation = v1::Operation { deadline_ms: 20_000, request, ..Default::default() };
             let message = v1::PipelineRequest { operations: vec![operation] };
-            let stream =
-                rig.pipelines().pipeline(caller.authenticated(tokio_stream::iter([message]))).await;
+            let stream = server
+                .pipelines()
+                .pipeline(caller.authenticated(tokio_stream::iter([message])))
+                .await;
             let response = stream.expect("a stream").into_inner().message().await;
             match response.expect("an answer").expect("results").results.remove(0).response {
                 Some(v1::operation_result::Response::Failure(failure)) => {
@@ -297,9 +302,13 @@ async fn try_revoke(
 }
 
 /// Waits for a matching audit line of this caller, and checks its address and tenant.
-async fn wait_for_audit_line(rig: &Rig, name: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
+async fn wait_for_audit_line(
+    server: &TestServer,
+    name: &str,
+    is_wanted: impl Fn(&Value) -> bool,
+) -> Value {
     let is_match = |line: &Value| line["user.name"] == name && is_wanted(line);
-    let audit_lines = wait_for_audit_lines(rig, |lines| lines.iter().any(is_match)).await;
+    let audit_lines = wait_for_audit_lines(server, |lines| lines.iter().any(is_match)).await;
     let line = audit_lines.into_iter().find(is_match).expect("the line");
     assert_eq!((&line["source.ip"], &line["jeton.tenant"]), (&json!("127.0.0.1"), &json!(TENANT)));
     line
@@ -310,16 +319,17 @@ async fn every_endpoint_audits_revocations_and_refused_callers() {
     let allowed_caller = Caller::allowed();
     let forbidden_caller = Caller::forbidden();
     for (endpoint, action) in ENDPOINTS {
-        let (rig, login) = start_node(|config| config.access_control = true).await;
+        let (server, login) = start_node(|config| config.access_control = true).await;
 
         // A caller without permission is refused, and the refusal is audited.
-        let mut redis = forbidden_caller.connect_redis(&rig).await;
-        let line_count = wait_for_audit_lines(&rig, |lines| lines.len() > 1).await.len();
-        let outcome = try_revoke(&rig, endpoint, &forbidden_caller, &login, &mut redis).await;
+        let mut redis = forbidden_caller.connect_redis(&server).await;
+        let line_count = wait_for_audit_lines(&server, |lines| lines.len() > 1).await.len();
+        let outcome = try_revoke(&server, endpoint, &forbidden_caller, &login, &mut redis).await;
         assert_eq!(outcome, AdmissionOutcome::Forbidden, "{endpoint:?}");
 
-        let refusal =
-            wait_for_audit_lines(&rig, |lines| lines.len() > line_count).await.remove(line_count);
+        let refusal = wait_for_audit_lines(&server, |lines| lines.len() > line_count)
+            .await
+            .remove(line_count);
         let is_redis =
             matches!(endpoint, Endpoint::RedisFlush | Endpoint::RedisFlushInScriptTransaction);
         // For Redis, the refusal's audit line has no user name, because the caller's `AUTH` has
@@ -328,27 +338,27 @@ async fn every_endpoint_audits_revocations_and_refused_callers() {
             if is_redis { Value::Null } else { forbidden_caller.audit_name(endpoint).into() };
         assert_eq!((&refusal["user.name"], &refusal["event.outcome"]), (&name, &json!("failure")));
         assert_eq!(refusal["source.ip"], "127.0.0.1", "{endpoint:?}");
-        wait_for_audit_line(&rig, forbidden_caller.name, |line| line["event.action"] == "redis")
+        wait_for_audit_line(&server, forbidden_caller.name, |line| line["event.action"] == "redis")
             .await;
 
         // A permitted caller's revocation is audited, without the token.
-        let mut redis = allowed_caller.connect_redis(&rig).await;
+        let mut redis = allowed_caller.connect_redis(&server).await;
         assert_eq!(
-            try_revoke(&rig, endpoint, &allowed_caller, &login, &mut redis).await,
+            try_revoke(&server, endpoint, &allowed_caller, &login, &mut redis).await,
             AdmissionOutcome::Admitted
         );
-        let line = wait_for_audit_line(&rig, &allowed_caller.audit_name(endpoint), |entry| {
+        let line = wait_for_audit_line(&server, &allowed_caller.audit_name(endpoint), |entry| {
             entry["event.action"] == action
         })
         .await;
         assert!(!line.to_string().contains(&login.token), "{line}");
-        rig.stop().await;
+        server.stop().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_endpoint_refuses_revocations_while_a_required_audit_log_is_unwritable() {
-    let (rig, login) = start_node(|config| {
+    let (server, login) = start_node(|config| {
         config.audit_log = "/dev/full".into();
         config.audit_log_required = true;
     })
@@ -356,25 +366,25 @@ async fn every_endpoint_refuses_revocations_while_a_required_audit_log_is_unwrit
 
     // Every write to /dev/full fails. Wait until the node has noticed.
     let deadline = Instant::now() + TEST_TIMEOUT;
-    while get(rig.addr, "/metrics").await.body.contains("audit_lines_total{result=\"lost\"} 0") {
+    while get(server.addr, "/metrics").await.body.contains("audit_lines_total{result=\"lost\"} 0") {
         assert!(Instant::now() < deadline, "the first line was never lost");
     }
 
     let caller = Caller::allowed();
-    let mut redis = caller.connect_redis(&rig).await;
+    let mut redis = caller.connect_redis(&server).await;
     assert_eq!(redis.execute(&["SET", "session", "alice"]).await, "OK");
 
     for (endpoint, _) in ENDPOINTS {
-        let outcome = try_revoke(&rig, endpoint, &caller, &login, &mut redis).await;
+        let outcome = try_revoke(&server, endpoint, &caller, &login, &mut redis).await;
         assert_eq!(outcome, AdmissionOutcome::AuditLogFails, "{endpoint:?}");
     }
 
     // The refused calls had no effect.
     assert_eq!(redis.execute(&["GET", "session"]).await, "alice");
     let body = json!({ "tenant": TENANT, "client": CLIENT, "token": { "text": login.token } });
-    let validate_response = call(rig.addr, "/v1/TokenService/Validate", &body).await.json();
+    let validate_response = call(server.addr, "/v1/TokenService/Validate", &body).await.json();
     assert!(validate_response["active"].is_object(), "{validate_response}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// A clock that a test can advance by whole seconds, as if the machine had been suspended.
@@ -394,11 +404,12 @@ impl Clock for SuspendedClock {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_endpoint_refuses_a_write_whose_deadline_passed_during_a_stall() {
     let clock = Arc::new(SuspendedClock::default());
-    let seams = Seams { clock: Arc::clone(&clock) as _, ..Seams::default() };
-    let (rig, login) = start_node_with(seams, |_| {}).await;
+    let dependencies =
+        NodeDependencies { clock: Arc::clone(&clock) as _, ..NodeDependencies::default() };
+    let (server, login) = start_node_with(dependencies, |_| {}).await;
     let simulate_stall = |seconds: u64| clock.0.fetch_add(seconds, Ordering::AcqRel);
     let caller = Caller::allowed();
-    let mut redis = caller.connect_redis(&rig).await;
+    let mut redis = caller.connect_redis(&server).await;
 
     // A write still succeeds if the node stalls for less time than the write's deadline allows.
     simulate_stall(1);
@@ -407,7 +418,7 @@ async fn every_endpoint_refuses_a_write_whose_deadline_passed_during_a_stall() {
     for (endpoint, _) in ENDPOINTS {
         simulate_stall(TEST_TIMEOUT.as_secs());
         assert_eq!(
-            try_revoke(&rig, endpoint, &caller, &login, &mut redis).await,
+            try_revoke(&server, endpoint, &caller, &login, &mut redis).await,
             AdmissionOutcome::DeadlineExceeded,
             "{endpoint:?}"
         );
@@ -415,28 +426,28 @@ async fn every_endpoint_refuses_a_write_whose_deadline_passed_during_a_stall() {
 
     simulate_stall(TEST_TIMEOUT.as_secs());
     let member = json!({ "nodeId": 9 });
-    let remove_response = call(rig.addr, "/admin/v1/ClusterService/RemoveMember", &member).await;
+    let remove_response = call(server.addr, "/admin/v1/ClusterService/RemoveMember", &member).await;
     assert_eq!(
         AdmissionOutcome::from_error(&remove_response.body),
         AdmissionOutcome::DeadlineExceeded
     );
 
     // Reads are still served, and show that the refused writes had no effect.
-    let list_response = call(rig.addr, "/admin/v1/TenantService/ListTenants", &json!({})).await;
+    let list_response = call(server.addr, "/admin/v1/TenantService/ListTenants", &json!({})).await;
     assert_eq!(list_response.status, 200, "{}", list_response.body);
     assert_eq!(redis.execute(&["GET", "session"]).await, "alice");
     let body = json!({ "tenant": TENANT, "client": CLIENT, "token": { "text": login.token } });
-    let validate_response = call(rig.addr, "/v1/TokenService/Validate", &body).await.json();
+    let validate_response = call(server.addr, "/v1/TokenService/Validate", &body).await.json();
     assert!(validate_response["active"].is_object(), "{validate_response}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_endpoint_refuses_a_tenant_over_its_rate_limit() {
     let limits = Setting::from_text("[{ tenant = \"acme\", per_second = 1 }]").expect("limits");
-    let (rig, login) = start_node(|config| config.limits = limits).await;
+    let (server, login) = start_node(|config| config.limits = limits).await;
     let caller = Caller::allowed();
-    let mut redis = caller.connect_redis(&rig).await;
+    let mut redis = caller.connect_redis(&server).await;
 
     for (endpoint, _) in
         ENDPOINTS.into_iter().filter(|(endpoint, _)| *endpoint != Endpoint::Erasure)
@@ -444,41 +455,41 @@ async fn every_endpoint_refuses_a_tenant_over_its_rate_limit() {
         // Repeat the call until it exceeds the rate limit.
         let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
-            match try_revoke(&rig, endpoint, &caller, &login, &mut redis).await {
+            match try_revoke(&server, endpoint, &caller, &login, &mut redis).await {
                 AdmissionOutcome::OverLimit => break,
                 outcome => assert_eq!(outcome, AdmissionOutcome::Admitted, "{endpoint:?}"),
             }
             assert!(Instant::now() < deadline, "{endpoint:?} is never limited");
         }
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_endpoint_refuses_new_calls_during_graceful_shutdown() {
-    let (mut rig, login) = start_node(|config| config.drain_ms = 60_000).await;
+    let (mut server, login) = start_node(|config| config.drain_ms = 60_000).await;
     let caller = Caller::allowed();
-    let mut redis = caller.connect_redis(&rig).await;
+    let mut redis = caller.connect_redis(&server).await;
 
     // Start a read that blocks for a minute, so that the node can't finish draining.
     let message = v1::PipelineRequest { operations: vec![blocked_read(1, 60_000)] };
-    let _waiting = rig.pipelines().pipeline(with_deadline(tokio_stream::iter([message]))).await;
+    let _waiting = server.pipelines().pipeline(with_deadline(tokio_stream::iter([message]))).await;
     let deadline = Instant::now() + TEST_TIMEOUT;
-    while !get(rig.addr, "/metrics").await.body.contains("\njeton_operations_outstanding 1\n") {
+    while !get(server.addr, "/metrics").await.body.contains("\njeton_operations_outstanding 1\n") {
         assert!(Instant::now() < deadline, "the read never began");
     }
 
-    rig.request_stop();
-    while !get(rig.addr, "/readyz").await.body.contains("stop") {
+    server.request_stop();
+    while !get(server.addr, "/readyz").await.body.contains("stop") {
         assert!(Instant::now() < deadline, "the node never began to drain");
     }
 
     for (endpoint, _) in ENDPOINTS {
         assert_eq!(
-            try_revoke(&rig, endpoint, &caller, &login, &mut redis).await,
+            try_revoke(&server, endpoint, &caller, &login, &mut redis).await,
             AdmissionOutcome::Draining,
             "{endpoint:?}"
         );
     }
-    assert!(!rig.status().await.ready, "the status must report that the node is not ready");
+    assert!(!server.status().await.ready, "the status must report that the node is not ready");
 }

@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 use crate::oauth::{
     API_AUTH, INTROSPECT, OPS_AUTH, REVOKE, assert_revocation_ok, post, with_clients,
 };
-use crate::rig::{Rig, TENANT, TEST_TIMEOUT, config};
 use crate::signed::{Signer, write_jwks};
+use crate::test_server::{TENANT, TEST_TIMEOUT, TestServer, config};
 
 /// The number of ways in which [`Fixture::end_login`] can revoke or suspend a login.
 const REVOCATION_METHODS: usize = 14;
@@ -56,7 +56,7 @@ impl Login {
 }
 
 struct Fixture {
-    rig: Rig,
+    server: TestServer,
     signer: Signer,
     tenant: Tenant,
     random: SeededEntropy,
@@ -163,7 +163,7 @@ impl Fixture {
             12 => suspend(Suspendable::Client(ClientId::new(client).expect("an id"))).await,
             _ => {
                 assert_revocation_ok(
-                    &post(&self.rig, REVOKE, OPS_AUTH, &login.introspection_body).await,
+                    &post(&self.server, REVOKE, OPS_AUTH, &login.introspection_body).await,
                 );
                 Ok(None)
             }
@@ -182,7 +182,7 @@ impl Fixture {
             let claims = login.claims();
             let is_active = *access == Access::Active;
             let introspection =
-                post(&self.rig, INTROSPECT, API_AUTH, &login.introspection_body).await.json();
+                post(&self.server, INTROSPECT, API_AUTH, &login.introspection_body).await.json();
             assert_eq!(introspection["active"], is_active, "{step}: {claims:?} is {access:?}");
 
             // Compare with the view only if the token has a family claim and a session claim.
@@ -216,11 +216,11 @@ async fn tokens_denied_by_the_access_check_are_also_denied_by_introspection_and_
     let mut config = with_clients(config(dir.path()));
     config.access_token_keys = keys;
     config.sweep_every_ms = 10;
-    let rig = Rig::start_with(dir, config).await;
-    rig.create_tenant().await;
-    let tenant = Client::connect(Config::new([rig.addr.to_string()])).await?.tenant(TENANT)?;
+    let server = TestServer::start_with(dir, config).await;
+    server.create_tenant().await;
+    let tenant = Client::connect(Config::new([server.addr.to_string()])).await?.tenant(TENANT)?;
     let mut fixture =
-        Fixture { rig, signer, tenant, random: SeededEntropy::new(0), logins: Vec::new() };
+        Fixture { server, signer, tenant, random: SeededEntropy::new(0), logins: Vec::new() };
 
     let seeds = std::env::var("JETON_AGREEMENT_SEEDS");
     for seed in 0..seeds.map_or(2, |seeds| seeds.parse().expect("a number")) {
@@ -251,6 +251,6 @@ async fn tokens_denied_by_the_access_check_are_also_denied_by_introspection_and_
     }
 
     drop(fixture.tenant);
-    fixture.rig.stop().await;
+    fixture.server.stop().await;
     Ok(())
 }

@@ -12,12 +12,15 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use crate::pipelines::{Pipeline, operation};
-use crate::rig::{Rig, TENANT, TEST_TIMEOUT, config, id, with_deadline};
+use crate::test_server::{TENANT, TEST_TIMEOUT, TestServer, config, id, with_deadline};
 use crate::web::request;
 
 /// Polls the server's `audit.jsonl` until its lines satisfy `is_complete`, and returns them.
-pub async fn wait_for_audit_lines(rig: &Rig, is_complete: impl Fn(&[Value]) -> bool) -> Vec<Value> {
-    let file = rig.dir.path().join("audit.jsonl");
+pub async fn wait_for_audit_lines(
+    server: &TestServer,
+    is_complete: impl Fn(&[Value]) -> bool,
+) -> Vec<Value> {
+    let file = server.dir.path().join("audit.jsonl");
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let text = std::fs::read_to_string(&file).expect("a log");
@@ -34,13 +37,13 @@ pub async fn wait_for_audit_lines(rig: &Rig, is_complete: impl Fn(&[Value]) -> b
     }
 }
 
-async fn start_with_audit_log() -> Rig {
+async fn start_with_audit_log() -> TestServer {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
     config.audit_log = dir.path().join("audit.jsonl");
-    let rig = Rig::start_with(dir, config).await;
-    rig.create_tenant().await;
-    rig
+    let server = TestServer::start_with(dir, config).await;
+    server.create_tenant().await;
+    server
 }
 
 /// `X-Forwarded-For` is honored only from a configured proxy, so a caller can't fake its address.
@@ -53,16 +56,16 @@ async fn audit_line_records_the_address_behind_a_trusted_proxy() {
         let mut config = config(dir.path());
         config.audit_log = dir.path().join("audit.jsonl");
         config.trusted_proxies = proxies;
-        let rig = Rig::start_with(dir, config).await;
+        let server = TestServer::start_with(dir, config).await;
 
         let headers = [("content-type", "application/json"), ("x-forwarded-for", "203.0.113.9")];
         let body = json!({ "tenant": "behind" }).to_string();
         let path = "/admin/v1/TenantService/CreateTenant";
-        let response = request(rig.addr, "POST", path, &headers, body.as_bytes()).await;
+        let response = request(server.addr, "POST", path, &headers, body.as_bytes()).await;
         assert_eq!(response.status, 200);
 
         let is_creation = |line: &Value| line["jeton.tenant"] == "behind";
-        let entries = wait_for_audit_lines(&rig, |lines| lines.iter().any(is_creation)).await;
+        let entries = wait_for_audit_lines(&server, |lines| lines.iter().any(is_creation)).await;
         let line = entries.into_iter().find(is_creation).expect("a line");
         assert_eq!(line["source.ip"], expected_ip);
     }
@@ -70,9 +73,9 @@ async fn audit_line_records_the_address_behind_a_trusted_proxy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn admin_calls_and_bulk_revocations_are_audited() {
-    let rig = start_with_audit_log().await;
+    let server = start_with_audit_log().await;
     // The node writes the audit line before it responds, so the line must already exist.
-    let entries = wait_for_audit_lines(&rig, |_| true).await;
+    let entries = wait_for_audit_lines(&server, |_| true).await;
     let creation = entries.last().expect("a line");
     assert_eq!(
         (&creation["event.action"], &creation["event.outcome"]),
@@ -95,10 +98,10 @@ async fn admin_calls_and_bulk_revocations_are_audited() {
     let trace_id = "4bf92f3577b34da6a3ce929d0e0e4736";
     let traceparent = format!("00-{trace_id}-00f067aa0ba902b7-01");
     let headers_with_trace = [headers[0], ("traceparent", &*traceparent)];
-    let response = request(rig.addr, "POST", path, &headers_with_trace, body.as_bytes()).await;
+    let response = request(server.addr, "POST", path, &headers_with_trace, body.as_bytes()).await;
     assert_ne!(response.status, 200);
 
-    let entries = wait_for_audit_lines(&rig, |_| true).await;
+    let entries = wait_for_audit_lines(&server, |_| true).await;
     let failure_line = entries.last().expect("a line");
     assert_eq!(
         (&failure_line["event.action"], &failure_line["event.outcome"]),
@@ -114,8 +117,8 @@ async fn admin_calls_and_bulk_revocations_are_audited() {
     let stream = json!({ "tenant": TENANT, "id": "rp", "poll": true });
     let body = json!({ "stream": stream, "authorization": "QmVhcmVyIHNlY3JldA==" }).to_string();
     let path = "/admin/v1/SignalService/SetStream";
-    request(rig.addr, "POST", path, &headers, body.as_bytes()).await;
-    let entries = wait_for_audit_lines(&rig, |_| true).await;
+    request(server.addr, "POST", path, &headers, body.as_bytes()).await;
+    let entries = wait_for_audit_lines(&server, |_| true).await;
     let set_stream_line = entries.last().expect("a line");
     assert_eq!(
         set_stream_line["jeton.request"],
@@ -131,17 +134,17 @@ async fn admin_calls_and_bulk_revocations_are_audited() {
         reason: "a \"stolen\" laptop".to_owned(),
         ..Default::default()
     };
-    rig.revocations().revoke_where(with_deadline(revoke_request)).await.expect("revoked");
+    server.revocations().revoke_where(with_deadline(revoke_request)).await.expect("revoked");
 
     let is_revocation_line = |line: &Value| line["event.action"] == "RevokeWhere";
-    let entries = wait_for_audit_lines(&rig, |lines| lines.iter().any(is_revocation_line)).await;
+    let entries = wait_for_audit_lines(&server, |lines| lines.iter().any(is_revocation_line)).await;
     let revocation_line = entries.iter().find(|line| is_revocation_line(line)).expect("a line");
     assert_eq!(revocation_line["jeton.request"]["reason"], "a \"stolen\" laptop");
     assert!(revocation_line["jeton.position"].is_string(), "{revocation_line}");
 
     let get_status_lines = entries.iter().filter(|line| line["event.action"] == "GetStatus");
     assert_eq!(get_status_lines.count(), 0, "status requests are not audited");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -151,14 +154,14 @@ async fn unwritable_audit_log_blocks_admin_calls_only_if_auditing_is_required() 
         let mut config = config(dir.path());
         config.audit_log = "/dev/full".into();
         config.audit_log_required = required;
-        let rig = Rig::start_with(dir, config).await;
+        let server = TestServer::start_with(dir, config).await;
 
         let tenant = admin::CreateTenantRequest {
             tenant: TENANT.to_owned(),
             request_id: id(250),
             ..Default::default()
         };
-        let result = rig.tenants().create_tenant(with_deadline(tenant)).await;
+        let result = server.tenants().create_tenant(with_deadline(tenant)).await;
         if required {
             let status = result.expect_err("a call that can't be audited is refused");
             assert_eq!(status.code(), Code::Unavailable);
@@ -167,21 +170,21 @@ async fn unwritable_audit_log_blocks_admin_calls_only_if_auditing_is_required() 
             drop(result.expect("the log need not be written"))
         }
 
-        let metrics_text = request(rig.addr, "GET", "/metrics", &[], b"").await.body;
+        let metrics_text = request(server.addr, "GET", "/metrics", &[], b"").await.body;
         let lost_lines_metric =
             metrics_text.lines().find(|line| line.contains("audit_lines_total{result=\"lost\"}"));
         assert!(
             lost_lines_metric.is_some_and(|line| !line.ends_with(" 0")),
             "{lost_lines_metric:?}"
         );
-        rig.stop().await;
+        server.stop().await;
     }
 }
 
 /// A call is executed even if its caller hangs up before the response.
 #[tokio::test(flavor = "multi_thread")]
 async fn call_is_audited_even_if_the_caller_disconnects() {
-    let rig = start_with_audit_log().await;
+    let server = start_with_audit_log().await;
     for n in 0..30 {
         let body = json!({ "tenant": format!("t{n}") }).to_string();
         let head = [
@@ -191,7 +194,7 @@ async fn call_is_audited_even_if_the_caller_disconnects() {
         ];
         let head = head.join("\r\n");
         let request = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-        let mut stream = TcpStream::connect(rig.addr).await.expect("a connection");
+        let mut stream = TcpStream::connect(server.addr).await.expect("a connection");
         stream.write_all(request.as_bytes()).await.expect("sent");
         // Disconnect after a varying delay, to interrupt the calls at different stages.
         sleep(Duration::from_millis(n % 7)).await;
@@ -204,10 +207,14 @@ async fn call_is_audited_even_if_the_caller_disconnects() {
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let request = admin::ListTenantsRequest { page_size: 100, ..Default::default() };
-        let list_response =
-            rig.tenants().list_tenants(with_deadline(request)).await.expect("tenants").into_inner();
+        let list_response = server
+            .tenants()
+            .list_tenants(with_deadline(request))
+            .await
+            .expect("tenants")
+            .into_inner();
         let audited_count =
-            wait_for_audit_lines(&rig, |_| true).await.iter().filter(is_creation_line).count();
+            wait_for_audit_lines(&server, |_| true).await.iter().filter(is_creation_line).count();
         if audited_count == list_response.tenants.len() && audited_count > 1 {
             break;
         }
@@ -218,7 +225,7 @@ async fn call_is_audited_even_if_the_caller_disconnects() {
         );
         sleep(Duration::from_millis(20)).await;
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Guessing client secrets is throttled, while callers with the right secret are not delayed.
@@ -231,27 +238,30 @@ async fn wrong_client_secrets_are_throttled() {
         "[{{ id = \"web\", tenant = \"acme\", secret_sha256 = \"{hash}\", revoke = \"own\" }}]"
     );
     config.gateway_clients = Setting::from_text(&client).expect("a client");
-    let rig = Rig::start_with(dir, config).await;
-    rig.create_tenant().await;
+    let server = TestServer::start_with(dir, config).await;
+    server.create_tenant().await;
 
     let headers = [("content-type", "application/x-www-form-urlencoded")];
     let guess_secret = |n: usize| {
         let form = format!("token=x&client_id=web&client_secret=guess{n}");
-        async move { request(rig.addr, "POST", "/oauth2/revoke", &headers, form.as_bytes()).await }
+        async move {
+            let body = form.as_bytes();
+            request(server.addr, "POST", "/oauth2/revoke", &headers, body).await
+        }
     };
 
     let started = Instant::now();
     let responses = futures::future::join_all((0..16).map(guess_secret)).await;
     assert!(responses.iter().all(|response| response.json()["error"] == "invalid_client"));
     assert!(started.elapsed() >= Duration::from_millis(600), "{:?}", started.elapsed());
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_flushes_a_burst_of_logouts_to_the_audit_log() {
     const LOGOUTS: u64 = 2_500;
-    let rig = start_with_audit_log().await;
-    rig.family(1).await;
+    let server = start_with_audit_log().await;
+    server.family(1).await;
     let revoke = |tag: u64| {
         let request_id =
             v1::RequestName { id: u128::from(tag).to_be_bytes().to_vec().into(), age_ms: 0 };
@@ -262,14 +272,14 @@ async fn shutdown_flushes_a_burst_of_logouts_to_the_audit_log() {
         operation(tag, v1::operation::Request::RevokeFamily(revoke))
     };
 
-    let mut pipeline = Pipeline::open(&rig).await;
+    let mut pipeline = Pipeline::open(&server).await;
     let tags: Vec<u64> = (1..=LOGOUTS).collect();
     for tags in tags.chunks(250) {
         pipeline.send(tags.iter().copied().map(revoke).collect()).await;
         pipeline.responses(tags.len()).await;
     }
 
-    let dir = rig.stop().await;
+    let dir = server.stop().await;
     let text = std::fs::read_to_string(dir.path().join("audit.jsonl")).expect("a log");
     let mut audited_count = 0;
     for line in text.lines().filter(|line| line.contains("RevokeFamily")) {

@@ -8,7 +8,7 @@ use jeton_server::offline;
 use jeton_server::passphrase::TypedPassphrase;
 use tokio::time::{Instant, sleep};
 
-use crate::rig::{Rig, TEST_TIMEOUT, config};
+use crate::test_server::{TEST_TIMEOUT, TestServer, config};
 use crate::web::get;
 
 const PASSPHRASE: &str = "correct horse";
@@ -22,9 +22,9 @@ fn file_names(folder: &Path) -> Vec<String> {
 }
 
 /// Waits until the node exports this metric.
-async fn wait_for_metric(rig: &Rig, metric: &str) {
+async fn wait_for_metric(server: &TestServer, metric: &str) {
     let deadline = Instant::now() + TEST_TIMEOUT;
-    while !get(rig.addr, "/metrics").await.body.lines().any(|line| line.starts_with(metric)) {
+    while !get(server.addr, "/metrics").await.body.lines().any(|line| line.starts_with(metric)) {
         assert!(Instant::now() < deadline, "{metric} is not shown in time");
         sleep(std::time::Duration::from_millis(20)).await;
     }
@@ -33,9 +33,9 @@ async fn wait_for_metric(rig: &Rig, metric: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_replaces_old_backups_with_a_verified_new_one() {
     // Start the node once to learn the cluster id, which backup names contain.
-    let rig = Rig::start().await;
-    let cluster = jeton_core::text::hex::encode(&rig.status().await.cluster_id);
-    let dir = rig.stop().await;
+    let server = TestServer::start().await;
+    let cluster = jeton_core::text::hex::encode(&server.status().await.cluster_id);
+    let dir = server.stop().await;
 
     let folder = dir.path().join("backups");
     std::fs::create_dir_all(&folder).unwrap();
@@ -61,9 +61,9 @@ async fn leader_replaces_old_backups_with_a_verified_new_one() {
     config.backup_to = folder.display().to_string();
     config.backup_keep = 2;
     config.backup_passphrase_file = dir.path().join("passphrase");
-    let rig = Rig::start_with(dir, config).await;
-    wait_for_metric(&rig, "jeton_backup_trial_time_seconds ").await;
-    wait_for_metric(&rig, "jeton_backup_time_seconds ").await;
+    let server = TestServer::start_with(dir, config).await;
+    wait_for_metric(&server, "jeton_backup_trial_time_seconds ").await;
+    wait_for_metric(&server, "jeton_backup_time_seconds ").await;
 
     let mut remaining_files = file_names(&folder);
     remaining_files.retain(|name| !unrelated.contains(&&**name) && !future_dated.contains(name));
@@ -82,8 +82,8 @@ async fn leader_replaces_old_backups_with_a_verified_new_one() {
         verified.encrypted
             && verified.survey.tenants.iter().any(|tenant| tenant.as_str() == "acme")
     );
-    assert!(!rig.dir.path().join("backup-scratch.tmp").exists(), "the trial is removed");
-    rig.stop().await;
+    assert!(!server.dir.path().join("backup-scratch.tmp").exists(), "the trial is removed");
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -93,11 +93,11 @@ async fn backup_failure_is_reported() {
     let mut config = config(&dir.path().join("data"));
     // The folder can't be created, because its parent is a file.
     config.backup_to = dir.path().join("file/backups").display().to_string();
-    let rig = Rig::start_with(dir, config).await;
+    let server = TestServer::start_with(dir, config).await;
 
     let deadline = Instant::now() + TEST_TIMEOUT;
     let problem = loop {
-        let problems = rig.status().await.problems;
+        let problems = server.status().await.problems;
         match problems.into_iter().find(|problem| problem.kind == "backup_failed") {
             Some(problem) => break problem,
             None => assert!(Instant::now() < deadline, "the failure was not reported"),
@@ -105,7 +105,7 @@ async fn backup_failure_is_reported() {
         sleep(std::time::Duration::from_millis(20)).await;
     };
     assert!(problem.what.contains("file/backups"), "{problem:?}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test]
@@ -117,7 +117,7 @@ async fn hanging_read_of_backup_passphrase_is_reported_and_the_backup_is_retried
     let mut config = config(&dir.path().join("data"));
     config.backup_to = folder.display().to_string();
     config.backup_passphrase_file = pipe.clone();
-    let rig = Rig::start_with(dir, config).await;
+    let server = TestServer::start_with(dir, config).await;
 
     // Open the named pipe for writing, which blocks until the node opens it for reading. The test
     // never writes, so the node's read hangs.
@@ -131,7 +131,8 @@ async fn hanging_read_of_backup_passphrase_is_reported_and_the_backup_is_retried
 
     // After 30 s, the blocked read is reported as a problem.
     advance_clock(30).await;
-    wait_for_metric(&rig, "jeton_problems{problem=\"backup_failed\",severity=\"warning\"} 1").await;
+    wait_for_metric(&server, "jeton_problems{problem=\"backup_failed\",severity=\"warning\"} 1")
+        .await;
 
     // Replace the pipe with a regular file, so that the next attempt can read it.
     std::fs::remove_file(&pipe).unwrap();
@@ -141,7 +142,7 @@ async fn hanging_read_of_backup_passphrase_is_reported_and_the_backup_is_retried
     // the backup is retried.
     for seconds in [90, 60] {
         advance_clock(seconds).await;
-        assert_eq!(get(rig.addr, "/livez").await.status, 200);
+        assert_eq!(get(server.addr, "/livez").await.status, 200);
     }
 
     let deadline = Instant::now() + TEST_TIMEOUT;
@@ -149,5 +150,5 @@ async fn hanging_read_of_backup_passphrase_is_reported_and_the_backup_is_retried
         assert!(Instant::now() < deadline, "no backup was started after the timeout");
         sleep(std::time::Duration::from_millis(20)).await;
     }
-    rig.stop().await;
+    server.stop().await;
 }

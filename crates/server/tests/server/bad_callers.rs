@@ -11,7 +11,9 @@ use tokio::time::timeout;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request, Status};
 
-use crate::rig::{Rig, TEST_TIMEOUT, create_family_request, id, with_deadline, with_grpc_timeout};
+use crate::test_server::{
+    TEST_TIMEOUT, TestServer, create_family_request, id, with_deadline, with_grpc_timeout,
+};
 
 fn expect_failure(status: &Status, code: Code, reason: &str, expected: &str) {
     let failure = Failure::from(status);
@@ -25,8 +27,8 @@ fn expect_failure(status: &Status, code: Code, reason: &str, expected: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn call_without_a_valid_deadline_is_refused() {
-    let rig = Rig::start().await;
-    let mut tokens = rig.tokens();
+    let server = TestServer::start().await;
+    let mut tokens = server.tokens();
 
     let missing_deadline_error = tokens
         .create_family(Request::new(create_family_request(1)))
@@ -53,7 +55,7 @@ async fn call_without_a_valid_deadline_is_refused() {
 
     let get_request = admin::GetTenantRequest { tenant: "acme".into() };
     let missing_deadline_error =
-        rig.tenants().get_tenant(Request::new(get_request)).await.expect_err("no deadline");
+        server.tenants().get_tenant(Request::new(get_request)).await.expect_err("no deadline");
     expect_failure(&missing_deadline_error, Code::InvalidArgument, "DEADLINE_MISSING", "deadline");
 
     // None of the calls was executed.
@@ -61,13 +63,13 @@ async fn call_without_a_valid_deadline_is_refused() {
         v1::GetFamilyRequest { tenant: "acme".into(), family_id: id(1), ..Default::default() };
     let lookup = tokens.get_family(with_deadline(lookup)).await.expect("a response").into_inner();
     assert!(matches!(lookup.outcome, Some(v1::get_family_response::Outcome::Refusal(_))));
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operation_in_a_pipeline_needs_a_deadline() {
     use tokio_stream::StreamExt as _;
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
 
     // This operation leaves `deadline_ms` at 0.
     let operation = v1::Operation {
@@ -77,7 +79,7 @@ async fn an_operation_in_a_pipeline_needs_a_deadline() {
     };
     let message = v1::PipelineRequest { operations: vec![operation] };
     let stream = tokio_stream::iter([message]);
-    let mut responses = rig.pipelines().pipeline(stream).await.expect("a stream").into_inner();
+    let mut responses = server.pipelines().pipeline(stream).await.expect("a stream").into_inner();
 
     let response = responses.next().await.expect("a response").expect("no failure of the stream");
     let Some(v1::operation_result::Response::Failure(failure)) =
@@ -88,13 +90,13 @@ async fn an_operation_in_a_pipeline_needs_a_deadline() {
     assert_eq!((response.results[0].tag, failure.code), (5, Code::InvalidArgument as i32));
     assert_eq!(failure.violations[0].field, "deadline_ms");
     assert!(failure.not_executed);
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_fields_are_named_in_the_error() {
-    let rig = Rig::start().await;
-    let mut tokens = rig.tokens();
+    let server = TestServer::start().await;
+    let mut tokens = server.tokens();
     type Corruption = fn(&mut v1::CreateFamilyRequest);
     let cases: [(&str, &str, Corruption); 6] = [
         ("payload", "65537 bytes: the limit is 65536", |r| r.payload = vec![0; 65_537].into()),
@@ -112,7 +114,7 @@ async fn invalid_fields_are_named_in_the_error() {
         expect_failure(&status, Code::InvalidArgument, "INVALID_REQUEST", expected);
         assert_eq!(Failure::from(&status).violations[0].field, field);
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// A `CreateFamilyRequest` whose tenant may be invalid UTF-8.
@@ -124,8 +126,8 @@ struct RawCreateFamilyRequest {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_utf8_is_refused_as_invalid_argument() {
-    let rig = Rig::start().await;
-    let mut grpc = tonic::client::Grpc::new(rig.channel.clone());
+    let server = TestServer::start().await;
+    let mut grpc = tonic::client::Grpc::new(server.channel.clone());
     grpc.ready().await.expect("a connection");
     let path = PathAndQuery::from_static("/jeton.v1.TokenService/CreateFamily");
     let codec = tonic_prost::ProstCodec::<RawCreateFamilyRequest, v1::CreateFamilyResponse>::new();
@@ -139,27 +141,28 @@ async fn invalid_utf8_is_refused_as_invalid_argument() {
         "CreateFamilyRequest.tenant",
     );
     assert!(status.message().contains("UTF-8"), "{status:?}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_beyond_the_limit_is_refused_before_it_is_read() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     let mut request = create_family_request(1);
     request.payload = vec![0; 5 * 1024 * 1024].into();
-    let status = rig.tokens().create_family(with_deadline(request)).await.expect_err("too large");
+    let status =
+        server.tokens().create_family(with_deadline(request)).await.expect_err("too large");
     assert_eq!(status.code(), Code::OutOfRange, "{status:?}");
     assert!(status.message().contains("4194304"), "{status:?}");
 
     // The node still serves valid requests.
-    rig.family(1).await;
-    rig.stop().await;
+    server.family(1).await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_to_an_unknown_service_is_refused() {
-    let rig = Rig::start().await;
-    let mut grpc = tonic::client::Grpc::new(rig.channel.clone());
+    let server = TestServer::start().await;
+    let mut grpc = tonic::client::Grpc::new(server.channel.clone());
     grpc.ready().await.expect("a connection");
     let path = PathAndQuery::from_static("/jeton.v9.Oracle/Ask");
     let codec = tonic_prost::ProstCodec::<RawCreateFamilyRequest, RawCreateFamilyRequest>::new();
@@ -168,14 +171,14 @@ async fn a_call_to_an_unknown_service_is_refused() {
         grpc.unary(with_deadline(RawCreateFamilyRequest { tenant: Vec::new() }), path, codec).await;
     let status = result.expect_err("no such service");
     assert_eq!(status.code(), Code::Unimplemented);
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn garbage_bytes_close_only_their_own_connection() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], b"\x00\x01\x02\x03 not a preface at all", b""] {
-        let mut tcp_stream = TcpStream::connect(rig.addr).await.expect("a connection");
+        let mut tcp_stream = TcpStream::connect(server.addr).await.expect("a connection");
         tcp_stream.write_all(garbage).await.expect("sent");
         tcp_stream.shutdown().await.expect("closed");
         let mut response = Vec::new();
@@ -185,6 +188,6 @@ async fn garbage_bytes_close_only_their_own_connection() {
     }
 
     // The node still serves other connections.
-    rig.family(1).await;
-    rig.stop().await;
+    server.family(1).await;
+    server.stop().await;
 }

@@ -4,7 +4,7 @@ use jeton_server::config::ConfigError;
 use jeton_server::{App, StartError};
 use tokio::net::TcpListener;
 
-use crate::rig::{Rig, config};
+use crate::test_server::{TestServer, config};
 
 fn error_chain(error: &StartError) -> String {
     let mut message = error.to_string();
@@ -51,14 +51,14 @@ async fn error_for_a_port_in_use_contains_the_name_of_its_setting() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn error_for_a_data_directory_in_use_contains_its_path() {
-    let rig = Rig::start().await;
-    let error = expect_start_error(config(rig.dir.path())).await;
+    let server = TestServer::start().await;
+    let error = expect_start_error(config(server.dir.path())).await;
     let message = error_chain(&error);
     assert!(matches!(error, StartError::Node(jeton_raft::StartError::InUse(_))), "{message}");
     assert!(message.contains("in use"), "{message}");
-    assert!(message.contains(&rig.dir.path().display().to_string()), "{message}");
+    assert!(message.contains(&server.dir.path().display().to_string()), "{message}");
     assert_eq!(error.exit_code(), 75);
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,7 +5,7 @@ use jeton_harness::ports::free_address;
 use jeton_server::Config;
 use jeton_wire::pb::v1;
 
-use crate::rig::{Rig, config, expect_rotated, with_deadline};
+use crate::test_server::{TestServer, config, expect_rotated, with_deadline};
 
 /// Picks three free peer addresses. Returns one list of them for each node, in which that node's
 /// own address comes first.
@@ -22,28 +22,28 @@ pub fn member_config(mut config: Config, peers: &[String]) -> Config {
     config
 }
 
-async fn start_cluster() -> Vec<Rig> {
+async fn start_cluster() -> Vec<TestServer> {
     start_cluster_with(|config| config).await
 }
 
 /// Starts a three-node cluster, applying `change` to each node's configuration.
-pub async fn start_cluster_with(change: fn(Config) -> Config) -> Vec<Rig> {
+pub async fn start_cluster_with(change: fn(Config) -> Config) -> Vec<TestServer> {
     let starting_nodes = peer_address_lists().map(|peers| {
         let dir = tempfile::tempdir().expect("a directory");
         let config = change(member_config(config(dir.path()), &peers));
-        Rig::start_with(dir, config)
+        TestServer::start_with(dir, config)
     });
     join_all(starting_nodes).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn token_can_be_created_rotated_and_validated_on_different_nodes() {
-    let rigs = start_cluster().await;
-    let leader = rigs[0].status().await.leader_id;
+    let servers = start_cluster().await;
+    let leader = servers[0].status().await.leader_id;
     let mut followers = Vec::new();
-    for rig in &rigs {
-        if rig.status().await.node_id != leader {
-            followers.push(rig);
+    for server in &servers {
+        if server.status().await.node_id != leader {
+            followers.push(server);
         }
     }
     let follower_a = followers[0];
@@ -61,8 +61,8 @@ async fn token_can_be_created_rotated_and_validated_on_different_nodes() {
     let second_token = first_token.next(&expect_rotated(response.into_inner()));
 
     // Every node accepts the successor, and replays the rotation with the same result.
-    for rig in &rigs {
-        let validate_response = rig
+    for server in &servers {
+        let validate_response = server
             .tokens()
             .validate(with_deadline(second_token.validate()))
             .await
@@ -70,8 +70,11 @@ async fn token_can_be_created_rotated_and_validated_on_different_nodes() {
         let outcome = validate_response.into_inner().outcome;
         assert!(matches!(outcome, Some(v1::validate_response::Outcome::Active(_))), "{outcome:?}");
 
-        let retry =
-            rig.tokens().rotate(with_deadline(first_token.rotate(10))).await.expect("a response");
+        let retry = server
+            .tokens()
+            .rotate(with_deadline(first_token.rotate(10)))
+            .await
+            .expect("a response");
         let outcome = retry.into_inner().outcome;
         let Some(v1::rotate_response::Outcome::Replayed(replayed)) = outcome else {
             panic!("not replayed: {outcome:?}")
@@ -79,7 +82,7 @@ async fn token_can_be_created_rotated_and_validated_on_different_nodes() {
         assert_eq!(replayed.token.map(|t| t.mac), Some(second_token.token.mac.clone()));
     }
 
-    for rig in rigs {
-        rig.stop().await;
+    for server in servers {
+        server.stop().await;
     }
 }

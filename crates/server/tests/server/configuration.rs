@@ -3,17 +3,20 @@
 use std::path::PathBuf;
 
 use jeton_server::Config;
-use jeton_server::config::{ConfigError, KEYS, Layers, LogFormat};
+use jeton_server::config::{ConfigError, ConfigLayers, KEYS, LogFormat};
 
-fn layers_with_file(text: &str) -> Layers {
-    Layers { file: Some((PathBuf::from("/etc/jeton.toml"), text.to_owned())), ..Layers::default() }
+fn layers_with_file(text: &str) -> ConfigLayers {
+    ConfigLayers {
+        file: Some((PathBuf::from("/etc/jeton.toml"), text.to_owned())),
+        ..ConfigLayers::default()
+    }
 }
 
 fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
-fn load_error(layers: &Layers) -> String {
+fn load_error(layers: &ConfigLayers) -> String {
     layers.load().expect_err("the configuration is invalid").to_string()
 }
 
@@ -93,7 +96,7 @@ fn error_for_unknown_setting_reports_its_source_and_suggests_a_similar_name() {
     assert!(message.contains("unknown key `tls`"), "{message}");
 
     let flags = pairs(&[("data-dri", "/tmp")]);
-    let message = load_error(&Layers { flags, ..Layers::default() });
+    let message = load_error(&ConfigLayers { flags, ..ConfigLayers::default() });
     assert!(
         message.contains("in the flag --data-dri") && message.contains("`data_dir`"),
         "{message}"
@@ -126,7 +129,7 @@ fn type_errors_state_the_expected_type() {
     }
 
     let environment = pairs(&[("JETON_DRAIN_MS", "1s")]);
-    let message = load_error(&Layers { environment, ..Layers::default() });
+    let message = load_error(&ConfigLayers { environment, ..ConfigLayers::default() });
     assert!(message.contains("the environment variable JETON_DRAIN_MS"), "{message}");
 }
 
@@ -145,7 +148,7 @@ fn an_error_in_the_toml_names_its_line() {
 #[test]
 fn error_for_an_unreadable_config_file_contains_its_path() {
     let missing_path = PathBuf::from("/nonexistent/jeton.toml");
-    let error = Layers::default().with_file(&missing_path).expect_err("no such file");
+    let error = ConfigLayers::default().with_file(&missing_path).expect_err("no such file");
     assert!(error.to_string().contains("/nonexistent/jeton.toml"), "{error}");
 }
 

@@ -15,20 +15,20 @@ use tonic::Code;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::rig::{Rig, TEST_TIMEOUT, config, with_deadline, with_grpc_timeout};
+use crate::test_server::{TEST_TIMEOUT, TestServer, config, with_deadline, with_grpc_timeout};
 use crate::web::{call, get};
 
 /// Starts a server with this connection limit. The test's own channel uses one connection.
-async fn start_server(connections_max: usize) -> Rig {
+async fn start_server(connections_max: usize) -> TestServer {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
     config.connections_max = connections_max;
-    Rig::start_with(dir, config).await
+    TestServer::start_with(dir, config).await
 }
 
 /// Opens a connection, makes one request, and leaves the connection idle.
-async fn idle_client(rig: &Rig) -> TcpStream {
-    let mut stream = TcpStream::connect(rig.addr).await.expect("a connection");
+async fn idle_client(server: &TestServer) -> TcpStream {
+    let mut stream = TcpStream::connect(server.addr).await.expect("a connection");
     stream.write_all(b"*1\r\n$4\r\nPING\r\n").await.expect("sent");
     assert_eq!(stream.read_u8().await.expect("an answer"), b'+');
     stream
@@ -36,24 +36,24 @@ async fn idle_client(rig: &Rig) -> TcpStream {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_at_its_connection_limit_stays_ready_and_reports_the_problem() {
-    let rig = start_server(2).await;
-    let idle_connection = idle_client(&rig).await;
+    let server = start_server(2).await;
+    let idle_connection = idle_client(&server).await;
 
     // Open many connections beyond the limit. A health check on a newer connection is still served.
-    let excess_connections = join_all((0..100).map(|_| TcpStream::connect(rig.addr))).await;
+    let excess_connections = join_all((0..100).map(|_| TcpStream::connect(server.addr))).await;
     for path in ["/livez", "/readyz"] {
-        let response = timeout(TEST_TIMEOUT / 10, get(rig.addr, path)).await.expect("at once");
+        let response = timeout(TEST_TIMEOUT / 10, get(server.addr, path)).await.expect("at once");
         assert_eq!((response.status, response.body.as_str()), (200, "ok\n"), "{path}");
     }
 
-    let metrics_text = get(rig.addr, "/metrics").await.body;
+    let metrics_text = get(server.addr, "/metrics").await.body;
     let problem_line = "jeton_problems{problem=\"connections_exhausted\",severity=\"warning\"} 1";
     for line in ["jeton_ready 1", problem_line] {
         assert!(metrics_text.lines().any(|l| l == line), "{line} is not in\n{metrics_text}");
     }
 
     // A gRPC connection beyond the limit can request health and status, but nothing else.
-    let excess_channel = rig.connect().await;
+    let excess_channel = server.connect().await;
     let health = HealthClient::new(excess_channel.clone())
         .check(with_deadline(HealthCheckRequest::default()))
         .await;
@@ -69,14 +69,14 @@ async fn node_at_its_connection_limit_stays_ready_and_reports_the_problem() {
     assert!(failure.not_executed && failure.message.contains("connections_max"), "{failure}");
 
     drop((idle_connection, excess_connections));
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn call_beyond_the_connection_limit_is_served_once_another_connection_closes() {
-    let rig = start_server(2).await;
-    let idle_connection = idle_client(&rig).await;
-    let addr = rig.addr;
+    let server = start_server(2).await;
+    let idle_connection = idle_client(&server).await;
+    let addr = server.addr;
     let pending_call =
         tokio::spawn(
             async move { call(addr, "/admin/v1/TenantService/ListTenants", &json!({})).await },
@@ -96,5 +96,5 @@ async fn call_beyond_the_connection_limit_is_served_once_another_connection_clos
     drop(idle_connection);
     let response = timeout(TEST_TIMEOUT, pending_call).await.expect("in time").expect("no panic");
     assert_eq!(response.status, 200, "{response:?}");
-    rig.stop().await;
+    server.stop().await;
 }

@@ -6,7 +6,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::rig::{Rig, TENANT, TEST_TIMEOUT, name, with_deadline};
+use crate::test_server::{TENANT, TEST_TIMEOUT, TestServer, name, with_deadline};
 use crate::web::{call, get, request};
 
 const PATH: &str = "/v1/WatchService/Watch";
@@ -26,8 +26,8 @@ struct Event {
 }
 
 impl EventSource {
-    async fn open(rig: &Rig, query: &str, last_event_id: Option<&str>) -> Self {
-        let mut stream = TcpStream::connect(rig.addr).await.expect("a connection");
+    async fn open(server: &TestServer, query: &str, last_event_id: Option<&str>) -> Self {
+        let mut stream = TcpStream::connect(server.addr).await.expect("a connection");
         let last_event_header =
             last_event_id.map(|id| format!("Last-Event-ID: {id}\r\n")).unwrap_or_default();
         let head = format!(
@@ -115,7 +115,7 @@ impl EventSource {
     }
 }
 
-async fn revoke_subject(rig: &Rig, subject: &str, number: u8) -> u64 {
+async fn revoke_subject(server: &TestServer, subject: &str, number: u8) -> u64 {
     let revocation = v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),
         request: name(number),
@@ -123,7 +123,7 @@ async fn revoke_subject(rig: &Rig, subject: &str, number: u8) -> u64 {
         ..v1::RevokeWhereRequest::default()
     };
     let response =
-        rig.revocations().revoke_where(with_deadline(revocation)).await.expect("a response");
+        server.revocations().revoke_where(with_deadline(revocation)).await.expect("a response");
     response.into_inner().position
 }
 
@@ -136,12 +136,12 @@ fn assert_cutoff(event: &Event, subject: &str, position: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reconnecting_client_resumes_after_its_last_event_id() {
-    let rig = Rig::start().await;
-    let mut source = EventSource::open(&rig, "tenant=acme", None).await;
+    let server = TestServer::start().await;
+    let mut source = EventSource::open(&server, "tenant=acme", None).await;
     let start_event = source.next().await;
     assert_eq!(start_event.event, "started");
 
-    let first_revocation = revoke_subject(&rig, "alice", 20).await;
+    let first_revocation = revoke_subject(&server, "alice", 20).await;
     let alice_event = source.next_skipping_fresh().await;
     assert_cutoff(&alice_event, "alice", first_revocation);
 
@@ -157,32 +157,32 @@ async fn reconnecting_client_resumes_after_its_last_event_id() {
 
     // Bob is revoked while no client is connected.
     drop(source);
-    let second_revocation = revoke_subject(&rig, "bob", 21).await;
+    let second_revocation = revoke_subject(&server, "bob", 21).await;
 
     let mut resumed_stream =
-        EventSource::open(&rig, "tenant=acme&snapshot=true", alice_event.id.as_deref()).await;
+        EventSource::open(&server, "tenant=acme&snapshot=true", alice_event.id.as_deref()).await;
     assert_eq!(resumed_stream.next().await.event, "started", "a resumed stream has no snapshot");
     assert_cutoff(&resumed_stream.next_skipping_fresh().await, "bob", second_revocation);
 
     // The cursor can also be passed in the URL.
     let from = format!("tenant=acme&from={}", start_event.id.expect("an id"));
-    let mut third_stream = EventSource::open(&rig, &from, None).await;
+    let mut third_stream = EventSource::open(&server, &from, None).await;
     assert_eq!(third_stream.next().await.event, "started");
     assert_cutoff(&third_stream.next_skipping_fresh().await, "alice", first_revocation);
     assert_cutoff(&third_stream.next_skipping_fresh().await, "bob", second_revocation);
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Follows the recipe in `docs/reference/http.md`: a read returns a position that covers all
 /// acknowledged writes, and the client waits until the stream reaches it.
 #[tokio::test(flavor = "multi_thread")]
 async fn event_stream_catches_up_to_the_position_that_a_read_returned() {
-    let rig = Rig::start().await;
-    let mut source = EventSource::open(&rig, "tenant=acme", None).await;
-    let revocation_position = revoke_subject(&rig, "alice", 20).await;
+    let server = TestServer::start().await;
+    let mut source = EventSource::open(&server, "tenant=acme", None).await;
+    let revocation_position = revoke_subject(&server, "alice", 20).await;
 
     let body = json!({ "tenant": TENANT, "tokens": [{ "subject": "bob", "client": "web" }] });
-    let response = call(rig.addr, "/v1/RevocationService/CheckAccess", &body).await;
+    let response = call(server.addr, "/v1/RevocationService/CheckAccess", &body).await;
     assert_eq!(response.status, 200, "{response:?}");
     let response: Value = serde_json::from_str(&response.body).expect("JSON");
     let text = response["read"]["position"].as_str().expect("a position");
@@ -206,18 +206,18 @@ async fn event_stream_catches_up_to_the_position_that_a_read_returned() {
         positions.contains(&revocation_position),
         "the stream skipped the revocation: {positions:?}"
     );
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stream_can_start_with_a_snapshot() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     let mut positions = Vec::new();
     for number in 0..130_u8 {
-        positions.push(revoke_subject(&rig, &format!("subject {number}"), number + 10).await);
+        positions.push(revoke_subject(&server, &format!("subject {number}"), number + 10).await);
     }
 
-    let mut source = EventSource::open(&rig, "tenant=acme&snapshot=true", None).await;
+    let mut source = EventSource::open(&server, "tenant=acme&snapshot=true", None).await;
     assert_eq!(source.next().await.event, "snapshot");
     for (number, position) in positions.iter().enumerate() {
         let event = source.next().await;
@@ -228,20 +228,23 @@ async fn stream_can_start_with_a_snapshot() {
     assert_eq!(snapshot_complete_event.event, "complete");
 
     // Later revocations follow the snapshot, and a client can resume from its end.
-    let later_revocation = revoke_subject(&rig, "later", 200).await;
+    let later_revocation = revoke_subject(&server, "later", 200).await;
     assert_cutoff(&source.next_skipping_fresh().await, "later", later_revocation);
-    let mut resumed_stream =
-        EventSource::open(&rig, "tenant=acme&snapshot=true", snapshot_complete_event.id.as_deref())
-            .await;
+    let mut resumed_stream = EventSource::open(
+        &server,
+        "tenant=acme&snapshot=true",
+        snapshot_complete_event.id.as_deref(),
+    )
+    .await;
     assert_eq!(resumed_stream.next().await.event, "started");
     assert_cutoff(&resumed_stream.next_skipping_fresh().await, "later", later_revocation);
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_cursor_resets_the_last_event_id() {
-    let rig = Rig::start().await;
-    let mut source = EventSource::open(&rig, "tenant=acme", None).await;
+    let server = TestServer::start().await;
+    let mut source = EventSource::open(&server, "tenant=acme", None).await;
     let id = source.next().await.id.expect("an id");
 
     // Derive two unusable cursors from a valid one: a day old, and from another cluster.
@@ -255,7 +258,8 @@ async fn invalid_cursor_resets_the_last_event_id() {
     let other_cluster = format!("{}.{position}.{timestamp}", "09".repeat(16));
 
     for (cursor, reason) in [(expired_cursor, "COMPACTED"), (other_cluster, "WRONG_CLUSTER")] {
-        let mut source = EventSource::open(&rig, "tenant=acme&snapshot=true", Some(&cursor)).await;
+        let mut source =
+            EventSource::open(&server, "tenant=acme&snapshot=true", Some(&cursor)).await;
         let event = source.next().await;
         assert_eq!((event.event.as_str(), event.id.as_deref()), ("compacted", Some("")));
         assert_eq!(event.data["reason"], reason);
@@ -271,27 +275,27 @@ async fn invalid_cursor_resets_the_last_event_id() {
         ("tenant=nobody", 404),
         ("tenant=nobody&snapshot=true", 404),
     ] {
-        let response = get(rig.addr, &format!("{PATH}?{query}")).await;
+        let response = get(server.addr, &format!("{PATH}?{query}")).await;
         assert_eq!(response.status, status, "{query}: {response:?}");
         assert!(!response.body.contains("secret"), "{response:?}");
     }
 
-    let response = request(rig.addr, "POST", PATH, &[], b"").await;
+    let response = request(server.addr, "POST", PATH, &[], b"").await;
     assert_eq!(
         (response.status, response.header("allow")),
         (405, Some("GET,HEAD")),
         "{response:?}"
     );
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn last_event_id_overrides_a_stale_cursor_in_the_url() {
-    let rig = Rig::start().await;
-    let position = revoke_subject(&rig, "alice", 20).await;
+    let server = TestServer::start().await;
+    let position = revoke_subject(&server, "alice", 20).await;
     let query = format!("tenant=acme&from={}.1.1", "09".repeat(16));
 
-    let mut source = EventSource::open(&rig, &query, None).await;
+    let mut source = EventSource::open(&server, &query, None).await;
     assert_eq!(source.next().await.event, "compacted");
     assert_eq!(source.next().await.event, "snapshot", "a snapshot must follow");
     assert_cutoff(&source.next().await, "alice", position);
@@ -300,20 +304,20 @@ async fn last_event_id_overrides_a_stale_cursor_in_the_url() {
 
     // A browser reconnects with the same URL, and adds `Last-Event-ID`.
     let mut resumed_stream =
-        EventSource::open(&rig, &query, snapshot_complete_event.id.as_deref()).await;
+        EventSource::open(&server, &query, snapshot_complete_event.id.as_deref()).await;
     assert_eq!(resumed_stream.next().await.event, "started", "the header overrides the URL");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn event_stream_sends_an_end_event_if_the_cluster_has_no_majority() {
-    let mut rigs = crate::clusters::start_cluster_with(|config| config).await;
-    rigs[0].create_tenant().await;
+    let mut servers = crate::clusters::start_cluster_with(|config| config).await;
+    servers[0].create_tenant().await;
 
     // Stop two of the three nodes, so that the cluster loses its quorum.
-    let survivor = rigs.pop().expect("three nodes");
-    for rig in rigs {
-        rig.stop().await;
+    let survivor = servers.pop().expect("three nodes");
+    for server in servers {
+        server.stop().await;
     }
 
     let mut source = EventSource::open(&survivor, "tenant=acme&snapshot=true", None).await;
@@ -331,15 +335,15 @@ async fn event_stream_sends_an_end_event_if_the_cluster_has_no_majority() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_sends_an_end_event() {
-    let mut rig = Rig::start().await;
-    let mut source = EventSource::open(&rig, "tenant=acme", None).await;
+    let mut server = TestServer::start().await;
+    let mut source = EventSource::open(&server, "tenant=acme", None).await;
     assert_eq!(source.next().await.event, "started");
-    rig.request_stop();
+    server.request_stop();
     let end_event = source.next_skipping_fresh().await;
     assert_eq!(
         (end_event.event.as_str(), &end_event.data["reason"]),
         ("end", &"SHUTTING_DOWN".into())
     );
     assert_eq!(source.try_next().await, None);
-    rig.stop().await;
+    server.stop().await;
 }

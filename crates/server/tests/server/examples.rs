@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use crate::reference::operations::{self as reference, FOLDER, Operation, REGENERATE_COMMAND};
-use crate::rig::Rig;
+use crate::test_server::TestServer;
 use crate::web::call;
 
 /// Name suffixes of the fields that vary between runs, with their placeholders. Some omit the first
@@ -161,7 +161,7 @@ fn client_functions_named_in_the_api_reference_exist() {
 
 /// Runs all examples on one node, each in its own tenant.
 struct ExampleRunner {
-    rig: Rig,
+    server: TestServer,
     operations: BTreeMap<String, Operation>,
     tenant_count: u32,
     /// The cluster's time when the current example began, in Unix milliseconds.
@@ -172,12 +172,12 @@ impl ExampleRunner {
     /// Runs an operation's example after its prerequisites, and returns the normalized response.
     async fn run(&mut self, name: &str) -> Value {
         self.tenant_count += 1;
-        self.now_ms = self.rig.status().await.clock_unix_ms;
+        self.now_ms = self.server.status().await.clock_unix_ms;
         let tenant = format!("\"acme-{}\"", self.tenant_count);
         if name != CREATE_TENANT {
             let create_request = self.build_request(CREATE_TENANT, &tenant, &BTreeMap::new());
             let create_call =
-                call(self.rig.addr, "/admin/v1/TenantService/CreateTenant", &create_request);
+                call(self.server.addr, "/admin/v1/TenantService/CreateTenant", &create_request);
             assert_eq!(create_call.await.status, 200, "{create_request}");
         }
 
@@ -188,7 +188,7 @@ impl ExampleRunner {
         for step in order {
             let path = self.operations[&step].path.clone().expect("a unary operation");
             let request = self.build_request(&step, &tenant, &responses);
-            let response = call(self.rig.addr, &path, &request).await;
+            let response = call(self.server.addr, &path, &request).await;
             assert!(step == name || response.status == 200, "before {name}: {response:?}");
             status = response.status;
             responses.insert(step, response.json());
@@ -306,7 +306,7 @@ async fn every_example_gets_its_documented_response() {
         .map(|operation| (operation.name.clone(), operation))
         .collect();
     let mut runner =
-        ExampleRunner { rig: Rig::start().await, operations, tenant_count: 0, now_ms: 0 };
+        ExampleRunner { server: TestServer::start().await, operations, tenant_count: 0, now_ms: 0 };
     let should_write = std::env::var("JETON_EXAMPLES").is_ok_and(|mode| mode == "write");
     let unary_operations =
         runner.operations.iter().filter(|(_, operation)| operation.path.is_some());
@@ -322,7 +322,7 @@ async fn every_example_gets_its_documented_response() {
             errors.push(format!("{name} answered\n{response}"));
         }
     }
-    runner.rig.stop().await;
+    runner.server.stop().await;
 
     assert!(
         errors.is_empty(),

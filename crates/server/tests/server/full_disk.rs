@@ -17,8 +17,8 @@ use tonic::{Code, Request, Status};
 
 use crate::clusters::{member_config, peer_address_lists};
 use crate::oauth::{API_AUTH, INTROSPECT, post, with_clients};
-use crate::rig::{Rig, TENANT, TEST_TIMEOUT, config, id, name, with_deadline};
 use crate::signed::{Signer, write_jwks};
+use crate::test_server::{TENANT, TEST_TIMEOUT, TestServer, config, id, name, with_deadline};
 
 /// Writing this many 32 KiB entries uses up the space that the log has already allocated.
 const ENTRIES_TO_FILL_LOG: u8 = 100;
@@ -58,12 +58,12 @@ fn large_record(number: u8) -> v1::PutRecordRequest {
     }
 }
 
-fn access_client(rig: &Rig) -> AccessServiceClient<tonic::transport::Channel> {
-    AccessServiceClient::new(rig.channel.clone())
+fn access_client(server: &TestServer) -> AccessServiceClient<tonic::transport::Channel> {
+    AccessServiceClient::new(server.channel.clone())
 }
 
-async fn who_am_i(rig: &Rig, key: &ApiKey) -> Result<String, Status> {
-    let response = access_client(rig).who_am_i(with_key(key, admin::WhoAmIRequest {})).await?;
+async fn who_am_i(server: &TestServer, key: &ApiKey) -> Result<String, Status> {
+    let response = access_client(server).who_am_i(with_key(key, admin::WhoAmIRequest {})).await?;
     Ok(response.into_inner().name)
 }
 
@@ -79,7 +79,7 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
             let mut config = with_clients(member_config(config("/data".as_ref()), peers));
             config.access_token_keys.clone_from(&keys);
             config.access_control = access_control;
-            Rig::start_on(Arc::new(disk.clone()), dir, config, key.cloned())
+            TestServer::start_on(Arc::new(disk.clone()), dir, config, key.cloned())
         });
         join_all(starting_nodes).await
     };
@@ -87,24 +87,24 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
     // Create the operator's identity without access control, then restart with access control.
     let operator_key = key(1);
     let server_key = key(2);
-    let rigs = start(false, None).await;
-    rigs[0].create_tenant().await;
+    let servers = start(false, None).await;
+    servers[0].create_tenant().await;
     let set_request = set_identity_request("operator", &operator_key, admin::Role::Operator);
-    access_client(&rigs[0]).set_identity(with_deadline(set_request)).await.expect("an identity");
-    join_all(rigs.into_iter().map(Rig::stop)).await;
-    let rigs = start(true, Some(&operator_key)).await;
+    access_client(&servers[0]).set_identity(with_deadline(set_request)).await.expect("an identity");
+    join_all(servers.into_iter().map(TestServer::stop)).await;
+    let servers = start(true, Some(&operator_key)).await;
 
     // Fill the disk of a follower, and write until it can't append to its log.
-    let status = rigs[0].status().await;
+    let status = servers[0].status().await;
     let (full_index, healthy_index) =
         if status.leader_id == status.node_id { (1, 0) } else { (0, 1) };
     let set_request = set_identity_request("writer", &key(3), admin::Role::AuthServer);
-    access_client(&rigs[healthy_index])
+    access_client(&servers[healthy_index])
         .set_identity(with_key(&operator_key, set_request))
         .await
         .expect("an identity");
     disks[full_index].limit(Some(0));
-    let mut records = RecordServiceClient::new(rigs[healthy_index].channel.clone());
+    let mut records = RecordServiceClient::new(servers[healthy_index].channel.clone());
     for number in 0..ENTRIES_TO_FILL_LOG {
         let put = records
             .put_record(with_key(&key(3), large_record(number)))
@@ -117,21 +117,21 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
     // Create another identity. The member with the full disk can't apply it, and must ask the
     // leader.
     let set_request = set_identity_request("server", &server_key, admin::Role::AuthServer);
-    let set_response = access_client(&rigs[healthy_index])
+    let set_response = access_client(&servers[healthy_index])
         .set_identity(with_key(&operator_key, set_request))
         .await
         .expect("an identity");
     let version = set_response.into_inner().identity.expect("the stored identity").version;
-    let healthy_applied_index = rigs[healthy_index].status().await.applied_index;
+    let healthy_applied_index = servers[healthy_index].status().await.applied_index;
     let deadline = Instant::now() + TEST_TIMEOUT;
-    while let Err(error) = who_am_i(&rigs[full_index], &server_key).await {
+    while let Err(error) = who_am_i(&servers[full_index], &server_key).await {
         assert!(Instant::now() < deadline, "{error}");
         sleep(std::time::Duration::from_millis(50)).await;
     }
 
     // Reads on the member with the full disk return the latest data.
     let tenant = admin::GetTenantRequest { tenant: TENANT.to_owned() };
-    let mut tenants = TenantServiceClient::new(rigs[full_index].channel.clone());
+    let mut tenants = TenantServiceClient::new(servers[full_index].channel.clone());
     tenants.get_tenant(with_key(&server_key, tenant.clone())).await.expect("the tenant's settings");
     let read_request = v1::GetRecordRequest {
         tenant: TENANT.to_owned(),
@@ -139,7 +139,7 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
         key: id(0),
         ..Default::default()
     };
-    let mut records = RecordServiceClient::new(rigs[full_index].channel.clone());
+    let mut records = RecordServiceClient::new(servers[full_index].channel.clone());
     let record = records
         .get_record(with_key(&server_key, read_request.clone()))
         .await
@@ -152,18 +152,23 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
 
     // Token expiry is evaluated against the cluster clock.
     let token = format!("token={}", signer.sign(json!({})));
-    assert_eq!(post(&rigs[full_index], INTROSPECT, API_AUTH, &token).await.json()["active"], true);
+    assert_eq!(
+        post(&servers[full_index], INTROSPECT, API_AUTH, &token).await.json()["active"],
+        true
+    );
     let expired_token_form =
         format!("token={}", signer.sign(json!({ "iat": 1_000_000, "exp": 1_000_600 })));
     assert_eq!(
-        post(&rigs[full_index], INTROSPECT, API_AUTH, &expired_token_form).await.json()["active"],
+        post(&servers[full_index], INTROSPECT, API_AUTH, &expired_token_form)
+            .await
+            .json()["active"],
         false
     );
 
     // Once an identity is removed, even the member with the full disk must reject its API key
     // immediately.
     let removal = admin::RemoveIdentityRequest { name: "server".to_owned(), version };
-    access_client(&rigs[healthy_index])
+    access_client(&servers[healthy_index])
         .remove_identity(with_key(&operator_key, removal))
         .await
         .expect("removed");
@@ -173,14 +178,17 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
     let admin_error =
         tenants.get_tenant(with_key(&server_key, tenant)).await.expect_err("a removed key");
     assert_eq!(admin_error.code(), Code::Unauthenticated, "{admin_error}");
-    assert_eq!(who_am_i(&rigs[full_index], &operator_key).await.expect("a valid key"), "operator");
+    assert_eq!(
+        who_am_i(&servers[full_index], &operator_key).await.expect("a valid key"),
+        "operator"
+    );
 
-    let applied_index = rigs[full_index].status().await.applied_index;
+    let applied_index = servers[full_index].status().await.applied_index;
     assert!(
         applied_index < healthy_applied_index,
         "the member never lagged: {applied_index}, {healthy_applied_index}"
     );
 
     disks[full_index].limit(None);
-    join_all(rigs.into_iter().map(Rig::stop)).await;
+    join_all(servers.into_iter().map(TestServer::stop)).await;
 }

@@ -11,14 +11,14 @@ use crate::oauth::{OPS_AUTH, with_clients};
 use crate::receivers::{
     GLOBAL_REVOCATION_PATH, create_api_identity, send_authorized, signing_client,
 };
-use crate::rig::{Rig, config};
 use crate::signals::{ISSUER, call_ok, start_in};
 use crate::signed::{Signer, write_jwks};
+use crate::test_server::{TestServer, config};
 
 const OKTA: &str = "https://acme.okta.example";
 const OTHER: &str = "https://other.example";
 
-async fn start(change: impl FnOnce(&mut Config)) -> Rig {
+async fn start(change: impl FnOnce(&mut Config)) -> TestServer {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = with_clients(config(dir.path()));
     change(&mut config);
@@ -27,12 +27,12 @@ async fn start(change: impl FnOnce(&mut Config)) -> Rig {
 
 /// Creates a session for the subject "7", requests a logout of `user`, and returns the HTTP status.
 /// Asserts that the session was revoked if and only if the status is 204.
-async fn log_out(rig: &Rig, authorization: &str, user: Value) -> u16 {
+async fn log_out(server: &TestServer, authorization: &str, user: Value) -> u16 {
     let new = json!({ "tenant": "acme", "session": unique_id(), "subject": "7" });
-    call_ok(rig, "/v1/SessionService/CreateSession", new).await;
+    call_ok(server, "/v1/SessionService/CreateSession", new).await;
 
     let response = send_authorized(
-        rig,
+        server,
         authorization,
         "POST",
         GLOBAL_REVOCATION_PATH,
@@ -41,7 +41,7 @@ async fn log_out(rig: &Rig, authorization: &str, user: Value) -> u16 {
     .await;
 
     let request = json!({ "tenant": "acme", "subject": "7" });
-    let remaining_sessions = call_ok(rig, "/v1/SessionService/ListSessions", request).await;
+    let remaining_sessions = call_ok(server, "/v1/SessionService/ListSessions", request).await;
     assert_eq!(
         remaining_sessions["page"]["sessions"] == json!([]),
         response.status == 204,
@@ -67,10 +67,10 @@ fn unique_id() -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn global_revocation_checks_the_api_keys_role_even_if_access_control_is_off() {
-    let rig = start(|_| {}).await;
+    let server = start(|_| {}).await;
     let role = admin::Grant { role: admin::Role::AuthServer.into(), tenant: "acme".to_owned() };
-    let key_with_role = create_api_identity(&rig, "web", 1, vec![role]).await;
-    let key_without_role = create_api_identity(&rig, "mail", 2, Vec::new()).await;
+    let key_with_role = create_api_identity(&server, "web", 1, vec![role]).await;
+    let key_without_role = create_api_identity(&server, "mail", 2, Vec::new()).await;
 
     let user = json!({ "format": "opaque", "id": "7" });
     let keys = [
@@ -80,28 +80,29 @@ async fn global_revocation_checks_the_api_keys_role_even_if_access_control_is_of
         (key_with_role.reveal(), 204),
     ];
     for (key, status) in keys {
-        assert_eq!(log_out(&rig, &format!("Bearer {key}"), user.clone()).await, status);
+        assert_eq!(log_out(&server, &format!("Bearer {key}"), user.clone()).await, status);
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn logout_is_idempotent_and_succeeds_without_sessions() {
-    let rig = start(|_| {}).await;
+    let server = start(|_| {}).await;
     let user = json!({ "sub_id": { "format": "opaque", "id": "carol" } });
     for _ in 0..2 {
         assert_eq!(
-            send_authorized(&rig, OPS_AUTH, "POST", GLOBAL_REVOCATION_PATH, &user).await.status,
+            send_authorized(&server, OPS_AUTH, "POST", GLOBAL_REVOCATION_PATH, &user).await.status,
             204
         );
     }
 
     // A request for an unknown tenant gets 404, whereas a request for an unknown user succeeds.
     let role = admin::Grant { role: admin::Role::AuthServer.into(), tenant: String::new() };
-    let key = format!("Bearer {}", create_api_identity(&rig, "web", 1, vec![role]).await.reveal());
+    let key =
+        format!("Bearer {}", create_api_identity(&server, "web", 1, vec![role]).await.reveal());
     let misspelled_path = GLOBAL_REVOCATION_PATH.replace("acme", "acne");
-    assert_eq!(send_authorized(&rig, &key, "POST", &misspelled_path, &user).await.status, 404);
-    rig.stop().await;
+    assert_eq!(send_authorized(&server, &key, "POST", &misspelled_path, &user).await.status, 404);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,33 +110,33 @@ async fn single_identity_provider_can_log_out_only_its_own_users() {
     let okta = Signer::new("1", Algorithm::ES256);
     let (keys, _keys_dir) = write_jwks(&[&okta], None);
     let apps = ["okta", "second-app"].map(|id| signing_client(id, &keys[0].file));
-    let rig = start(|config| config.gateway_clients.extend(apps)).await;
+    let server = start(|config| config.gateway_clients.extend(apps)).await;
 
     assert_eq!(
-        log_out(&rig, &bearer_jwt(&okta, "okta", OKTA), subject_identifier(OTHER)).await,
+        log_out(&server, &bearer_jwt(&okta, "okta", OKTA), subject_identifier(OTHER)).await,
         404
     );
     assert_eq!(
-        log_out(&rig, OPS_AUTH, subject_identifier(OTHER)).await,
+        log_out(&server, OPS_AUTH, subject_identifier(OTHER)).await,
         403,
         "this caller is not the tenant's only provider"
     );
     assert_eq!(
-        log_out(&rig, &bearer_jwt(&okta, "okta", OKTA), subject_identifier(OKTA)).await,
+        log_out(&server, &bearer_jwt(&okta, "okta", OKTA), subject_identifier(OKTA)).await,
         204
     );
-    assert_eq!(log_out(&rig, OPS_AUTH, subject_identifier(ISSUER)).await, 204);
-    rig.stop().await;
+    assert_eq!(log_out(&server, OPS_AUTH, subject_identifier(ISSUER)).await, 204);
+    server.stop().await;
 
     // Start a node without the Okta clients. The client `ops` is then the only identity provider
     // that can log out the tenant's users.
-    let rig = start(|_| {}).await;
+    let server = start(|_| {}).await;
     assert_eq!(
-        log_out(&rig, OPS_AUTH, subject_identifier(OKTA)).await,
+        log_out(&server, OPS_AUTH, subject_identifier(OKTA)).await,
         204,
         "the only provider may name any issuer"
     );
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,7 +148,7 @@ async fn with_two_identity_providers_only_the_configured_issuer_can_log_users_ou
     // Without `subject_issuers`, the logout requests of both identity providers are refused. If
     // that setting names Okta, only Okta's request logs the user out.
     for (setting, statuses) in [(Vec::new(), [403, 403]), (vec![trusted_issuer], [404, 204])] {
-        let rig = start(|config| {
+        let server = start(|config| {
             config.gateway_clients.push(signing_client("okta", &files[0].0[0].file));
             config.gateway_clients.push(signing_client("other", &files[1].0[0].file));
             config.subject_issuers = setting;
@@ -155,10 +156,10 @@ async fn with_two_identity_providers_only_the_configured_issuer_can_log_users_ou
         .await;
 
         let other_status =
-            log_out(&rig, &bearer_jwt(&other, "other", OTHER), subject_identifier(OTHER)).await;
+            log_out(&server, &bearer_jwt(&other, "other", OTHER), subject_identifier(OTHER)).await;
         let okta_status =
-            log_out(&rig, &bearer_jwt(&okta, "okta", OKTA), subject_identifier(OKTA)).await;
+            log_out(&server, &bearer_jwt(&okta, "okta", OKTA), subject_identifier(OKTA)).await;
         assert_eq!([other_status, okta_status], statuses);
-        rig.stop().await;
+        server.stop().await;
     }
 }

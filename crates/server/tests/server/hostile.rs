@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::rig::{Rig, TEST_TIMEOUT};
+use crate::test_server::{TEST_TIMEOUT, TestServer};
 use crate::web::get;
 
 const REQUEST_COUNT: u32 = 400;
@@ -62,13 +62,13 @@ fn corrupt(request: &str, rng: &mut SeededRandom) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_survives_corrupted_requests() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     let mut rng = SeededRandom(7);
     let mut response_count = 0;
 
     for number in 0..REQUEST_COUNT {
         let bytes = corrupt(VALID_REQUESTS[number as usize % VALID_REQUESTS.len()], &mut rng);
-        let mut stream = TcpStream::connect(rig.addr).await.expect("a connection");
+        let mut stream = TcpStream::connect(server.addr).await.expect("a connection");
         let exchange = async {
             // The node may close the connection before the whole request is written.
             let _ = stream.write_all(&bytes).await;
@@ -96,7 +96,7 @@ async fn node_survives_corrupted_requests() {
     );
 
     // The node still serves valid requests.
-    assert_eq!(get(rig.addr, "/livez").await.status, 200);
-    rig.family(1).await;
-    rig.stop().await;
+    assert_eq!(get(server.addr, "/livez").await.status, 200);
+    server.family(1).await;
+    server.stop().await;
 }

@@ -6,7 +6,7 @@ use tonic::body::Body;
 use tonic::codegen::Service as _;
 use tonic::codegen::http;
 
-use crate::rig::{CLIENT, Rig, TENANT, with_deadline};
+use crate::test_server::{CLIENT, TENANT, TestServer, with_deadline};
 use crate::web::{HttpResponse, call, get, request, send};
 
 const GET_FAMILY: &str = "/v1/TokenService/GetFamily";
@@ -27,9 +27,9 @@ fn assert_problem(response: &HttpResponse, status: u16, reason: &str, expected: 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn json_and_grpc_return_the_same_family() {
-    let rig = Rig::start().await;
-    rig.family(1).await;
-    let response = call(rig.addr, GET_FAMILY, &get_family_request()).await;
+    let server = TestServer::start().await;
+    server.family(1).await;
+    let response = call(server.addr, GET_FAMILY, &get_family_request()).await;
     assert_eq!(response.status, 200, "{response:?}");
     assert_eq!(response.header("content-type"), Some("application/json"));
     assert_eq!(response.header("cache-control"), Some("no-store"));
@@ -39,7 +39,7 @@ async fn json_and_grpc_return_the_same_family() {
         family_id: vec![1; 16].into(),
         ..Default::default()
     };
-    let grpc_response = rig
+    let grpc_response = server
         .tokens()
         .get_family(with_deadline(grpc_request))
         .await
@@ -58,26 +58,26 @@ async fn json_and_grpc_return_the_same_family() {
     assert_eq!(json_family["createdPosition"], family.created_position.to_string(), "a string");
     assert_eq!(json_family["generation"], "0", "default values are included");
     assert_eq!(json_family["payload"], "b3BhcXVl", "bytes are base64");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refusals_return_200_and_failures_return_problem_details() {
-    let rig = Rig::start().await;
-    let unknown_family_response = call(rig.addr, GET_FAMILY, &get_family_request()).await;
+    let server = TestServer::start().await;
+    let unknown_family_response = call(server.addr, GET_FAMILY, &get_family_request()).await;
     assert_eq!(unknown_family_response.status, 200, "{unknown_family_response:?}");
     assert_eq!(unknown_family_response.json()["refusal"]["code"], "CODE_NOT_FOUND");
 
     // The validation error spells the field's name as the request did, here in camel case.
     let short_id_request = json!({ "tenant": TENANT, "familyId": "AQE=" });
-    let short_id_response = call(rig.addr, GET_FAMILY, &short_id_request).await;
+    let short_id_response = call(server.addr, GET_FAMILY, &short_id_request).await;
     assert_problem(&short_id_response, 400, "INVALID_REQUEST", "exactly 16");
     let violation = &short_id_response.json()["violations"][0];
     assert_eq!(violation["field"], "familyId", "the request's spelling");
     assert!(short_id_response.json()["detail"].as_str().expect("a message").contains("familyId"));
     assert_eq!(short_id_response.json()["notExecuted"], true);
     let short_id_request = json!({ "tenant": TENANT, "family_id": "AQE=" });
-    let short_id_response = call(rig.addr, GET_FAMILY, &short_id_request).await;
+    let short_id_response = call(server.addr, GET_FAMILY, &short_id_request).await;
     assert_eq!(
         short_id_response.json()["violations"][0]["field"],
         "family_id",
@@ -86,46 +86,46 @@ async fn refusals_return_200_and_failures_return_problem_details() {
 
     let tenant = json!({ "tenant": "nobody" });
     let missing_tenant_response =
-        call(rig.addr, "/admin/v1/TenantService/GetTenant", &tenant).await;
+        call(server.addr, "/admin/v1/TenantService/GetTenant", &tenant).await;
     assert_problem(&missing_tenant_response, 404, "NOT_FOUND", "no such tenant");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revocation_over_json_is_visible_over_grpc() {
-    let rig = Rig::start().await;
-    let holder = rig.family(1).await;
+    let server = TestServer::start().await;
+    let holder = server.family(1).await;
     let revoke_request = json!({
         "tenant": TENANT, "request": { "id": "CQkJCQkJCQkJCQkJCQkJCQ==" }, "subject": "alice",
     });
-    let first_response = call(rig.addr, REVOKE_WHERE, &revoke_request).await;
+    let first_response = call(server.addr, REVOKE_WHERE, &revoke_request).await;
     assert_eq!(first_response.status, 200, "{first_response:?}");
     let position = first_response.json()["position"].clone();
     assert!(position.as_str().is_some_and(|text| text.parse::<u64>().is_ok_and(|p| p > 0)));
 
-    let retry = call(rig.addr, REVOKE_WHERE, &revoke_request).await;
+    let retry = call(server.addr, REVOKE_WHERE, &revoke_request).await;
     assert_eq!(retry.json()["position"], position, "a retry changes nothing");
 
     let rotate_response =
-        rig.tokens().rotate(with_deadline(holder.rotate(2))).await.expect("a response");
-    let refusal = crate::rig::expect_refusal(rotate_response.into_inner());
+        server.tokens().rotate(with_deadline(holder.rotate(2))).await.expect("a response");
+    let refusal = crate::test_server::expect_refusal(rotate_response.into_inner());
     assert_eq!(refusal.code, i32::from(v1::refusal::Code::Revoked));
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revocation_with_an_empty_subject_is_rejected_and_revokes_nothing() {
-    let rig = Rig::start().await;
-    let holder = rig.family(1).await;
+    let server = TestServer::start().await;
+    let holder = server.family(1).await;
     let request = json!({ "id": "CQkJCQkJCQkJCQkJCQkJCQ==" });
     let empty_subject =
         json!({ "tenant": TENANT, "request": request, "subject": "", "client": CLIENT });
-    let empty_subject_response = call(rig.addr, REVOKE_WHERE, &empty_subject).await;
+    let empty_subject_response = call(server.addr, REVOKE_WHERE, &empty_subject).await;
     assert_problem(&empty_subject_response, 400, "INVALID_REQUEST", "subject");
     assert_eq!(empty_subject_response.json()["violations"][0]["field"], "subject");
 
     let validate_response =
-        rig.tokens().validate(with_deadline(holder.validate())).await.expect("a response");
+        server.tokens().validate(with_deadline(holder.validate())).await.expect("a response");
     let is_active = matches!(
         validate_response.into_inner().outcome,
         Some(v1::validate_response::Outcome::Active(_))
@@ -139,23 +139,23 @@ async fn revocation_with_an_empty_subject_is_rejected_and_revokes_nothing() {
         "wholeTenant": false, "reason": "", "session": "", "region": "", "ip": "",
         "attributes": {}, "exceptFamilyIds": [], "exceptSessions": [], "dryRun": false,
     });
-    let revoke_response = call(rig.addr, REVOKE_WHERE, &with_all_defaults).await;
+    let revoke_response = call(server.addr, REVOKE_WHERE, &with_all_defaults).await;
     assert!(
         revoke_response.json()["position"] != "0" && revoke_response.status == 200,
         "{revoke_response:?}"
     );
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn request_id_is_optional_and_idempotency_key_deduplicates_calls() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     let revocation = json!({ "tenant": TENANT, "subject": "alice" });
     let send_revocation = async |key: Option<&str>, revocation: &Value| {
         let mut headers = vec![("Content-Type", "application/json")];
         headers.extend(key.map(|key| ("Idempotency-Key", key)));
         let body = revocation.to_string();
-        let response = request(rig.addr, "POST", REVOKE_WHERE, &headers, body.as_bytes()).await;
+        let response = request(server.addr, "POST", REVOKE_WHERE, &headers, body.as_bytes()).await;
         assert_eq!(response.status, 200, "{response:?}");
         response.json()
     };
@@ -176,14 +176,14 @@ async fn request_id_is_optional_and_idempotency_key_deduplicates_calls() {
     let reused_key_response =
         send_revocation(Some("logout-1"), &json!({ "tenant": TENANT, "subject": "bob" })).await;
     assert_eq!(reused_key_response["refusal"]["code"], "CODE_NAME_REUSED", "{reused_key_response}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn batched_operations_get_independent_results() {
     const PIPELINE: &str = "/v1/PipelineService/Pipeline";
-    let rig = Rig::start().await;
-    rig.family(1).await;
+    let server = TestServer::start().await;
+    server.family(1).await;
     let operations = json!({ "operations": [
         { "getFamily": get_family_request() },
         { "getFamily": { "tenant": TENANT, "familyId": "AQE=" } },
@@ -191,7 +191,7 @@ async fn batched_operations_get_independent_results() {
         { "getFamily": { "tenant": TENANT, "familyId": "AgICAgICAgICAgICAgICAg==" } },
     ] });
 
-    let response = call(rig.addr, PIPELINE, &operations).await;
+    let response = call(server.addr, PIPELINE, &operations).await;
     assert_eq!(response.status, 200, "{response:?}");
     let results = response.json()["results"].as_array().expect("results").clone();
     let tags: Vec<_> = results.iter().map(|result| result["tag"].clone()).collect();
@@ -215,26 +215,31 @@ async fn batched_operations_get_independent_results() {
         (duplicate_tags, "a tag twice"),
         (empty_subject, "without a value"),
     ] {
-        assert_problem(&call(rig.addr, PIPELINE, &request).await, 400, "INVALID_REQUEST", expected);
+        assert_problem(
+            &call(server.addr, PIPELINE, &request).await,
+            400,
+            "INVALID_REQUEST",
+            expected,
+        );
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_http2_connection_serves_both_grpc_and_plain_http_requests() {
-    let rig = Rig::start().await;
-    let mut channel = rig.channel.clone();
+    let server = TestServer::start().await;
+    let mut channel = server.channel.clone();
     let request = http::Request::get("/livez").body(Body::empty()).expect("a request");
     std::future::poll_fn(|cx| channel.poll_ready(cx)).await.expect("a connection");
     let response = channel.call(request).await.expect("a response");
     assert_eq!(response.status().as_u16(), 200);
     assert_eq!(response.version(), http::Version::HTTP_2);
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unknown_paths_and_methods_return_problem_details() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     for path in [
         "/",
         "/v1",
@@ -246,7 +251,7 @@ async fn unknown_paths_and_methods_return_problem_details() {
         "/v1/TokenService/Rotate/",
         "/../../etc/passwd",
     ] {
-        let response = request(rig.addr, "POST", path, &[], b"").await;
+        let response = request(server.addr, "POST", path, &[], b"").await;
         assert_problem(&response, 404, "NOT_FOUND", "there is nothing at");
     }
 
@@ -256,20 +261,20 @@ async fn unknown_paths_and_methods_return_problem_details() {
         ("DELETE", REVOKE_WHERE, "POST"),
         ("POST", "/livez", "GET,HEAD"),
     ] {
-        let response = request(rig.addr, method, path, &[], b"").await;
+        let response = request(server.addr, method, path, &[], b"").await;
         assert_problem(&response, 405, "INVALID_REQUEST", method);
         assert_eq!(response.header("allow"), Some(allowed), "{method} {path}");
         assert_eq!(response.header("access-control-allow-origin"), None);
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_error_for_an_invalid_body_names_the_problem() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     let json = ("Content-Type", "application/json");
     let post = async |headers: &[(&str, &str)], body: &[u8]| {
-        request(rig.addr, "POST", GET_FAMILY, headers, body).await
+        request(server.addr, "POST", GET_FAMILY, headers, body).await
     };
     let valid_body = get_family_request().to_string();
 
@@ -304,18 +309,18 @@ async fn the_error_for_an_invalid_body_names_the_problem() {
     let accepted_response =
         post(&[json, ("Jeton-Deadline-Ms", "30000")], valid_body.as_bytes()).await;
     assert_eq!(accepted_response.status, 200, "{accepted_response:?}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn incomplete_body_times_out_at_the_deadline() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     let head = format!(
         "POST {GET_FAMILY} HTTP/1.1\r\nHost: n\r\nConnection: close\r\nJeton-Deadline-Ms: 50\r\n\
          Content-Type: application/json\r\nContent-Length: 100\r\n\r\n{{\"tenant\""
     );
-    let response = send(rig.addr, head.as_bytes()).await;
+    let response = send(server.addr, head.as_bytes()).await;
     assert_problem(&response, 504, "DEADLINE_EXCEEDED", "did not arrive in time");
-    assert_eq!(get(rig.addr, "/livez").await.status, 200);
-    rig.stop().await;
+    assert_eq!(get(server.addr, "/livez").await.status, 200);
+    server.stop().await;
 }

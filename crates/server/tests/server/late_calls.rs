@@ -12,13 +12,13 @@ use tokio::time::timeout;
 use tonic::codegen::http::{Request, Response};
 use tonic::{Code, Status};
 
-use crate::rig::{Rig, TEST_TIMEOUT, create_family_request, id, with_deadline};
+use crate::test_server::{TEST_TIMEOUT, TestServer, create_family_request, id, with_deadline};
 
 const CREATE_FAMILY_PATH: &str = "jeton.v1.TokenService/CreateFamily";
 
 /// Opens a raw HTTP/2 connection.
-async fn connect(rig: &Rig) -> SendRequest<Bytes> {
-    let tcp = TcpStream::connect(rig.addr).await.expect("a connection");
+async fn connect(server: &TestServer) -> SendRequest<Bytes> {
+    let tcp = TcpStream::connect(server.addr).await.expect("a connection");
     let (send, connection) = h2::client::handshake(tcp).await.expect("HTTP/2");
     tokio::spawn(async move {
         // Connection errors surface in the individual calls.
@@ -29,13 +29,13 @@ async fn connect(rig: &Rig) -> SendRequest<Bytes> {
 
 /// Sends a call with this `grpc-timeout`; without a body, its stream stays open.
 fn send(
-    rig: &Rig,
+    server: &TestServer,
     http2: &mut SendRequest<Bytes>,
     path: &str,
     grpc_timeout: &str,
     body: Option<&impl Message>,
 ) -> (ResponseFuture, h2::SendStream<Bytes>) {
-    let request = Request::post(format!("http://{}/{path}", rig.addr))
+    let request = Request::post(format!("http://{}/{path}", server.addr))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
         .header("grpc-timeout", grpc_timeout)
@@ -72,14 +72,14 @@ fn assert_expired(failure: &Failure, grpc_timeout: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn write_that_arrives_after_its_deadline_is_refused_and_changes_nothing() {
-    let rig = Rig::start().await;
-    let mut http2 = connect(&rig).await;
-    let status_before = rig.status().await;
+    let server = TestServer::start().await;
+    let mut http2 = connect(&server).await;
+    let status_before = server.status().await;
 
     // Each of these timeouts is below one millisecond, which counts as expired.
     for (number, grpc_timeout) in (1..).zip(["0S", "0n", "1n", "1u", "999u", "999999n"]) {
         let (pending, _stream) = send(
-            &rig,
+            &server,
             &mut http2,
             CREATE_FAMILY_PATH,
             grpc_timeout,
@@ -94,47 +94,51 @@ async fn write_that_arrives_after_its_deadline_is_refused_and_changes_nothing() 
         ..admin::CreateTenantRequest::default()
     };
     let path = "jeton.admin.v1.TenantService/CreateTenant";
-    let (pending, _stream) = send(&rig, &mut http2, path, "1n", Some(&tenant));
+    let (pending, _stream) = send(&server, &mut http2, path, "1n", Some(&tenant));
     assert_expired(&read_failure(pending).await, "1n");
 
-    let status_after = rig.status().await;
+    let status_after = server.status().await;
     assert_eq!(status_after.commands_applied, status_before.commands_applied);
     for number in 1..=6 {
         let family_id = id(number);
         let lookup =
             v1::GetFamilyRequest { tenant: "acme".into(), family_id, ..Default::default() };
-        let lookup =
-            rig.tokens().get_family(with_deadline(lookup)).await.expect("a response").into_inner();
+        let lookup = server
+            .tokens()
+            .get_family(with_deadline(lookup))
+            .await
+            .expect("a response")
+            .into_inner();
         assert!(matches!(lookup.outcome, Some(v1::get_family_response::Outcome::Refusal(_))));
     }
 
     // The connection is still usable, and a refused request succeeds when it is resent in time.
     let (pending, _stream) =
-        send(&rig, &mut http2, CREATE_FAMILY_PATH, "30S", Some(&create_family_request(1)));
+        send(&server, &mut http2, CREATE_FAMILY_PATH, "30S", Some(&create_family_request(1)));
     let response = timeout(TEST_TIMEOUT, pending).await.expect("in time").expect("a response");
     assert!(Status::from_header_map(response.headers()).is_none(), "{response:?}");
-    assert_eq!(rig.status().await.commands_applied, status_before.commands_applied + 1);
-    rig.stop().await;
+    assert_eq!(server.status().await.commands_applied, status_before.commands_applied + 1);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn call_past_its_deadline_is_refused_without_waiting_for_its_body() {
-    let rig = Rig::start().await;
-    let mut http2 = connect(&rig).await;
+    let server = TestServer::start().await;
+    let mut http2 = connect(&server).await;
     let (pending, _open) =
-        send(&rig, &mut http2, CREATE_FAMILY_PATH, "1n", None::<&v1::CreateFamilyRequest>);
+        send(&server, &mut http2, CREATE_FAMILY_PATH, "1n", None::<&v1::CreateFamilyRequest>);
     assert_expired(&read_failure(pending).await, "1n");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn read_that_arrives_after_its_deadline_is_refused() {
-    let rig = Rig::start().await;
-    let mut http2 = connect(&rig).await;
+    let server = TestServer::start().await;
+    let mut http2 = connect(&server).await;
     let get_request =
         v1::GetFamilyRequest { tenant: "acme".into(), family_id: id(1), ..Default::default() };
     let path = "jeton.v1.TokenService/GetFamily";
-    let (pending, _stream) = send(&rig, &mut http2, path, "1n", Some(&get_request));
+    let (pending, _stream) = send(&server, &mut http2, path, "1n", Some(&get_request));
     assert_expired(&read_failure(pending).await, "1n");
-    rig.stop().await;
+    server.stop().await;
 }

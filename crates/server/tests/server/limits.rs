@@ -1,34 +1,37 @@
 //! Tests the rate limits of callers and tenants. Beyond a limit, only revocations are admitted.
 
-use jeton_server::config::Layers;
+use jeton_server::config::ConfigLayers;
 use jeton_wire::Failure;
 use jeton_wire::failure::reason;
 use jeton_wire::pb::v1;
 use tokio::time::{Duration, Instant};
 use tonic::Code;
 
-use crate::rig::{CLIENT, Rig, TENANT, config, create_family_request, name, with_deadline};
+use crate::test_server::{
+    CLIENT, TENANT, TestServer, config, create_family_request, name, with_deadline,
+};
 use crate::web::request;
 
-async fn start_with_limits(limits: &str) -> Rig {
+async fn start_with_limits(limits: &str) -> TestServer {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
     let flags = vec![("limits".to_owned(), limits.to_owned())];
-    config.limits = Layers { flags, ..Layers::default() }.load().expect("good limits").limits;
-    let rig = Rig::start_with(dir, config).await;
-    rig.create_tenant().await;
-    rig
+    config.limits =
+        ConfigLayers { flags, ..ConfigLayers::default() }.load().expect("good limits").limits;
+    let server = TestServer::start_with(dir, config).await;
+    server.create_tenant().await;
+    server
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn caller_over_its_rate_limit_can_still_revoke_tokens() {
-    let rig = start_with_limits("[{ identity = \"*\", per_second = 3 }]").await;
+    let server = start_with_limits("[{ identity = \"*\", per_second = 3 }]").await;
 
     let started = Instant::now();
     let mut refusal = None;
     for number in 1..=50 {
         if let Err(status) =
-            rig.tokens().create_family(with_deadline(create_family_request(number))).await
+            server.tokens().create_family(with_deadline(create_family_request(number))).await
         {
             refusal = Some(status);
             break;
@@ -50,12 +53,13 @@ async fn caller_over_its_rate_limit_can_still_revoke_tokens() {
         subject: "alice".to_owned(),
         ..v1::RevokeWhereRequest::default()
     };
-    rig.revocations()
+    server
+        .revocations()
         .revoke_where(with_deadline(revoke_request))
         .await
         .expect("a revocation is still admitted");
 
-    let metrics_text = request(rig.addr, "GET", "/metrics", &[], b"").await.body;
+    let metrics_text = request(server.addr, "GET", "/metrics", &[], b"").await.body;
     assert!(
         metrics_text.contains("jeton_limited_total{limit=\"identity_per_second\"} 1"),
         "{metrics_text}"
@@ -64,27 +68,27 @@ async fn caller_over_its_rate_limit_can_still_revoke_tokens() {
         metrics_text.contains("jeton_near_limit_total{limit=\"identity_per_second\"}"),
         "{metrics_text}"
     );
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_of_shared_signals_receivers_count_towards_the_tenant_rate_limit() {
-    let rig = start_with_limits(&format!("[{{ tenant = \"{TENANT}\", per_second = 1 }}]")).await;
+    let server = start_with_limits(&format!("[{{ tenant = \"{TENANT}\", per_second = 1 }}]")).await;
     let get_status = async || {
         let path = format!("/t/{TENANT}/ssf/stream");
-        request(rig.addr, "GET", &path, &[], b"").await.status
+        request(server.addr, "GET", &path, &[], b"").await.status
     };
     let statuses = [get_status().await, get_status().await, get_status().await];
     assert!(statuses.contains(&429), "{statuses:?}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_pipeline_operation_counts_towards_the_rate_limit() {
     let limits = format!("[{{ tenant = \"{TENANT}\", per_second = 2 }}]");
-    let rig = start_with_limits(&limits).await;
+    let server = start_with_limits(&limits).await;
     let operation = |tag: u64| {
-        let holder = crate::rig::TokenHolder::first(1);
+        let holder = crate::test_server::TokenHolder::first(1);
         let request = v1::operation::Request::Validate(v1::ValidateRequest {
             client: CLIENT.to_owned(),
             ..holder.validate()
@@ -95,7 +99,7 @@ async fn each_pipeline_operation_counts_towards_the_rate_limit() {
 
     let message = v1::PipelineRequest { operations: (0..6).map(operation).collect() };
     let requests = tokio_stream::once(message);
-    let mut responses = rig.pipelines().pipeline(requests).await.expect("a stream").into_inner();
+    let mut responses = server.pipelines().pipeline(requests).await.expect("a stream").into_inner();
 
     let mut admitted_count = 0;
     let mut refused_count = 0;
@@ -112,5 +116,5 @@ async fn each_pipeline_operation_counts_towards_the_rate_limit() {
         }
     }
     assert_eq!((admitted_count, refused_count), (2, 4));
-    rig.stop().await;
+    server.stop().await;
 }

@@ -8,9 +8,9 @@ use crate::oauth::{
     post, start,
 };
 use crate::reference_tokens::store_access_token;
-use crate::rig::{CLIENT, Rig, TENANT};
 use crate::signals::call_ok;
 use crate::signed::{self, Signer};
+use crate::test_server::{CLIENT, TENANT, TestServer};
 use crate::waiting::add_stopped_learner;
 use crate::web::request;
 
@@ -18,22 +18,22 @@ const SET_LOCAL_CHECKS: &str = "/admin/v1/ClusterService/SetLocalChecks";
 const CHECK_ACCESS: &str = "/v1/RevocationService/CheckAccess";
 const GET_SESSION: &str = "/v1/SessionService/GetSession";
 
-async fn local_check_count(rig: &Rig) -> Value {
-    let status = call_ok(rig, "/admin/v1/ClusterService/GetStatus", json!({})).await;
+async fn local_check_count(server: &TestServer) -> Value {
+    let status = call_ok(server, "/admin/v1/ClusterService/GetStatus", json!({})).await;
     status["members"][0]["checks"]["checksLocal"].clone()
 }
 
 /// Runs `call`, and returns whether the node served it from its local state.
-async fn is_served_locally(rig: &Rig, call: impl Future) -> bool {
-    let count_before = local_check_count(rig).await;
+async fn is_served_locally(server: &TestServer, call: impl Future) -> bool {
+    let count_before = local_check_count(server).await;
     call.await;
-    local_check_count(rig).await != count_before
+    local_check_count(server).await != count_before
 }
 
 /// Repeats a call until it is served locally. The node does that only after it has recently
 /// confirmed that its state is up to date.
-async fn wait_until_local<F: Future>(rig: &Rig, call: impl Fn() -> F) {
-    let attempts = async { while !is_served_locally(rig, call()).await {} };
+async fn wait_until_local<F: Future>(server: &TestServer, call: impl Fn() -> F) {
+    let attempts = async { while !is_served_locally(server, call()).await {} };
     tokio::time::timeout(std::time::Duration::from_secs(20), attempts)
         .await
         .expect("a local answer");
@@ -41,11 +41,11 @@ async fn wait_until_local<F: Future>(rig: &Rig, call: impl Fn() -> F) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn active_long_lived_login_is_checked_from_local_state() {
-    let rig = start().await;
-    call_ok(&rig, SET_LOCAL_CHECKS, json!({ "enabled": true })).await;
+    let server = start().await;
+    call_ok(&server, SET_LOCAL_CHECKS, json!({ "enabled": true })).await;
     let call = |path, mut body: Value| {
         body["tenant"] = json!(TENANT);
-        call_ok(&rig, path, body)
+        call_ok(&server, path, body)
     };
 
     let session = |name, ms| json!({ "session": name, "subject": name, "lifetimeMs": ms });
@@ -56,8 +56,8 @@ async fn active_long_lived_login_is_checked_from_local_state() {
     call("/v1/RevocationService/RevokeWhere", bob.clone()).await;
 
     // Alice's session is active and far from its expiry, so it is checked locally.
-    wait_until_local(&rig, || call(CHECK_ACCESS, json!({ "tokens": [alice, alice] }))).await;
-    wait_until_local(&rig, || call(GET_SESSION, json!({ "session": "alice" }))).await;
+    wait_until_local(&server, || call(CHECK_ACCESS, json!({ "tokens": [alice, alice] }))).await;
+    wait_until_local(&server, || call(GET_SESSION, json!({ "session": "alice" }))).await;
 
     // The node must not rely on its local state alone if a login is revoked or about to expire, if
     // the caller requests a linearizable read, or if a token has no claims.
@@ -77,49 +77,52 @@ async fn active_long_lived_login_is_checked_from_local_state() {
         (CHECK_ACCESS, json!({ "tokens": [alice, bob] })),
         (CHECK_ACCESS, json!({ "tokens": [{}] })),
     ] {
-        assert!(!is_served_locally(&rig, call(path, body.clone())).await, "{body}");
+        assert!(!is_served_locally(&server, call(path, body.clone())).await, "{body}");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reference_token_can_be_introspected_from_local_state() {
-    let rig = start().await;
+    let server = start().await;
     let token = "at-3f1c8a52b7d94e60a1c5d2e8";
-    call_ok(&rig, SET_LOCAL_CHECKS, json!({ "enabled": true })).await;
-    store_access_token(&rig, 20, token, json!({ "client_id": CLIENT }).to_string().as_bytes())
+    call_ok(&server, SET_LOCAL_CHECKS, json!({ "enabled": true })).await;
+    store_access_token(&server, 20, token, json!({ "client_id": CLIENT }).to_string().as_bytes())
         .await;
 
     let form = format!("token={token}");
-    wait_until_local(&rig, || post(&rig, INTROSPECT, API_AUTH, &form)).await;
-    assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
-    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &form).await);
-    rig.stop().await;
+    wait_until_local(&server, || post(&server, INTROSPECT, API_AUTH, &form)).await;
+    assert_revocation_ok(&post(&server, REVOKE, WEB_AUTH, &form).await);
+    assert_token_inactive(&post(&server, INTROSPECT, API_AUTH, &form).await);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revocation_takes_effect_but_is_not_confirmed_while_a_member_is_unreachable() {
     let signer = Signer::new("1", Algorithm::ES256);
-    let (rig, _keys) = signed::start(&[&signer]).await;
-    call_ok(&rig, SET_LOCAL_CHECKS, json!({ "enabled": true })).await;
+    let (server, _keys) = signed::start(&[&signer]).await;
+    call_ok(&server, SET_LOCAL_CHECKS, json!({ "enabled": true })).await;
     let signed_token_form = format!("token={}", signer.sign(json!({})));
-    wait_until_local(&rig, || post(&rig, INTROSPECT, API_AUTH, &signed_token_form)).await;
+    wait_until_local(&server, || post(&server, INTROSPECT, API_AUTH, &signed_token_form)).await;
 
-    add_stopped_learner(&rig).await;
+    add_stopped_learner(&server).await;
     // Revoking an unknown token must wait for all members, too. It may be a reference token that
     // another caller has just revoked, and that a lagging member still accepts.
     for (number, form) in [(20, &*signed_token_form), (21, "token=at-77f0c1d2e3b4a5968778695a")] {
         store_access_token(
-            &rig,
+            &server,
             number,
             &format!("a write that the learner lacks: {number}"),
             b"{}",
         )
         .await;
         let headers = [FORM, ("Authorization", WEB_AUTH), ("Jeton-Deadline-Ms", "900")];
-        assert_eq!(request(rig.addr, "POST", REVOKE, &headers, form.as_bytes()).await.status, 503);
+        assert_eq!(
+            request(server.addr, "POST", REVOKE, &headers, form.as_bytes()).await.status,
+            503
+        );
     }
 
-    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &signed_token_form).await);
-    rig.stop().await;
+    assert_token_inactive(&post(&server, INTROSPECT, API_AUTH, &signed_token_form).await);
+    server.stop().await;
 }

@@ -15,12 +15,12 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::pipelines::{Pipeline, create_family_operation, operation};
-use crate::rig::{Rig, TENANT, TEST_TIMEOUT, id, name, with_deadline};
+use crate::test_server::{TENANT, TEST_TIMEOUT, TestServer, id, name, with_deadline};
 
 const HOUR_MS: u64 = 60 * 60 * 1_000;
 
-fn lock_client(rig: &Rig) -> LockServiceClient<Channel> {
-    LockServiceClient::new(rig.channel.clone())
+fn lock_client(server: &TestServer) -> LockServiceClient<Channel> {
+    LockServiceClient::new(server.channel.clone())
 }
 
 fn acquire_request(number: u8, wait_ms: u64) -> v1::AcquireRequest {
@@ -34,8 +34,12 @@ fn acquire_request(number: u8, wait_ms: u64) -> v1::AcquireRequest {
     }
 }
 
-async fn acquire(rig: &Rig, number: u8, wait_ms: u64) -> Result<v1::AcquireResponse, Status> {
-    lock_client(rig)
+async fn acquire(
+    server: &TestServer,
+    number: u8,
+    wait_ms: u64,
+) -> Result<v1::AcquireResponse, Status> {
+    lock_client(server)
         .acquire(with_deadline(acquire_request(number, wait_ms)))
         .await
         .map(tonic::Response::into_inner)
@@ -50,31 +54,34 @@ fn expect_grant(response: v1::AcquireResponse) -> v1::LockGrant {
 
 /// Spawns a blocking `Acquire`, and waits until the queue has `waiters` entries.
 async fn spawn_waiter(
-    rig: &Rig,
+    server: &TestServer,
     number: u8,
     waiters: u32,
 ) -> JoinHandle<Result<v1::AcquireResponse, Status>> {
-    let mut client = lock_client(rig);
+    let mut client = lock_client(server);
     let request = with_deadline(acquire_request(number, 15_000));
     let waiter_task =
         tokio::spawn(async move { client.acquire(request).await.map(tonic::Response::into_inner) });
-    wait_for_queue_length(rig, waiters).await;
+    wait_for_queue_length(server, waiters).await;
     waiter_task
 }
 
 /// Waits until the lock has exactly `waiters` waiters.
-async fn wait_for_queue_length(rig: &Rig, waiters: u32) {
+async fn wait_for_queue_length(server: &TestServer, waiters: u32) {
     let deadline = Instant::now() + TEST_TIMEOUT;
-    while get_lock(rig).await.waiters != waiters {
+    while get_lock(server).await.waiters != waiters {
         assert!(Instant::now() < deadline, "the queue never had {waiters} waiters");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-async fn get_lock(rig: &Rig) -> v1::Lock {
+async fn get_lock(server: &TestServer) -> v1::Lock {
     let request = v1::GetLockRequest { tenant: TENANT.into(), lock: "l".into(), consistency: None };
-    let response =
-        lock_client(rig).get_lock(with_deadline(request)).await.expect("a response").into_inner();
+    let response = lock_client(server)
+        .get_lock(with_deadline(request))
+        .await
+        .expect("a response")
+        .into_inner();
     match response.outcome {
         Some(v1::get_lock_response::Outcome::Lock(lock)) => lock,
         other => panic!("no lock: {other:?}"),
@@ -85,46 +92,52 @@ fn lease(holder: u8, fence: u64) -> Option<v1::LeaseName> {
     Some(v1::LeaseName { lock: "l".into(), holder: format!("holder {holder}"), fence })
 }
 
-async fn release(rig: &Rig, number: u8, holder: u8, fence: u64) -> Option<v1::Refusal> {
+async fn release(server: &TestServer, number: u8, holder: u8, fence: u64) -> Option<v1::Refusal> {
     let lease = lease(holder, fence);
     let request = v1::ReleaseRequest { tenant: TENANT.into(), request: name(number), lease };
-    lock_client(rig).release(with_deadline(request)).await.expect("a response").into_inner().refusal
+    lock_client(server)
+        .release(with_deadline(request))
+        .await
+        .expect("a response")
+        .into_inner()
+        .refusal
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiters_acquire_the_lock_in_order() {
-    let rig = Rig::start().await;
-    let first_grant = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
+    let server = TestServer::start().await;
+    let first_grant = expect_grant(acquire(&server, 1, 0).await.expect("a response"));
     assert!(!first_grant.waited);
-    let second_waiter = spawn_waiter(&rig, 2, 1).await;
-    let third_waiter = spawn_waiter(&rig, 3, 2).await;
+    let second_waiter = spawn_waiter(&server, 2, 1).await;
+    let third_waiter = spawn_waiter(&server, 3, 2).await;
 
-    assert_eq!(release(&rig, 10, 1, first_grant.fence).await, None);
+    assert_eq!(release(&server, 10, 1, first_grant.fence).await, None);
     let second_grant = expect_grant(second_waiter.await.expect("no panic").expect("a response"));
     assert!(second_grant.waited && second_grant.fence > first_grant.fence, "{second_grant:?}");
     assert!(!third_waiter.is_finished(), "the third caller must still be waiting");
 
-    let refusal = release(&rig, 11, 1, first_grant.fence).await.expect("an old lease is refused");
+    let refusal =
+        release(&server, 11, 1, first_grant.fence).await.expect("an old lease is refused");
     assert_eq!(refusal.code(), v1::refusal::Code::Lost);
 
-    assert_eq!(release(&rig, 12, 2, second_grant.fence).await, None);
+    assert_eq!(release(&server, 12, 2, second_grant.fence).await, None);
     let third_grant = expect_grant(third_waiter.await.expect("no panic").expect("a response"));
     assert!(third_grant.fence > second_grant.fence);
 
     // A retry of the successful `Acquire` gets the same lease again, and does not join the queue.
-    let retried_grant = expect_grant(acquire(&rig, 3, 15_000).await.expect("a response"));
+    let retried_grant = expect_grant(acquire(&server, 3, 15_000).await.expect("a response"));
     assert_eq!(retried_grant, third_grant);
-    assert_eq!(get_lock(&rig).await.waiters, 0);
-    rig.stop().await;
+    assert_eq!(get_lock(&server).await.waiters, 0);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn timed_out_acquire_reports_the_current_holder() {
-    let rig = Rig::start().await;
-    expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
+    let server = TestServer::start().await;
+    expect_grant(acquire(&server, 1, 0).await.expect("a response"));
     for (number, wait_ms) in [(2, 0), (3, 150)] {
         let started = Instant::now();
-        let response = acquire(&rig, number, wait_ms).await.expect("a response");
+        let response = acquire(&server, number, wait_ms).await.expect("a response");
         let Some(AcquireOutcome::Refusal(refusal)) = response.outcome else {
             panic!("{response:?}")
         };
@@ -134,57 +147,57 @@ async fn timed_out_acquire_reports_the_current_holder() {
         assert!(current_holder.remaining_ms > HOUR_MS / 2);
         assert!(started.elapsed() >= Duration::from_millis(wait_ms), "refused too early");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn disconnected_waiter_is_skipped_and_a_retry_keeps_its_queue_position() {
-    let rig = Rig::start().await;
-    let first_grant = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
-    let disconnected_waiter = spawn_waiter(&rig, 2, 1).await;
-    let reconnecting_waiter = spawn_waiter(&rig, 3, 2).await;
-    let last_waiter = spawn_waiter(&rig, 4, 3).await;
+    let server = TestServer::start().await;
+    let first_grant = expect_grant(acquire(&server, 1, 0).await.expect("a response"));
+    let disconnected_waiter = spawn_waiter(&server, 2, 1).await;
+    let reconnecting_waiter = spawn_waiter(&server, 3, 2).await;
+    let last_waiter = spawn_waiter(&server, 4, 3).await;
 
     disconnected_waiter.abort();
     reconnecting_waiter.abort();
     // One caller retries immediately with the same request id.
-    let mut locks = lock_client(&rig);
+    let mut locks = lock_client(&server);
     let reconnected =
         tokio::spawn(async move { locks.acquire(with_deadline(acquire_request(3, 15_000))).await });
     // The other disconnected caller is removed from the queue shortly afterwards.
-    wait_for_queue_length(&rig, 2).await;
+    wait_for_queue_length(&server, 2).await;
 
-    assert_eq!(release(&rig, 10, 1, first_grant.fence).await, None);
+    assert_eq!(release(&server, 10, 1, first_grant.fence).await, None);
     let reconnected =
         expect_grant(reconnected.await.expect("no panic").expect("a response").into_inner());
     assert!(!last_waiter.is_finished());
-    assert_eq!(release(&rig, 11, 3, reconnected.fence).await, None);
+    assert_eq!(release(&server, 11, 3, reconnected.fence).await, None);
     expect_grant(last_waiter.await.expect("no panic").expect("a response"));
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lock_granted_to_a_disconnected_waiter_is_passed_to_the_next_waiter() {
-    let rig = Rig::start().await;
-    let first_grant = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
-    let disconnected_waiter = spawn_waiter(&rig, 2, 1).await;
-    let next_waiter = spawn_waiter(&rig, 3, 2).await;
+    let server = TestServer::start().await;
+    let first_grant = expect_grant(acquire(&server, 1, 0).await.expect("a response"));
+    let disconnected_waiter = spawn_waiter(&server, 2, 1).await;
+    let next_waiter = spawn_waiter(&server, 3, 2).await;
 
     disconnected_waiter.abort();
-    assert_eq!(release(&rig, 10, 1, first_grant.fence).await, None);
+    assert_eq!(release(&server, 10, 1, first_grant.fence).await, None);
     // The next waiter gets the lock. The previous lease can't simply have expired, because it lasts
     // an hour.
     let next_grant = expect_grant(next_waiter.await.expect("no panic").expect("a response"));
     assert!(next_grant.fence > first_grant.fence);
-    assert_eq!(get_lock(&rig).await.held.expect("it is held").holder, "holder 3");
-    rig.stop().await;
+    assert_eq!(get_lock(&server).await.held.expect("it is held").holder, "holder 3");
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn operation_that_waits_for_a_lock_does_not_block_others_in_its_pipeline() {
-    let rig = Rig::start().await;
-    let first_grant = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
-    let mut pipeline = Pipeline::open(&rig).await;
+    let server = TestServer::start().await;
+    let first_grant = expect_grant(acquire(&server, 1, 0).await.expect("a response"));
+    let mut pipeline = Pipeline::open(&server).await;
 
     // Operation 8 gets its response while operation 7 still waits for the lock.
     pipeline
@@ -195,7 +208,7 @@ async fn operation_that_waits_for_a_lock_does_not_block_others_in_its_pipeline()
         .await;
     let responses = pipeline.responses(1).await;
     assert!(matches!(responses[&8], OperationResponse::CreateFamily(_)), "{responses:?}");
-    wait_for_queue_length(&rig, 1).await;
+    wait_for_queue_length(&server, 1).await;
 
     let release_request = v1::ReleaseRequest {
         tenant: TENANT.into(),
@@ -208,19 +221,19 @@ async fn operation_that_waits_for_a_lock_does_not_block_others_in_its_pipeline()
         panic!("{responses:?}")
     };
     expect_grant(response);
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_waiting_for_a_lock_get_an_unavailable_error_when_the_node_shuts_down() {
-    let mut rig = Rig::start().await;
-    expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
-    let waiter = spawn_waiter(&rig, 2, 1).await;
-    rig.request_stop();
+    let mut server = TestServer::start().await;
+    expect_grant(acquire(&server, 1, 0).await.expect("a response"));
+    let waiter = spawn_waiter(&server, 2, 1).await;
+    server.request_stop();
     let status = waiter.await.expect("no panic").expect_err("the shutdown ends the wait");
     let failure = Failure::from(status);
     assert_eq!((failure.code, &*failure.reason), (Code::Unavailable, "SHUTTING_DOWN"));
-    rig.stop().await;
+    server.stop().await;
 }
 
 fn await_request(after_fence: u64, wait_ms: u64) -> v1::AwaitRequest {
@@ -229,12 +242,17 @@ fn await_request(after_fence: u64, wait_ms: u64) -> v1::AwaitRequest {
     v1::AwaitRequest { tenant, lock, after_fence, wait_ms, consistency: None }
 }
 
-async fn wait_for_result(rig: &Rig, after: u64, wait_ms: u64) -> AwaitOutcome {
-    let reply = lock_client(rig).r#await(with_deadline(await_request(after, wait_ms))).await;
+async fn wait_for_result(server: &TestServer, after: u64, wait_ms: u64) -> AwaitOutcome {
+    let reply = lock_client(server).r#await(with_deadline(await_request(after, wait_ms))).await;
     reply.expect("a response").into_inner().outcome.expect("an outcome")
 }
 
-async fn publish(rig: &Rig, number: u8, fence: u64, release: bool) -> Option<v1::Refusal> {
+async fn publish(
+    server: &TestServer,
+    number: u8,
+    fence: u64,
+    release: bool,
+) -> Option<v1::Refusal> {
     let request = v1::PublishRequest {
         tenant: TENANT.into(),
         request: name(number),
@@ -243,23 +261,28 @@ async fn publish(rig: &Rig, number: u8, fence: u64, release: bool) -> Option<v1:
         ttl_ms: HOUR_MS,
         release,
     };
-    lock_client(rig).publish(with_deadline(request)).await.expect("a response").into_inner().refusal
+    lock_client(server)
+        .publish(with_deadline(request))
+        .await
+        .expect("a response")
+        .into_inner()
+        .refusal
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn result_published_by_lock_holder_reaches_all_waiting_callers() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     // `Grounded` means that there is no result and no holder. `Flying` means that a holder is still
     // working, and `Landed` carries the published result.
-    assert_eq!(wait_for_result(&rig, 0, 15_000).await, AwaitOutcome::Grounded(true));
-    let first_grant = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
-    let pending_response = wait_for_result(&rig, 0, 100).await;
+    assert_eq!(wait_for_result(&server, 0, 15_000).await, AwaitOutcome::Grounded(true));
+    let first_grant = expect_grant(acquire(&server, 1, 0).await.expect("a response"));
+    let pending_response = wait_for_result(&server, 0, 100).await;
     assert!(
         matches!(&pending_response, AwaitOutcome::Flying(held) if held.fence == first_grant.fence),
         "{pending_response:?}"
     );
 
-    let mut pipeline = Pipeline::open(&rig).await;
+    let mut pipeline = Pipeline::open(&server).await;
     let await_operations =
         (1..=100).map(|tag| operation(tag, OperationRequest::Await(await_request(0, 15_000))));
     // Send a write after the `Await` operations. Its response proves that the node has received
@@ -267,7 +290,7 @@ async fn result_published_by_lock_holder_reaches_all_waiting_callers() {
     pipeline.send(await_operations.chain([create_family_operation(200)]).collect()).await;
     pipeline.responses(1).await;
 
-    assert_eq!(publish(&rig, 9, first_grant.fence, true).await, None);
+    assert_eq!(publish(&server, 9, first_grant.fence, true).await, None);
     for (tag, reply) in pipeline.responses(100).await {
         let OperationResponse::Await(response) = reply else { panic!("{tag}: {reply:?}") };
         let Some(AwaitOutcome::Landed(result)) = response.outcome else {
@@ -278,20 +301,20 @@ async fn result_published_by_lock_holder_reaches_all_waiting_callers() {
 
     // No newer result exists, and the lock is free, so the call returns without waiting.
     assert_eq!(
-        wait_for_result(&rig, first_grant.fence, 15_000).await,
+        wait_for_result(&server, first_grant.fence, 15_000).await,
         AwaitOutcome::Grounded(true)
     );
     let refusal =
-        publish(&rig, 10, first_grant.fence, false).await.expect("a released lease is refused");
+        publish(&server, 10, first_grant.fence, false).await.expect("a released lease is refused");
     assert_eq!(refusal.code(), v1::refusal::Code::Lost);
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_waiting_for_a_result_are_woken_if_the_lock_is_released_without_one() {
-    let rig = Rig::start().await;
-    let first_grant = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
-    let mut pipeline = Pipeline::open(&rig).await;
+    let server = TestServer::start().await;
+    let first_grant = expect_grant(acquire(&server, 1, 0).await.expect("a response"));
+    let mut pipeline = Pipeline::open(&server).await;
     pipeline
         .send(vec![
             operation(1, OperationRequest::Await(await_request(0, 15_000))),
@@ -300,9 +323,9 @@ async fn callers_waiting_for_a_result_are_woken_if_the_lock_is_released_without_
         .await;
     pipeline.responses(1).await;
 
-    assert_eq!(release(&rig, 10, 1, first_grant.fence).await, None);
+    assert_eq!(release(&server, 10, 1, first_grant.fence).await, None);
     let responses = pipeline.responses(1).await;
     let OperationResponse::Await(response) = &responses[&1] else { panic!("{responses:?}") };
     assert_eq!(response.outcome, Some(AwaitOutcome::Grounded(true)));
-    rig.stop().await;
+    server.stop().await;
 }

@@ -43,12 +43,12 @@ mod reference {
 mod reference_tokens;
 mod reflection;
 mod restart_problems;
-mod rig;
 mod signals;
 mod signed;
 mod stopping;
 mod stream_owners;
 mod tenants;
+mod test_server;
 mod tokens;
 mod traces;
 mod transactions;

@@ -3,15 +3,15 @@
 use jeton_core::ids::{FamilyId, Generation, Kid, Mac};
 use jeton_core::token::{NativeToken, Secret, tenant_tag};
 use jeton_server::Config;
-use jeton_server::config::Layers;
+use jeton_server::config::ConfigLayers;
 use jeton_wire::pb::admin_v1 as admin;
 use jeton_wire::pb::admin_v1::oauth_client_service_client::OauthClientServiceClient;
 use jeton_wire::pb::v1;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
-use crate::rig::{
-    CLIENT, Rig, TENANT, TokenHolder, config, create_family_request, expect_refusal,
+use crate::test_server::{
+    CLIENT, TENANT, TestServer, TokenHolder, config, create_family_request, expect_refusal,
     expect_rotated, tenant, with_deadline,
 };
 use crate::web::{HttpResponse, request, send};
@@ -53,17 +53,17 @@ pub const CLIENTS: &str = "[
 /// Adds the test's OAuth clients to a configuration.
 pub fn with_clients(mut config: Config) -> Config {
     let flags = vec![("gateway-clients".to_owned(), CLIENTS.to_owned())];
-    let clients = Layers { flags, ..Layers::default() }.load().expect("good clients");
+    let clients = ConfigLayers { flags, ..ConfigLayers::default() }.load().expect("good clients");
     config.gateway_clients = clients.gateway_clients;
     config
 }
 
-pub async fn start() -> Rig {
+pub async fn start() -> TestServer {
     let dir = tempfile::tempdir().expect("a directory");
     let config = with_clients(config(dir.path()));
-    let rig = Rig::start_with(dir, config).await;
-    rig.create_tenant().await;
-    rig
+    let server = TestServer::start_with(dir, config).await;
+    server.create_tenant().await;
+    server
 }
 
 /// Returns the refresh token in `holder` as text.
@@ -83,9 +83,9 @@ fn token_text(holder: &TokenHolder) -> String {
 
 /// Posts a form with the `Authorization` header `client`. Asserts that the response contains no
 /// refresh token and forbids caching.
-pub async fn post(rig: &Rig, path: &str, client: &str, form: &str) -> HttpResponse {
+pub async fn post(server: &TestServer, path: &str, client: &str, form: &str) -> HttpResponse {
     let headers = [FORM, ("Authorization", client)];
-    let response = request(rig.addr, "POST", path, &headers, form.as_bytes()).await;
+    let response = request(server.addr, "POST", path, &headers, form.as_bytes()).await;
     assert!(!response.body.contains("jrt_"), "the response leaks a token: {response:?}");
     assert_eq!(response.header("cache-control"), Some("no-store"), "{response:?}");
     assert_eq!(response.header("pragma"), Some("no-cache"), "{response:?}");
@@ -111,8 +111,8 @@ pub fn assert_token_inactive(response: &HttpResponse) {
 }
 
 /// Returns whether the family's newest token is still active.
-async fn is_active(rig: &Rig, head: &TokenHolder) -> bool {
-    let validate_response = rig
+async fn is_active(server: &TestServer, head: &TokenHolder) -> bool {
+    let validate_response = server
         .tokens()
         .validate(with_deadline(head.validate()))
         .await
@@ -123,85 +123,87 @@ async fn is_active(rig: &Rig, head: &TokenHolder) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_revokes_its_own_token_and_a_retry_succeeds() {
-    let rig = start().await;
-    let first_token = rig.family(1).await;
+    let server = start().await;
+    let first_token = server.family(1).await;
     let response =
-        rig.tokens().rotate(with_deadline(first_token.rotate(10))).await.expect("a response");
+        server.tokens().rotate(with_deadline(first_token.rotate(10))).await.expect("a response");
     let current_token = first_token.next(&expect_rotated(response.into_inner()));
 
     // Revoking a spent token revokes its whole family. The incorrect `token_type_hint` is ignored.
     let form = format!("token={}&token_type_hint=access_token", token_text(&first_token));
-    assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
+    assert_revocation_ok(&post(&server, REVOKE, WEB_AUTH, &form).await);
     let response =
-        rig.tokens().rotate(with_deadline(current_token.rotate(11))).await.expect("a response");
+        server.tokens().rotate(with_deadline(current_token.rotate(11))).await.expect("a response");
     assert_eq!(expect_refusal(response.into_inner()).code(), v1::refusal::Code::Revoked);
-    assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
-    rig.stop().await;
+    assert_revocation_ok(&post(&server, REVOKE, WEB_AUTH, &form).await);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revoking_another_clients_token_requires_permission() {
-    let rig = start().await;
-    let current_token = rig.family(1).await;
+    let server = start().await;
+    let current_token = server.family(1).await;
     let form = format!("token={}", token_text(&current_token));
-    assert_oauth_error(&post(&rig, REVOKE, APP_AUTH, &form).await, 400, "invalid_grant");
-    assert_oauth_error(&post(&rig, REVOKE, API_AUTH, &form).await, 400, "unauthorized_client");
-    assert!(is_active(&rig, &current_token).await, "nothing changed");
+    assert_oauth_error(&post(&server, REVOKE, APP_AUTH, &form).await, 400, "invalid_grant");
+    assert_oauth_error(&post(&server, REVOKE, API_AUTH, &form).await, 400, "unauthorized_client");
+    assert!(is_active(&server, &current_token).await, "nothing changed");
 
-    assert_revocation_ok(&post(&rig, REVOKE, OPS_AUTH, &form).await);
-    assert!(!is_active(&rig, &current_token).await);
-    rig.stop().await;
+    assert_revocation_ok(&post(&server, REVOKE, OPS_AUTH, &form).await);
+    assert!(!is_active(&server, &current_token).await);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn public_client_revokes_its_own_tokens_with_only_its_id() {
-    let rig = start().await;
+    let server = start().await;
     let family = v1::CreateFamilyRequest { client: "phone".to_owned(), ..create_family_request(1) };
     let text = "rt-5d0c7e2f9a8b4c3d1e6f";
     let digest = jeton_core::token::opaque_digest(text).expect("long enough");
     let secret_digest = digest.0.to_vec().into();
     let family = v1::CreateFamilyRequest { opaque: true, secret_digest, ..family };
-    rig.tokens().create_family(with_deadline(family)).await.expect("a response");
-    let foreign_token = rig.family(2).await;
+    server.tokens().create_family(with_deadline(family)).await.expect("a response");
+    let foreign_token = server.family(2).await;
     let post = async |path: &str, form: String| {
-        request(rig.addr, "POST", path, &[FORM], form.as_bytes()).await
+        request(server.addr, "POST", path, &[FORM], form.as_bytes()).await
     };
 
     let own_form = format!("client_id=phone&token={text}");
     assert_oauth_error(&post(INTROSPECT, own_form.clone()).await, 400, "unauthorized_client");
     let foreign_token_form = format!("client_id=phone&token={}", self::token_text(&foreign_token));
     assert_oauth_error(&post(REVOKE, foreign_token_form).await, 400, "invalid_grant");
-    assert!(is_active(&rig, &foreign_token).await);
+    assert!(is_active(&server, &foreign_token).await);
 
     // `[16..]` strips `client_id=phone&` from the form.
     assert_eq!(
-        self::post(&rig, INTROSPECT, API_AUTH, &own_form[16..]).await.json()["active"],
+        self::post(&server, INTROSPECT, API_AUTH, &own_form[16..]).await.json()["active"],
         true
     );
     assert_revocation_ok(&post(REVOKE, own_form.clone()).await);
-    assert_token_inactive(&self::post(&rig, INTROSPECT, API_AUTH, &own_form[16..]).await);
-    rig.stop().await;
+    assert_token_inactive(&self::post(&server, INTROSPECT, API_AUTH, &own_form[16..]).await);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revoking_an_unverifiable_jwt_returns_unsupported_token_type() {
-    let rig = start().await;
+    let server = start().await;
     let signed_jwt = "eyJhbGciOiJSUzI1NiIsInR5cCI6ImF0K2p3dCJ9.eyJqdGkiOiIxIn0.c2lnbmF0dXJl";
-    let response = post(&rig, REVOKE, WEB_AUTH, &format!("token={signed_jwt}")).await;
+    let response = post(&server, REVOKE, WEB_AUTH, &format!("token={signed_jwt}")).await;
     assert_oauth_error(&response, 400, "unsupported_token_type");
 
     // Texts that only resemble a JWT are treated as unknown tokens.
     for other in ["opaque-text.with.two-dots-in-it", "e30.only-one-dot-is-in-this-one"] {
-        assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &format!("token={other}")).await);
+        assert_revocation_ok(&post(&server, REVOKE, WEB_AUTH, &format!("token={other}")).await);
     }
-    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &format!("token={signed_jwt}")).await);
-    rig.stop().await;
+    assert_token_inactive(
+        &post(&server, INTROSPECT, API_AUTH, &format!("token={signed_jwt}")).await,
+    );
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unknown_token_is_inactive_and_revoking_it_succeeds() {
-    let rig = start().await;
-    let current_token = rig.family(1).await;
+    let server = start().await;
+    let current_token = server.family(1).await;
     let valid_token = token_text(&current_token);
     let mut forged_token = current_token.clone();
     forged_token.token.mac = vec![0; 16].into();
@@ -222,21 +224,21 @@ async fn unknown_token_is_inactive_and_revoking_it_succeeds() {
     ] {
         let form = format!("token={token}");
         for client in [WEB_AUTH, OPS_AUTH] {
-            assert_revocation_ok(&post(&rig, REVOKE, client, &form).await);
+            assert_revocation_ok(&post(&server, REVOKE, client, &form).await);
         }
         for client in [WEB_AUTH, API_AUTH] {
-            assert_token_inactive(&post(&rig, INTROSPECT, client, &form).await);
+            assert_token_inactive(&post(&server, INTROSPECT, client, &form).await);
         }
     }
 
-    assert!(is_active(&rig, &current_token).await, "the valid token must stay active");
-    rig.stop().await;
+    assert!(is_active(&server, &current_token).await, "the valid token must stay active");
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revoking_a_quoted_or_padded_token_is_an_error() {
-    let rig = start().await;
-    let current_token = rig.family(1).await;
+    let server = start().await;
+    let current_token = server.family(1).await;
     let native_token = token_text(&current_token);
     for token in [native_token.as_str(), "tGzv3JOkF0XG5Qx2TlKWIA"] {
         for pasted in [
@@ -247,31 +249,31 @@ async fn revoking_a_quoted_or_padded_token_is_an_error() {
             format!("+{token}"),
         ] {
             for client in [WEB_AUTH, OPS_AUTH] {
-                let response = post(&rig, REVOKE, client, &format!("token={pasted}")).await;
+                let response = post(&server, REVOKE, client, &format!("token={pasted}")).await;
                 assert_oauth_error(&response, 400, "invalid_request");
                 assert!(response.body.contains("nothing was revoked"), "{response:?}");
             }
             // Introspection reports the malformed token as inactive, like any unknown token.
             assert_token_inactive(
-                &post(&rig, INTROSPECT, API_AUTH, &format!("token={pasted}")).await,
+                &post(&server, INTROSPECT, API_AUTH, &format!("token={pasted}")).await,
             );
         }
     }
-    assert!(is_active(&rig, &current_token).await);
-    rig.stop().await;
+    assert!(is_active(&server, &current_token).await);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn introspection_returns_claims_only_for_active_tokens() {
-    let rig = start().await;
-    let first_token = rig.family(1).await;
+    let server = start().await;
+    let first_token = server.family(1).await;
     let response =
-        rig.tokens().rotate(with_deadline(first_token.rotate(10))).await.expect("a response");
+        server.tokens().rotate(with_deadline(first_token.rotate(10))).await.expect("a response");
     let successor = expect_rotated(response.into_inner());
     let current_token = first_token.next(&successor);
 
     let form = format!("token={}", token_text(&current_token));
-    let response = post(&rig, INTROSPECT, API_AUTH, &form).await;
+    let response = post(&server, INTROSPECT, API_AUTH, &form).await;
     assert_eq!(response.header("content-type"), Some("application/json"));
     let response_json = response.json();
     let family = "01".repeat(16);
@@ -295,25 +297,29 @@ async fn introspection_returns_claims_only_for_active_tokens() {
 
     // The token is active for its own client, and inactive for another client. A client without
     // permission to introspect gets an error.
-    assert_eq!(post(&rig, INTROSPECT, WEB_AUTH, &form).await.json()["active"], true);
-    assert_token_inactive(&post(&rig, INTROSPECT, APP_AUTH, &form).await);
-    assert_oauth_error(&post(&rig, INTROSPECT, OPS_AUTH, &form).await, 400, "unauthorized_client");
+    assert_eq!(post(&server, INTROSPECT, WEB_AUTH, &form).await.json()["active"], true);
+    assert_token_inactive(&post(&server, INTROSPECT, APP_AUTH, &form).await);
+    assert_oauth_error(
+        &post(&server, INTROSPECT, OPS_AUTH, &form).await,
+        400,
+        "unauthorized_client",
+    );
 
     // Spent and revoked tokens are inactive.
     assert_token_inactive(
-        &post(&rig, INTROSPECT, API_AUTH, &format!("token={}", token_text(&first_token))).await,
+        &post(&server, INTROSPECT, API_AUTH, &format!("token={}", token_text(&first_token))).await,
     );
-    assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
-    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &form).await);
-    rig.stop().await;
+    assert_revocation_ok(&post(&server, REVOKE, WEB_AUTH, &form).await);
+    assert_token_inactive(&post(&server, INTROSPECT, API_AUTH, &form).await);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_must_use_exactly_one_authentication_method() {
-    let rig = start().await;
-    let token = token_text(&rig.family(1).await);
+    let server = start().await;
+    let token = token_text(&server.family(1).await);
     let send = async |path: &str, headers: &[(&str, &str)], form: &str| {
-        request(rig.addr, "POST", path, headers, form.as_bytes()).await
+        request(server.addr, "POST", path, headers, form.as_bytes()).await
     };
 
     // The secret may be sent in the form or in the header.
@@ -351,15 +357,15 @@ async fn client_must_use_exactly_one_authentication_method() {
     let double_auth_response =
         send(INTROSPECT, &basic_auth_headers, &format!("{token}&{secret}")).await;
     assert_oauth_error(&double_auth_response, 400, "invalid_request");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn malformed_forms_are_refused() {
-    let rig = start().await;
+    let server = start().await;
     let auth = ("Authorization", WEB_AUTH);
     let send_form = async |headers: &[(&str, &str)], form: &[u8]| {
-        request(rig.addr, "POST", REVOKE, headers, form).await
+        request(server.addr, "POST", REVOKE, headers, form).await
     };
 
     let json = ("Content-Type", "application/json");
@@ -388,7 +394,7 @@ async fn malformed_forms_are_refused() {
         "invalid_request",
     );
     for path in [REVOKE, INTROSPECT] {
-        let response = request(rig.addr, "GET", path, &[auth], b"").await;
+        let response = request(server.addr, "GET", path, &[auth], b"").await;
         assert_eq!(
             (response.status, response.header("allow")),
             (405, Some("POST,OPTIONS")),
@@ -401,21 +407,21 @@ async fn malformed_forms_are_refused() {
         "POST {REVOKE} HTTP/1.1\r\nHost: n\r\nConnection: close\r\nJeton-Deadline-Ms: 50\r\n\
          Content-Type: application/x-www-form-urlencoded\r\nContent-Length: 9\r\n\r\ntoken="
     );
-    assert_oauth_error(&send(rig.addr, head.as_bytes()).await, 400, "invalid_request");
+    assert_oauth_error(&send(server.addr, head.as_bytes()).await, 400, "invalid_request");
 
-    let holder = rig.family(1).await;
-    assert!(is_active(&rig, &holder).await);
-    rig.stop().await;
+    let holder = server.family(1).await;
+    assert!(is_active(&server, &holder).await);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn quorum_loss_returns_503_with_retry_after() {
-    let mut rigs = crate::clusters::start_cluster_with(with_clients).await;
-    rigs[0].create_tenant().await;
-    let token = token_text(&rigs[0].family(1).await);
-    let survivor = rigs.pop().expect("three nodes");
-    for rig in rigs {
-        rig.stop().await;
+    let mut servers = crate::clusters::start_cluster_with(with_clients).await;
+    servers[0].create_tenant().await;
+    let token = token_text(&servers[0].family(1).await);
+    let survivor = servers.pop().expect("three nodes");
+    for server in servers {
+        server.stop().await;
     }
 
     let headers = [FORM, ("Authorization", WEB_AUTH), ("Jeton-Deadline-Ms", "300")];
@@ -432,7 +438,11 @@ async fn quorum_loss_returns_503_with_retry_after() {
 }
 
 /// Stores an OAuth client with these secrets in the cluster. Returns its new version.
-async fn store_client(rig: &Rig, version: u64, secrets: &[&str]) -> Result<u64, tonic::Status> {
+async fn store_client(
+    server: &TestServer,
+    version: u64,
+    secrets: &[&str],
+) -> Result<u64, tonic::Status> {
     let keys = secrets.iter().map(|secret| admin::ApiKey {
         sha256: Sha256::digest(secret).to_vec().into(),
         ..admin::ApiKey::default()
@@ -445,7 +455,7 @@ async fn store_client(rig: &Rig, version: u64, secrets: &[&str]) -> Result<u64, 
         version,
         ..admin::OauthClient::default()
     };
-    let mut clients = OauthClientServiceClient::new(rig.channel.clone());
+    let mut clients = OauthClientServiceClient::new(server.channel.clone());
     let request = with_deadline(admin::SetOauthClientRequest { client: Some(client) });
     let set_response = clients.set_oauth_client(request).await?.into_inner();
     Ok(set_response.client.expect("the client").version)
@@ -453,35 +463,35 @@ async fn store_client(rig: &Rig, version: u64, secrets: &[&str]) -> Result<u64, 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn oauth_clients_from_the_cluster_and_from_the_config_file_can_both_revoke_tokens() {
-    let rig = start().await;
-    let first_token = rig.family(1).await;
-    let second_token = rig.family(2).await;
+    let server = start().await;
+    let first_token = server.family(1).await;
+    let second_token = server.family(2).await;
     let build_form = |holder, secret| {
         format!("token={}&client_id={CLIENT}&client_secret={secret}", token_text(holder))
     };
     let revoke =
-        async |form: &str| request(rig.addr, "POST", REVOKE, &[FORM], form.as_bytes()).await;
+        async |form: &str| request(server.addr, "POST", REVOKE, &[FORM], form.as_bytes()).await;
 
     assert_oauth_error(
         &revoke(&build_form(&first_token, "kept-secret")).await,
         401,
         "invalid_client",
     );
-    assert_eq!(store_client(&rig, 0, &["kept-secret"]).await.expect("made"), 1);
+    assert_eq!(store_client(&server, 0, &["kept-secret"]).await.expect("made"), 1);
     assert_revocation_ok(&revoke(&build_form(&first_token, "kept-secret")).await);
-    assert!(!is_active(&rig, &first_token).await);
-    assert!(is_active(&rig, &second_token).await);
+    assert!(!is_active(&server, &first_token).await);
+    assert!(is_active(&server, &second_token).await);
 
     // Replacing the stored secret invalidates the old one. The configured secret still works.
-    assert!(store_client(&rig, 0, &["other"]).await.is_err(), "version 0 is outdated");
-    assert_eq!(store_client(&rig, 1, &["newer-secret"]).await.expect("changed"), 2);
+    assert!(store_client(&server, 0, &["other"]).await.is_err(), "version 0 is outdated");
+    assert_eq!(store_client(&server, 1, &["newer-secret"]).await.expect("changed"), 2);
     assert_oauth_error(
         &revoke(&build_form(&second_token, "kept-secret")).await,
         401,
         "invalid_client",
     );
     assert_revocation_ok(
-        &post(&rig, REVOKE, WEB_AUTH, &format!("token={}", token_text(&second_token))).await,
+        &post(&server, REVOKE, WEB_AUTH, &format!("token={}", token_text(&second_token))).await,
     );
-    rig.stop().await;
+    server.stop().await;
 }

@@ -5,12 +5,12 @@ use jeton_client::{
     ViewOptions,
 };
 
-use crate::rig::{CLIENT, Rig, TENANT, TEST_TIMEOUT};
+use crate::test_server::{CLIENT, TENANT, TEST_TIMEOUT, TestServer};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn token_from_a_previous_cluster_is_denied() -> Result<(), Error> {
-    let rig = Rig::start().await;
-    let tenant = Client::connect(Config::new([rig.addr.to_string()])).await?.tenant(TENANT)?;
+    let server = TestServer::start().await;
+    let tenant = Client::connect(Config::new([server.addr.to_string()])).await?.tenant(TENANT)?;
     let issued_token = tenant.create_family(NewFamily::new("alice", CLIENT), TEST_TIMEOUT).await?;
 
     let now_ms = jsonwebtoken::get_current_timestamp() * 1_000;
@@ -50,6 +50,6 @@ async fn token_from_a_previous_cluster_is_denied() -> Result<(), Error> {
     }
 
     drop((view, tenant));
-    rig.stop().await;
+    server.stop().await;
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::rig::Rig;
+use crate::test_server::TestServer;
 use crate::web::{get, request};
 
 const COMMITTED_DOCUMENT: &str = include_str!("../../../../docs/openapi.json");
@@ -50,8 +50,8 @@ fn openapi_document_has_no_broken_references_or_missing_descriptions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_documented_path_is_served() {
-    let rig = Rig::start().await;
-    let document_response = get(rig.addr, "/openapi.json").await;
+    let server = TestServer::start().await;
+    let document_response = get(server.addr, "/openapi.json").await;
     assert_eq!(
         (document_response.status, document_response.body.as_str()),
         (200, COMMITTED_DOCUMENT)
@@ -67,7 +67,7 @@ async fn every_documented_path_is_served() {
             headers.extend(content.map(|content| ("Content-Type", content.as_str())));
             let body: &[u8] = if path.contains("oauth2") { b"" } else { b"{}" };
             let method = method.to_ascii_uppercase();
-            let response = request(rig.addr, &method, &path, &headers, body).await;
+            let response = request(server.addr, &method, &path, &headers, body).await;
 
             let is_served = match response.status {
                 200 => true,
@@ -83,5 +83,5 @@ async fn every_documented_path_is_served() {
             assert!(is_served, "{method} {path}: {response:?}");
         }
     }
-    rig.stop().await;
+    server.stop().await;
 }

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use crate::rig::{Rig, TENANT, TEST_TIMEOUT, create_family_request, id};
+use crate::test_server::{TENANT, TEST_TIMEOUT, TestServer, create_family_request, id};
 
 pub struct Pipeline {
     sender: mpsc::Sender<v1::PipelineRequest>,
@@ -19,9 +19,9 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    pub async fn open(rig: &Rig) -> Self {
+    pub async fn open(server: &TestServer) -> Self {
         let (sender, requests) = mpsc::channel(16);
-        let open_result = rig.pipelines().pipeline(ReceiverStream::new(requests)).await;
+        let open_result = server.pipelines().pipeline(ReceiverStream::new(requests)).await;
         Self { sender, responses: open_result.expect("a stream").into_inner() }
     }
 
@@ -79,8 +79,8 @@ pub fn blocked_read(tag: u64, deadline_ms: u64) -> v1::Operation {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_operation_gets_a_response_with_its_tag() {
-    let rig = Rig::start().await;
-    let mut pipeline = Pipeline::open(&rig).await;
+    let server = TestServer::start().await;
+    let mut pipeline = Pipeline::open(&server).await;
     pipeline.send((1..=200).map(create_family_operation).collect()).await;
     let responses = pipeline.responses(200).await;
     for (tag, response) in responses {
@@ -91,19 +91,19 @@ async fn each_operation_gets_a_response_with_its_tag() {
         assert!(matches!(outcome, v1::create_family_response::Outcome::Created(_)), "{tag}");
     }
 
-    let status = rig.status().await;
+    let status = server.status().await;
     assert!(
         status.log_entries < 200,
         "concurrent commands must be batched: {} entries",
         status.log_entries
     );
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_operation_does_not_fail_the_others() {
-    let rig = Rig::start().await;
-    let mut pipeline = Pipeline::open(&rig).await;
+    let server = TestServer::start().await;
+    let mut pipeline = Pipeline::open(&server).await;
     let mut without_subject = create_family_request(2);
     without_subject.subject.clear();
     let without_deadline = v1::Operation { deadline_ms: 0, ..create_family_operation(4) };
@@ -131,15 +131,15 @@ async fn invalid_operation_does_not_fail_the_others() {
         assert_eq!(failure.violations[0].field, field);
         assert!(failure.not_executed && failure.reason == "INVALID_REQUEST");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_in_one_pipeline_message_can_have_different_consistency_levels() {
     use v1::consistency::Level;
-    let rig = Rig::start().await;
-    rig.family(1).await;
-    let mut pipeline = Pipeline::open(&rig).await;
+    let server = TestServer::start().await;
+    server.family(1).await;
+    let mut pipeline = Pipeline::open(&server).await;
     let levels = [None, Some(Level::BoundedMaxAgeMs(5_000)), Some(Level::AtLeastPosition(1))];
     pipeline
         .send((0..60).map(|tag| get_family_operation(tag, levels[tag as usize % 3])).collect())
@@ -149,13 +149,13 @@ async fn reads_in_one_pipeline_message_can_have_different_consistency_levels() {
         let outcome = fetched.outcome.expect("an outcome");
         assert!(matches!(outcome, v1::get_family_response::Outcome::Family(_)), "{tag}");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn read_times_out_if_it_waits_for_a_position_that_the_cluster_never_reaches() {
-    let rig = Rig::start().await;
-    let mut pipeline = Pipeline::open(&rig).await;
+    let server = TestServer::start().await;
+    let mut pipeline = Pipeline::open(&server).await;
     pipeline.send(vec![blocked_read(1, 50), get_family_operation(2, None)]).await;
 
     let responses = pipeline.responses(2).await;
@@ -166,13 +166,13 @@ async fn read_times_out_if_it_waits_for_a_position_that_the_cluster_never_reache
         matches!(responses[&2], OperationResponse::GetFamily(_)),
         "the other read must succeed"
     );
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn oversized_message_closes_the_pipeline_after_pending_responses_are_sent() {
-    let rig = Rig::start().await;
-    let mut pipeline = Pipeline::open(&rig).await;
+    let server = TestServer::start().await;
+    let mut pipeline = Pipeline::open(&server).await;
     pipeline.send(vec![create_family_operation(1)]).await;
     pipeline.send((0..1_025).map(|tag| get_family_operation(tag, None)).collect()).await;
 
@@ -185,13 +185,13 @@ async fn oversized_message_closes_the_pipeline_after_pending_responses_are_sent(
         (Code::InvalidArgument, "operations")
     );
     assert!(status.message().contains("1025 entries: the limit is 1024"), "{status:?}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn half_closed_stream_receives_its_remaining_responses() {
-    let rig = Rig::start().await;
-    let pipeline = Pipeline::open(&rig).await;
+    let server = TestServer::start().await;
+    let pipeline = Pipeline::open(&server).await;
     pipeline.send((1..=10).map(create_family_operation).collect()).await;
 
     let mut remaining_responses = pipeline.finish();
@@ -204,5 +204,5 @@ async fn half_closed_stream_receives_its_remaining_responses() {
         count += message.results.len();
     }
     assert_eq!(count, 10);
-    rig.stop().await;
+    server.stop().await;
 }

@@ -7,7 +7,9 @@ use jeton_wire::Failure;
 use jeton_wire::pb::v1;
 use tonic::{Code, Status};
 
-use crate::rig::{Rig, TENANT, config, create_family_request, with_deadline, with_grpc_timeout};
+use crate::test_server::{
+    TENANT, TestServer, config, create_family_request, with_deadline, with_grpc_timeout,
+};
 
 /// The number of families in the test. The sweep is configured to read only one row per log entry,
 /// so it takes a while to check them all. The predicates stay active during that time.
@@ -36,9 +38,9 @@ fn subnet_revocation(number: u32) -> v1::RevokeWhereRequest {
     }
 }
 
-async fn create_families(rig: &Rig) {
+async fn create_families(server: &TestServer) {
     let create_calls = (0..FAMILY_COUNT).map(|number| {
-        let mut tokens = rig.tokens();
+        let mut tokens = server.tokens();
         let create_request = v1::CreateFamilyRequest {
             request: request_name(1, number),
             family_id: id(1, number),
@@ -56,12 +58,12 @@ async fn revocation_waits_while_too_many_predicates_are_active() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
     config.revocation_step_rows = 1;
-    let rig = Rig::start_with(dir, config).await;
-    rig.create_tenant().await;
-    create_families(&rig).await;
+    let server = TestServer::start_with(dir, config).await;
+    server.create_tenant().await;
+    create_families(&server).await;
 
     // Create as many active predicates as the tenant's limit allows.
-    let revoke = async |revocation| rig.revocations().revoke_where(revocation).await;
+    let revoke = async |revocation| server.revocations().revoke_where(revocation).await;
     let initial_responses = join_all(
         (0..ACTIVE_PREDICATES_MAX).map(|number| revoke(with_deadline(subnet_revocation(number)))),
     )
@@ -92,5 +94,5 @@ async fn revocation_waits_while_too_many_predicates_are_active() {
         let response = response.expect("a finished sweep frees a slot").into_inner();
         assert!(response.position > 0, "{response:?}");
     }
-    rig.stop().await;
+    server.stop().await;
 }

@@ -13,25 +13,25 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::monitoring;
-use crate::rig::{Rig, TEST_TIMEOUT, id, with_deadline};
+use crate::test_server::{TEST_TIMEOUT, TestServer, id, with_deadline};
 use crate::web::{get, request};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_serves_is_live_and_ready() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     for path in ["/livez", "/readyz"] {
-        let response = get(rig.addr, path).await;
+        let response = get(server.addr, path).await;
         assert_eq!((response.status, response.body.as_str()), (200, "ok\n"), "{path}");
     }
-    let head_response = request(rig.addr, "HEAD", "/livez", &[], b"").await;
+    let head_response = request(server.addr, "HEAD", "/livez", &[], b"").await;
     assert_eq!((head_response.status, head_response.body.as_str()), (200, ""));
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_service_answers_health_checks_by_its_name() {
-    let rig = Rig::start().await;
-    let mut health = HealthClient::new(rig.channel.clone());
+    let server = TestServer::start().await;
+    let mut health = HealthClient::new(server.channel.clone());
     let pool = DescriptorPool::decode(jeton_wire::DESCRIPTORS).expect("descriptors");
     let names: Vec<_> = pool.services().map(|service| service.full_name().to_owned()).collect();
     assert!(names.len() > 10, "{names:?}");
@@ -63,14 +63,14 @@ async fn every_service_answers_health_checks_by_its_name() {
     let next_update = tokio::time::timeout(Duration::from_millis(100), watch.message()).await;
     assert!(next_update.is_err(), "the watch must stay open: {next_update:?}");
     drop(watch);
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Waits until a node that lost its quorum reports that it is not ready, and why.
-pub async fn wait_until_not_ready(rig: &Rig) {
+pub async fn wait_until_not_ready(server: &TestServer) {
     let deadline = Instant::now() + TEST_TIMEOUT;
     let response = loop {
-        let response = get(rig.addr, "/readyz").await;
+        let response = get(server.addr, "/readyz").await;
         if response.status != 200 {
             break response;
         }
@@ -81,27 +81,27 @@ pub async fn wait_until_not_ready(rig: &Rig) {
     assert_eq!(response.status, 503);
     assert!(response.body.starts_with("not ready: "), "{response:?}");
     let not_ready_line = "jeton_ready 0";
-    let metrics_text = get(rig.addr, "/metrics").await.body;
+    let metrics_text = get(server.addr, "/metrics").await.body;
     assert!(metrics_text.lines().any(|line| line == not_ready_line), "{metrics_text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_count_executed_operations_and_every_metric_is_documented() {
-    let rig = Rig::start().await;
-    let holder = rig.family(1).await;
+    let server = TestServer::start().await;
+    let holder = server.family(1).await;
 
     // Send the same request twice, for one rotation and one replay.
     for number in [2, 2] {
-        rig.tokens().rotate(with_deadline(holder.rotate(number))).await.expect("a response");
+        server.tokens().rotate(with_deadline(holder.rotate(number))).await.expect("a response");
     }
 
     let bad_mac = jeton_wire::pb::v1::IssuedToken { mac: id(9), ..Default::default() };
     let forged_token = holder.next(&bad_mac);
     let wrong_client =
         jeton_wire::pb::v1::RotateRequest { client: "thief".to_owned(), ..forged_token.rotate(3) };
-    rig.tokens().rotate(with_deadline(wrong_client)).await.expect("a refusal, not a failure");
+    server.tokens().rotate(with_deadline(wrong_client)).await.expect("a refusal, not a failure");
 
-    let response = get(rig.addr, "/metrics").await;
+    let response = get(server.addr, "/metrics").await;
     assert_eq!(response.header("content-type"), Some("text/plain; version=0.0.4; charset=utf-8"));
     for line in [
         "jeton_ready 1",
@@ -132,38 +132,38 @@ async fn metrics_count_executed_operations_and_every_metric_is_documented() {
         let value = line.rsplit(' ').next().unwrap_or_default();
         assert!(value.parse::<f64>().is_ok(), "{line}");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_time_is_exported_after_a_complete_backup() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     let is_exported = async || {
-        let metrics_text = get(rig.addr, "/metrics").await.body;
+        let metrics_text = get(server.addr, "/metrics").await.body;
         metrics_text.lines().any(|line| line.starts_with("jeton_backup_time_seconds "))
     };
     assert!(!is_exported().await);
 
-    let mut client = BackupServiceClient::new(rig.channel.clone());
+    let mut client = BackupServiceClient::new(server.channel.clone());
     let backup_response = client.create_backup(CreateBackupRequest::default()).await;
     let mut backup_chunks = backup_response.expect("a backup").into_inner();
     while backup_chunks.message().await.expect("a part").is_some() {}
     assert!(is_exported().await);
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_are_counted_by_kind() {
-    let rig = Rig::start().await;
-    let holder = rig.family(1).await;
+    let server = TestServer::start().await;
+    let holder = server.family(1).await;
     let mut wrong_client = holder.rotate(3);
     wrong_client.client = "thief".to_owned();
-    rig.tokens().rotate(with_deadline(wrong_client)).await.expect("a response");
+    server.tokens().rotate(with_deadline(wrong_client)).await.expect("a response");
 
-    let body = get(rig.addr, "/metrics").await.body;
+    let body = get(server.addr, "/metrics").await.body;
     let line = "jeton_events_total{event=\"client_mismatch\"} 1";
     assert!(body.lines().any(|l| l == line), "{body}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[test]

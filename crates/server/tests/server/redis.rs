@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::rig::{Rig, TENANT, TEST_TIMEOUT, config, with_deadline};
+use crate::test_server::{TENANT, TEST_TIMEOUT, TestServer, config, with_deadline};
 
 /// A Redis connection that renders replies as text: `[a b]` is an array, and `-ERR …` an error.
 pub struct Redis(BufReader<TcpStream>);
@@ -27,13 +27,13 @@ fn encode_command(args: &[&str]) -> Vec<u8> {
 }
 
 impl Redis {
-    pub async fn connect(rig: &Rig) -> Self {
-        Self(BufReader::new(TcpStream::connect(rig.addr).await.expect("a connection")))
+    pub async fn connect(server: &TestServer) -> Self {
+        Self(BufReader::new(TcpStream::connect(server.addr).await.expect("a connection")))
     }
 
     /// Connects and authenticates as [`TENANT`].
-    async fn log_in(rig: &Rig) -> Self {
-        let mut redis = Self::connect(rig).await;
+    async fn log_in(server: &TestServer) -> Self {
+        let mut redis = Self::connect(server).await;
         assert_eq!(redis.execute(&["AUTH", TENANT, "any"]).await, "OK");
         redis
     }
@@ -107,8 +107,8 @@ impl Redis {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_of_all_types_survive_a_restart() {
-    let rig = Rig::start().await;
-    let mut redis = Redis::log_in(&rig).await;
+    let server = TestServer::start().await;
+    let mut redis = Redis::log_in(&server).await;
     redis
         .assert_replies(&[
             ("PING", "PONG"),
@@ -137,18 +137,18 @@ async fn keys_of_all_types_survive_a_restart() {
     redis.assert_replies(&[("COMMAND INFO get nonsense evalsha", command_info)]).await;
     redis.assert_replies(&[("CLIENT MAINT_NOTIFICATIONS ON", "OK")]).await;
 
-    let rig = Rig::start_in(rig.stop().await).await;
-    let mut redis = Redis::log_in(&rig).await;
+    let server = TestServer::start_in(server.stop().await).await;
+    let mut redis = Redis::log_in(&server).await;
     redis
         .assert_replies(&[("GET sess:1", "{}"), ("GET hits", "5"), ("LRANGE list 0 -1", "[a b]")])
         .await;
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fragmented_pipeline_gets_replies_in_order() {
-    let rig = Rig::start().await;
-    let mut redis = Redis::log_in(&rig).await;
+    let server = TestServer::start().await;
+    let mut redis = Redis::log_in(&server).await;
     let mut bytes = Vec::new();
     for number in 0..300 {
         let key = format!("k{}", number % 7);
@@ -167,14 +167,14 @@ async fn fragmented_pipeline_gets_replies_in_order() {
             [redis.read_reply().await, redis.read_reply().await, redis.read_reply().await];
         assert_eq!(replies, ["OK".to_owned(), number.to_string(), number.to_string()]);
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transaction_is_atomic() {
-    let rig = Rig::start().await;
-    let mut client = Redis::log_in(&rig).await;
-    let mut other_client = Redis::log_in(&rig).await;
+    let server = TestServer::start().await;
+    let mut client = Redis::log_in(&server).await;
+    let mut other_client = Redis::log_in(&server).await;
     client
         .assert_replies(&[
             ("WATCH stock", "OK"),
@@ -233,14 +233,14 @@ async fn transaction_is_atomic() {
             .starts_with("-ERR a command has")
     );
     client.assert_replies(&[("EXEC", "-EXECABORT"), ("GET last", "me")]).await;
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn creation_or_expiry_of_a_watched_key_aborts_the_transaction() {
-    let rig = Rig::start().await;
-    let mut client = Redis::log_in(&rig).await;
-    let mut other_client = Redis::log_in(&rig).await;
+    let server = TestServer::start().await;
+    let mut client = Redis::log_in(&server).await;
+    let mut other_client = Redis::log_in(&server).await;
     let aborted_transaction =
         [("MULTI", "OK"), ("SET mine 1", "QUEUED"), ("EXEC", "nil"), ("EXISTS mine", "0")];
     let committed_transaction =
@@ -278,7 +278,7 @@ async fn creation_or_expiry_of_a_watched_key_aborts_the_transaction() {
     while other_client.execute(&["GET", "code"]).await != "nil" {}
     client.assert_replies(&aborted_transaction).await;
     client.assert_replies(&committed_transaction).await;
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// A fixed-window rate limiter.
@@ -288,8 +288,8 @@ const COUNTER_SCRIPT: &str = "local hits = redis.call('INCR', KEYS[1]) \
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_scripts_on_one_key_are_atomic_and_batched() {
-    let rig = Rig::start().await;
-    let mut redis = Redis::log_in(&rig).await;
+    let server = TestServer::start().await;
+    let mut redis = Redis::log_in(&server).await;
     let digest = redis.execute(&["SCRIPT", "LOAD", COUNTER_SCRIPT]).await;
     assert_eq!(redis.execute(&["EVALSHA", &digest, "1", "hits", "60000"]).await, "[1 1]");
 
@@ -315,10 +315,10 @@ async fn concurrent_scripts_on_one_key_are_atomic_and_batched() {
     assert_eq!(redis.execute(&["EVAL", script, "0"]).await, "[]");
 
     // 16 clients run 25 increments each. None is lost, and some share a log entry.
-    let committed_index_before = rig.status().await.committed_index;
+    let committed_index_before = server.status().await.committed_index;
     let mut callers = Vec::new();
     for _ in 0..16 {
-        let mut redis = Redis::log_in(&rig).await;
+        let mut redis = Redis::log_in(&server).await;
         let digest = digest.clone();
         callers.push(tokio::spawn(async move {
             for _ in 0..25 {
@@ -332,9 +332,9 @@ async fn concurrent_scripts_on_one_key_are_atomic_and_batched() {
     }
 
     assert_eq!(redis.execute(&["GET", "hits"]).await, "401");
-    let new_entry_count = rig.status().await.committed_index - committed_index_before;
+    let new_entry_count = server.status().await.committed_index - committed_index_before;
     assert!(new_entry_count < 400, "{new_entry_count} entries for 400 scripts");
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// A sliding-window rate limiter. Like many libraries, it uses the result of `TIME` as the unique
@@ -345,10 +345,10 @@ const SLIDING_WINDOW_SCRIPT: &str = "local t = redis.call('TIME') \
 
 #[tokio::test(flavor = "multi_thread")]
 async fn time_command_returns_a_different_value_to_each_concurrent_script() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     let mut callers = Vec::new();
     for _ in 0..40 {
-        let mut redis = Redis::log_in(&rig).await;
+        let mut redis = Redis::log_in(&server).await;
         callers.push(tokio::spawn(async move {
             redis.execute(&["EVAL", SLIDING_WINDOW_SCRIPT, "1", "calls"]).await
         }));
@@ -359,7 +359,7 @@ async fn time_command_returns_a_different_value_to_each_concurrent_script() {
         allowed_count += usize::from(caller.await.expect("no panic") == "1");
     }
     assert_eq!(allowed_count, 10);
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// A script that tries to acquire a lock. If the lock is taken, the script still calls a write
@@ -369,16 +369,16 @@ const LOCK_SCRIPT: &str = "if redis.call('MSETNX', KEYS[1], ARGV[1]) == 0 then r
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scripts_that_change_no_data_write_no_raft_log_entry() {
-    let rig = Rig::start().await;
-    let mut redis = Redis::log_in(&rig).await;
+    let server = TestServer::start().await;
+    let mut redis = Redis::log_in(&server).await;
     assert_eq!(redis.execute(&["EVAL", LOCK_SCRIPT, "1", "lock", "me"]).await, "OK");
 
-    let committed_index_before = rig.status().await.committed_index;
+    let committed_index_before = server.status().await.committed_index;
     for _ in 0..100 {
         assert_eq!(redis.execute(&["EVAL", LOCK_SCRIPT, "1", "lock", "you"]).await, "nil");
         assert_eq!(redis.execute(&["EVAL", "return redis.call('DEL', 'other')", "0"]).await, "0");
     }
-    let new_entry_count = rig.status().await.committed_index - committed_index_before;
+    let new_entry_count = server.status().await.committed_index - committed_index_before;
     assert!(new_entry_count < 50, "{new_entry_count} entries for 200 scripts");
 
     redis.assert_replies(&[("PEXPIRE lock 1", "1")]).await;
@@ -390,17 +390,17 @@ async fn scripts_that_change_no_data_write_no_raft_log_entry() {
     redis.assert_replies(&[("MULTI", "OK"), ("FLUSHDB", "QUEUED")]).await;
     assert_eq!(redis.execute(&["EVAL", "return 1", "1", "lock"]).await, "QUEUED");
     redis.assert_replies(&[("EXEC", "[OK 1]"), ("GET lock", "nil")]).await;
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn protocol_errors_close_the_connection_but_unknown_commands_do_not() {
-    let rig = Rig::start().await;
-    let mut healthy_client = Redis::log_in(&rig).await;
+    let server = TestServer::start().await;
+    let mut healthy_client = Redis::log_in(&server).await;
     let malformed_inputs =
         ["*1\r\n:5\r\n", "*x\r\n", "*99999999\r\n", "*1\r\n$9999999999\r\n", "*1\r\n$-3\r\n"];
     for bytes in malformed_inputs {
-        let mut faulty_client = Redis::log_in(&rig).await;
+        let mut faulty_client = Redis::log_in(&server).await;
         faulty_client.send(bytes.as_bytes()).await;
         let reply = faulty_client.read_reply().await;
         assert!(reply.starts_with("-ERR"), "{bytes:?}: {reply}");
@@ -431,12 +431,12 @@ async fn protocol_errors_close_the_connection_but_unknown_commands_do_not() {
             ("PING", "PONG"),
         ])
         .await;
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_access_control_the_password_is_an_api_key() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     let roles = [admin::Role::AuthServer, admin::Role::ResourceServer];
     let mut keys = Vec::new();
     for (number, role) in (1..).zip(roles) {
@@ -449,17 +449,17 @@ async fn with_access_control_the_password_is_an_api_key() {
             ..Default::default()
         };
         let set_request = admin::SetIdentityRequest { identity: Some(identity) };
-        let mut access = AccessServiceClient::new(rig.channel.clone());
+        let mut access = AccessServiceClient::new(server.channel.clone());
         access.set_identity(with_deadline(set_request)).await.expect("an identity");
         keys.push(key);
     }
 
-    let dir = rig.stop().await;
+    let dir = server.stop().await;
     let mut config = config(dir.path());
     config.access_control = true;
-    let rig = Rig::start_as(dir, config, Some(keys[0].clone())).await;
+    let server = TestServer::start_as(dir, config, Some(keys[0].clone())).await;
 
-    let mut redis = Redis::connect(&rig).await;
+    let mut redis = Redis::connect(&server).await;
     let authorized_key = keys[0].reveal();
     let unauthorized_key = keys[1].reveal();
     redis
@@ -479,18 +479,18 @@ async fn with_access_control_the_password_is_an_api_key() {
         &["AUTH", TENANT, authorized_key],
         &["AUTH", "default", authorized_key],
     ] {
-        let mut redis = Redis::connect(&rig).await;
+        let mut redis = Redis::connect(&server).await;
         assert_eq!(redis.execute(args).await, "OK");
         redis.assert_replies(&[("SET a 1", "OK"), ("GET a", "1")]).await;
         redis.assert_replies(&[("RESET", "RESET"), ("GET a", "-NOAUTH")]).await;
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pipelined_large_read_sees_only_earlier_writes() {
-    let rig = Rig::start().await;
-    let mut redis = Redis::log_in(&rig).await;
+    let server = TestServer::start().await;
+    let mut redis = Redis::log_in(&server).await;
     let large_value = "x".repeat(200_000);
     assert_eq!(redis.execute(&["SET", "a", &large_value]).await, "OK");
 
@@ -502,13 +502,13 @@ async fn pipelined_large_read_sees_only_earlier_writes() {
         let reply = redis.read_reply().await;
         assert!(reply == expected, "{reply:.99}");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_command_lists_or_deletes_thousands_of_sessions() {
-    let rig = Rig::start().await;
-    let mut redis = Redis::connect(&rig).await;
+    let server = TestServer::start().await;
+    let mut redis = Redis::connect(&server).await;
     redis.send(format!("AUTH {TENANT} \"any key\"\r\n").as_bytes()).await;
     assert_eq!(redis.read_reply().await, "OK");
 
@@ -530,5 +530,5 @@ async fn one_command_lists_or_deletes_thousands_of_sessions() {
     );
     assert_eq!(redis.execute(&[&["DEL"], &names[1..]].concat()).await, "11999");
     assert!(redis.execute(&["INFO", "all"]).await.ends_with("db0:keys=1,expires=0,avg_ttl=0"));
-    rig.stop().await;
+    server.stop().await;
 }

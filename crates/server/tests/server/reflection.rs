@@ -7,15 +7,15 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
-use crate::rig::{Rig, config};
+use crate::test_server::{TestServer, config};
 
-async fn list_services(rig: &Rig) -> Result<Vec<String>, tonic::Status> {
+async fn list_services(server: &TestServer) -> Result<Vec<String>, tonic::Status> {
     let request = ServerReflectionRequest {
         host: String::new(),
         message_request: Some(MessageRequest::ListServices(String::new())),
     };
 
-    let mut client = ServerReflectionClient::new(rig.channel.clone());
+    let mut client = ServerReflectionClient::new(server.channel.clone());
     let responses = client.server_reflection_info(tokio_stream::iter([request])).await?;
     let response = responses.into_inner().next().await.expect("a response")?;
 
@@ -29,20 +29,20 @@ async fn list_services(rig: &Rig) -> Result<Vec<String>, tonic::Status> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reflection_lists_services_only_when_enabled() {
-    let rig = Rig::start().await;
-    let status = list_services(&rig).await.expect_err("reflection is off by default");
+    let server = TestServer::start().await;
+    let status = list_services(&server).await.expect_err("reflection is off by default");
     assert_eq!(status.code(), Code::Unimplemented);
-    let dir = rig.stop().await;
+    let dir = server.stop().await;
 
     let mut config = config(dir.path());
     config.reflection = true;
-    let rig = Rig::start_with(dir, config).await;
-    let services = list_services(&rig).await.expect("reflection is enabled");
+    let server = TestServer::start_with(dir, config).await;
+    let services = list_services(&server).await.expect("reflection is enabled");
     for service in ["jeton.v1.TokenService", "jeton.v1.PipelineService", "grpc.health.v1.Health"] {
         assert!(services.iter().any(|name| name == service), "{service} is not among {services:?}");
     }
 
     // Ordinary calls still work with reflection enabled.
-    rig.family(1).await;
-    rig.stop().await;
+    server.family(1).await;
+    server.stop().await;
 }

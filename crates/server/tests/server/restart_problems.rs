@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_server::{App, Config};
-use jeton_tls::Mode;
+use jeton_tls::TlsMode;
 use jeton_wire::pb::admin_v1::GetOverviewRequest;
 use jeton_wire::pb::admin_v1::browse_service_client::BrowseServiceClient;
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
@@ -18,7 +18,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair,
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use crate::rig::{Rig, config, with_grpc_timeout};
+use crate::test_server::{TestServer, config, with_grpc_timeout};
 
 type Authority = CertifiedIssuer<'static, KeyPair>;
 
@@ -41,18 +41,18 @@ fn issue(dir: &Path, authority: &Authority, usages: &[ExtendedKeyUsagePurpose]) 
 }
 
 /// Starts a node. Also returns a function that acts like SIGHUP.
-async fn start(dir: TempDir, config: Config) -> (Rig, impl Fn()) {
+async fn start(dir: TempDir, config: Config) -> (TestServer, impl Fn()) {
     let mut app = App::build(config.clone()).await.unwrap();
     app.enable_restart_check(Arc::new(move || Ok(config.clone())));
     let reload = app.reloader();
-    (Rig::run(app, dir, None).await, move || reload(None))
+    (TestServer::run(app, dir, None).await, move || reload(None))
 }
 
 /// Waits until the text of the node's problems meets `condition`.
-async fn wait_for_problems(rig: &Rig, condition: impl Fn(&str) -> bool) {
+async fn wait_for_problems(server: &TestServer, condition: impl Fn(&str) -> bool) {
     let deadline = Instant::now() + Duration::from_secs(25);
     loop {
-        let problems = format!("{:?}", rig.status().await.problems);
+        let problems = format!("{:?}", server.status().await.problems);
         if condition(&problems) {
             return;
         }
@@ -70,24 +70,24 @@ async fn expired_ca_and_renewal_that_members_would_refuse_are_reported() {
     issue(dir.path(), &expired_ca, &[ServerAuth, ClientAuth]);
 
     let mut config = config(&dir.path().join("data"));
-    config.peer_tls = Mode::Require;
+    config.peer_tls = TlsMode::Require;
     config.peer_tls_certificate = dir.path().join("cert.pem");
     config.peer_tls_key = dir.path().join("key.pem");
     config.peer_tls_authorities = dir.path().join("ca.pem");
-    let (rig, reload) = start(dir, config).await;
-    wait_for_problems(&rig, |problems| problems.contains("certificate_ended")).await;
+    let (server, reload) = start(dir, config).await;
+    wait_for_problems(&server, |problems| problems.contains("certificate_ended")).await;
 
     for usage in [ServerAuth, ClientAuth] {
         // The expired CA is still trusted, but the node no longer depends on it.
-        issue(rig.dir.path(), &valid_ca, &[ServerAuth, ClientAuth]);
+        issue(server.dir.path(), &valid_ca, &[ServerAuth, ClientAuth]);
         reload();
-        wait_for_problems(&rig, |problems| !problems.contains("certificate")).await;
+        wait_for_problems(&server, |problems| !problems.contains("certificate")).await;
 
-        issue(rig.dir.path(), &valid_ca, &[usage]);
+        issue(server.dir.path(), &valid_ca, &[usage]);
         reload();
-        wait_for_problems(&rig, |problems| problems.contains("refused by other members")).await;
+        wait_for_problems(&server, |problems| problems.contains("refused by other members")).await;
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -97,20 +97,20 @@ async fn overwritten_key_or_file_of_the_data_directory_is_reported_until_it_is_p
     fs::write(&key_file, "a".repeat(40)).unwrap();
     let mut config = config(&dir.path().join("data"));
     config.encryption_keys = vec![format!("file:{}", key_file.display())];
-    let (rig, reload) = start(dir, config).await;
+    let (server, reload) = start(dir, config).await;
 
     for name in ["disk.key", "data/STAMP", "data/KEYS", "data/state/OWNER"] {
-        let path = rig.dir.path().join(name);
+        let path = server.dir.path().join(name);
         let content = fs::read(&path).unwrap();
         fs::write(&path, "b".repeat(40)).unwrap();
         reload();
-        wait_for_problems(&rig, |problems| problems.contains("restart_fails")).await;
+        wait_for_problems(&server, |problems| problems.contains("restart_fails")).await;
 
         fs::write(&path, content).unwrap();
         reload();
-        wait_for_problems(&rig, |problems| !problems.contains("restart_fails")).await;
+        wait_for_problems(&server, |problems| !problems.contains("restart_fails")).await;
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -120,11 +120,11 @@ async fn misspelled_data_dir_is_reported() {
     let next_config = config(&dir.path().join("dtaa"));
     app.enable_restart_check(Arc::new(move || Ok(next_config.clone())));
     let reload = app.reloader();
-    let rig = Rig::run(app, dir, None).await;
+    let server = TestServer::run(app, dir, None).await;
 
     reload(None);
-    wait_for_problems(&rig, |problems| problems.contains("dtaa, but its data is in")).await;
-    rig.stop().await;
+    wait_for_problems(&server, |problems| problems.contains("dtaa, but its data is in")).await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -136,29 +136,29 @@ async fn occupied_new_address_is_reported() {
     config.client_listen = listener.local_addr().unwrap();
     app.enable_restart_check(Arc::new(move || Ok(config.clone())));
     let reload = app.reloader();
-    let rig = Rig::run(app, dir, None).await;
+    let server = TestServer::run(app, dir, None).await;
 
     reload(None);
-    wait_for_problems(&rig, |problems| problems.contains("client_listen is now")).await;
-    rig.stop().await;
+    wait_for_problems(&server, |problems| problems.contains("client_listen is now")).await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn log_is_verified_on_request_but_not_for_a_polling_caller() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(&dir.path().join("data"));
-    let (rig, _reload) = start(dir, config).await;
-    rig.create_tenant().await;
-    let segment = rig.dir.path().join("data/log/log-0000000000000001");
+    let (server, _reload) = start(dir, config).await;
+    server.create_tenant().await;
+    let segment = server.dir.path().join("data/log/log-0000000000000001");
     let file = fs::OpenOptions::new().write(true).open(segment).unwrap();
     file.write_all_at(&[0xa5; 16], 300).unwrap();
 
-    let mut browse = BrowseServiceClient::new(rig.channel.clone());
+    let mut browse = BrowseServiceClient::new(server.channel.clone());
     for check_restart in [false, true] {
         let request = with_grpc_timeout(GetOverviewRequest { check_restart }, "60S");
         browse.get_overview(request).await.unwrap();
-        let problems = format!("{:?}", rig.status().await.problems);
+        let problems = format!("{:?}", server.status().await.problems);
         assert_eq!(problems.contains("restart_fails"), check_restart, "{problems}");
     }
-    rig.stop().await;
+    server.stop().await;
 }

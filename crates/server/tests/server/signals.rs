@@ -16,14 +16,14 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
-use crate::rig::{Rig, TEST_TIMEOUT, config};
+use crate::test_server::{TEST_TIMEOUT, TestServer, config};
 use crate::web::{self, HttpResponse, call, get};
 
 pub const ISSUER: &str = "https://id.example/acme";
 pub const STREAM_PATH: &str = "/t/acme/ssf/stream";
 
 /// Starts a node whose tenant has an issuer.
-pub async fn start() -> Rig {
+pub async fn start() -> TestServer {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
     config.receiver_hosts = vec!["rp.example".to_owned(), "127.0.0.1:*".to_owned()];
@@ -31,39 +31,44 @@ pub async fn start() -> Rig {
 }
 
 /// Starts a node with `config`, creates the tenant, and gives it an issuer.
-pub async fn start_in(dir: TempDir, config: Config) -> Rig {
-    let rig = Rig::start_with(dir, config).await;
-    rig.create_tenant().await;
+pub async fn start_in(dir: TempDir, config: Config) -> TestServer {
+    let server = TestServer::start_with(dir, config).await;
+    server.create_tenant().await;
 
     let request = json!({ "tenant": "acme", "url": ISSUER, "endpoints": "https://jeton.example" });
     let deadline = Instant::now() + TEST_TIMEOUT;
     // Retry until `SetIssuer` succeeds. It needs a feature level that a new cluster reaches a
     // moment after it has started to serve.
-    while call(rig.addr, "/admin/v1/SignalService/SetIssuer", &request).await.status != 200 {
+    while call(server.addr, "/admin/v1/SignalService/SetIssuer", &request).await.status != 200 {
         assert!(Instant::now() < deadline, "timed out setting the issuer");
         sleep(Duration::from_millis(20)).await;
     }
-    rig
+    server
 }
 
-pub async fn send_json(rig: &Rig, method: &str, path: &str, body: &Value) -> HttpResponse {
+pub async fn send_json(
+    server: &TestServer,
+    method: &str,
+    path: &str,
+    body: &Value,
+) -> HttpResponse {
     let headers = [("Content-Type", "application/json")];
     let body = if body.is_null() { String::new() } else { body.to_string() };
-    web::request(rig.addr, method, path, &headers, body.as_bytes()).await
+    web::request(server.addr, method, path, &headers, body.as_bytes()).await
 }
 
 /// Sends a JSON call, asserts that its status is 200, and returns the response body.
-pub async fn call_ok(rig: &Rig, path: &str, body: Value) -> Value {
-    let response = call(rig.addr, path, &body).await;
+pub async fn call_ok(server: &TestServer, path: &str, body: Value) -> Value {
+    let response = call(server.addr, path, &body).await;
     assert_eq!(response.status, 200, "{response:?}");
     response.json()
 }
 
-async fn sign_in_and_out(rig: &Rig, session: &str) {
+async fn sign_in_and_out(server: &TestServer, session: &str) {
     let session = json!({ "tenant": "acme", "session": session, "subject": "alice" });
-    call_ok(rig, "/v1/SessionService/CreateSession", session.clone()).await;
+    call_ok(server, "/v1/SessionService/CreateSession", session.clone()).await;
     let end_request = json!({ "tenant": "acme", "session": session["session"] });
-    call_ok(rig, "/v1/SessionService/EndSession", end_request).await;
+    call_ok(server, "/v1/SessionService/EndSession", end_request).await;
 }
 
 /// Decodes the header (`index` 0) or the claims (`index` 1) of a JWT, without verifying it.
@@ -77,8 +82,8 @@ fn claims(token: &str) -> Value {
 }
 
 /// Returns the key ids in the published JWKS.
-async fn published_key_ids(rig: &Rig) -> Vec<String> {
-    let keys = get(rig.addr, "/t/acme/jwks.json").await.json();
+async fn published_key_ids(server: &TestServer) -> Vec<String> {
+    let keys = get(server.addr, "/t/acme/jwks.json").await.json();
     let keys = keys["keys"].as_array().expect("keys").iter();
     keys.map(|key| key["kid"].as_str().expect("a key id").to_owned()).collect()
 }
@@ -197,25 +202,25 @@ fn accepted_sessions(calls: &[ReceivedCall]) -> BTreeSet<String> {
 }
 
 /// Creates a stream that pushes events to `url`, and returns its id.
-async fn create_push_stream(rig: &Rig, url: &str) -> String {
+async fn create_push_stream(server: &TestServer, url: &str) -> String {
     let delivery = json!({ "method": "urn:ietf:rfc:8935", "endpoint_url": url });
-    create_stream(rig, json!({ "delivery": delivery })).await
+    create_stream(server, json!({ "delivery": delivery })).await
 }
 
-pub async fn create_and_end_session(rig: &Rig, user: &str, session: &str) {
+pub async fn create_and_end_session(server: &TestServer, user: &str, session: &str) {
     let create_request = json!({ "tenant": "acme", "session": session, "subject": user });
-    call_ok(rig, "/v1/SessionService/CreateSession", create_request).await;
+    call_ok(server, "/v1/SessionService/CreateSession", create_request).await;
     let end_request = json!({ "tenant": "acme", "session": session });
-    call_ok(rig, "/v1/SessionService/EndSession", end_request).await;
+    call_ok(server, "/v1/SessionService/EndSession", end_request).await;
 }
 
 /// Polls `ListStreams` until the `problem` field of the tenant's only stream satisfies `condition`.
 /// Returns that field.
-async fn wait_for_problem(rig: &Rig, condition: impl Fn(&Value) -> bool) -> Value {
+async fn wait_for_problem(server: &TestServer, condition: impl Fn(&Value) -> bool) -> Value {
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let tenant = json!({ "tenant": "acme" });
-        let listing = call_ok(rig, "/admin/v1/SignalService/ListStreams", tenant).await;
+        let listing = call_ok(server, "/admin/v1/SignalService/ListStreams", tenant).await;
         if condition(&listing["streams"][0]["problem"]) {
             return listing["streams"][0]["problem"].clone();
         }
@@ -226,17 +231,17 @@ async fn wait_for_problem(rig: &Rig, condition: impl Fn(&Value) -> bool) -> Valu
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hanging_push_for_one_user_does_not_block_events_of_other_users() {
-    let rig = start().await;
+    let server = start().await;
     let (url, calls) =
         spawn_receiver(|claims| (!claims.to_string().contains("alice")).then_some(202)).await;
-    create_push_stream(&rig, &url).await;
+    create_push_stream(&server, &url).await;
 
     // The push of alice's first event never gets a response.
-    create_and_end_session(&rig, "alice", "a1").await;
+    create_and_end_session(&server, "alice", "a1").await;
     wait_for_calls(&calls, |calls| calls.len() == 1).await;
     for session in ["b1", "b2"] {
-        create_and_end_session(&rig, "alice", &format!("a{session}")).await;
-        create_and_end_session(&rig, "bob", session).await;
+        create_and_end_session(&server, "alice", &format!("a{session}")).await;
+        create_and_end_session(&server, "bob", session).await;
         wait_for_calls(&calls, |calls| calls.iter().any(|call| call.session() == session)).await;
     }
 
@@ -244,12 +249,12 @@ async fn hanging_push_for_one_user_does_not_block_events_of_other_users() {
     let calls = calls.lock().expect("not poisoned").clone();
     let sessions: Vec<_> = calls.iter().map(ReceivedCall::session).collect();
     assert_eq!(sessions, ["a1", "b1", "b2"]);
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn push_failure_for_one_user_is_reported_and_retried() {
-    let rig = start().await;
+    let server = start().await;
     let is_repaired = Arc::new(AtomicBool::new(false));
     let repaired_flag = Arc::clone(&is_repaired);
     let (url, calls) = spawn_receiver(move |claims| {
@@ -257,66 +262,66 @@ async fn push_failure_for_one_user_is_reported_and_retried() {
         Some(if fails { 503 } else { 202 })
     })
     .await;
-    let id = create_push_stream(&rig, &url).await;
+    let id = create_push_stream(&server, &url).await;
 
     // The node retries alice's event, and delivers bob's in the meantime.
-    create_and_end_session(&rig, "alice", "a1").await;
+    create_and_end_session(&server, "alice", "a1").await;
     wait_for_calls(&calls, |calls| calls.len() > 2).await;
-    create_and_end_session(&rig, "bob", "b1").await;
+    create_and_end_session(&server, "bob", "b1").await;
     wait_for_calls(&calls, |calls| calls.iter().any(ReceivedCall::is_accepted)).await;
 
     // The stream's status and the metrics report the failure.
-    let problem = wait_for_problem(&rig, |problem| problem["refused"] == 1).await;
+    let problem = wait_for_problem(&server, |problem| problem["refused"] == 1).await;
     assert_eq!(
         (&problem["event"], &problem["allWait"]),
         (&json!("session-revoked"), &json!(false))
     );
     let reason = problem["reason"].as_str().expect("a reason");
     assert!(reason.starts_with("503") && reason.ends_with("mock response"), "{reason}");
-    let metrics = get(rig.addr, "/metrics").await.body;
+    let metrics = get(server.addr, "/metrics").await.body;
     assert!(metrics.contains("jeton_signals_refused_total{reason=\"503\"}"), "{metrics}");
 
     // Repair the receiver. Saving the stream unchanged makes the node retry at once.
     is_repaired.store(true, Ordering::Release);
     let retry_request = json!({ "stream": { "tenant": "acme", "id": id } });
-    call_ok(&rig, "/admin/v1/SignalService/SetStream", retry_request).await;
+    call_ok(&server, "/admin/v1/SignalService/SetStream", retry_request).await;
     wait_for_calls(&calls, |calls| {
         calls.iter().any(|call| call.is_accepted() && call.session() == "a1")
     })
     .await;
-    wait_for_problem(&rig, Value::is_null).await;
-    rig.stop().await;
+    wait_for_problem(&server, Value::is_null).await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_event_refused_by_the_receiver_does_not_block_the_other_99() {
-    let rig = start().await;
+    let server = start().await;
     let should_refuse = |claims: &Value| claims["sub_id"]["session"]["id"] == "s7";
     let (url, calls) =
         spawn_receiver(move |claims| Some(if should_refuse(claims) { 500 } else { 202 })).await;
-    create_push_stream(&rig, &url).await;
+    create_push_stream(&server, &url).await;
 
     let sessions: Vec<_> = (0..100).map(|number| format!("s{number}")).collect();
     let create_calls = sessions.iter().map(|session| {
         let create_request = json!({ "tenant": "acme", "session": session, "subject": "alice" });
-        call_ok(&rig, "/v1/SessionService/CreateSession", create_request)
+        call_ok(&server, "/v1/SessionService/CreateSession", create_request)
     });
     futures::future::join_all(create_calls).await;
 
     // Cause 100 events: 99 for alice and one for bob. The receiver refuses only `s7`.
     let revocation = json!({ "tenant": "acme", "subject": "alice", "exceptSessions": ["s99"] });
-    call_ok(&rig, "/v1/RevocationService/RevokeWhere", revocation).await;
-    create_and_end_session(&rig, "bob", "b1").await;
+    call_ok(&server, "/v1/RevocationService/RevokeWhere", revocation).await;
+    create_and_end_session(&server, "bob", "b1").await;
     wait_for_calls(&calls, |calls| accepted_sessions(calls).len() == 99).await;
-    let problem = wait_for_problem(&rig, |problem| problem["refused"] == 1).await;
+    let problem = wait_for_problem(&server, |problem| problem["refused"] == 1).await;
     assert!(problem["reason"].as_str().expect("a reason").starts_with("500"), "{problem}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failing_receivers_do_not_delay_other_receivers_beyond_a_second() {
     type RefusalRule = fn(&str) -> bool;
-    let rig = start().await;
+    let server = start().await;
     let is_repaired = Arc::new(AtomicBool::new(false));
     // For each receiver: its name, response delay, refusal status, and which events it refuses.
     let receiver_specs: [(&str, u64, u16, RefusalRule); 5] = [
@@ -334,14 +339,14 @@ async fn failing_receivers_do_not_delay_other_receivers_beyond_a_second() {
             Some(if is_refused { status } else { 202 })
         };
         let (url, calls) = spawn_slow_receiver(Duration::from_millis(delay_ms), respond).await;
-        receivers.push((name, create_push_stream(&rig, &url).await, calls));
+        receivers.push((name, create_push_stream(&server, &url).await, calls));
     }
 
     let mut logouts = Vec::new();
     for number in 0..100 {
         let user = format!("user{}", number % 20);
         let session = format!("s{number}");
-        create_and_end_session(&rig, &user, &session).await;
+        create_and_end_session(&server, &user, &session).await;
         logouts.push((session, Instant::now()));
         sleep(Duration::from_millis(20)).await;
     }
@@ -369,14 +374,14 @@ async fn failing_receivers_do_not_delay_other_receivers_beyond_a_second() {
     is_repaired.store(true, Ordering::Release);
     for (name, id, calls) in &receivers {
         let retry_request = json!({ "stream": { "tenant": "acme", "id": id } });
-        call_ok(&rig, "/admin/v1/SignalService/SetStream", retry_request).await;
+        call_ok(&server, "/admin/v1/SignalService/SetStream", retry_request).await;
         let deadline = Instant::now() + 2 * TEST_TIMEOUT;
         while accepted_sessions(&calls.lock().expect("not poisoned")).len() < logouts.len() {
             assert!(Instant::now() < deadline, "receiver `{name}` is missing events");
             sleep(Duration::from_millis(50)).await;
         }
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -399,21 +404,21 @@ async fn receiver_gets_missed_events_after_an_hour_of_downtime() {
 
     // Four users log out while the receiver is down.
     let config = config_with_clock_offset(&dir);
-    let rig = start_in(dir, config).await;
-    create_push_stream(&rig, &url).await;
+    let server = start_in(dir, config).await;
+    create_push_stream(&server, &url).await;
     for user in ["alice", "bob", "carol", "dave"] {
-        create_and_end_session(&rig, user, user).await;
+        create_and_end_session(&server, user, user).await;
     }
-    let problem = wait_for_problem(&rig, |problem| problem["allWait"] == true).await;
+    let problem = wait_for_problem(&server, |problem| problem["allWait"] == true).await;
     assert!(problem["reason"].as_str().expect("a reason").starts_with("503"), "{problem}");
 
     // Restart the node with its clock an hour ahead, and bring the receiver up.
-    let dir = rig.stop().await;
+    let dir = server.stop().await;
     #[allow(clippy::disallowed_methods, reason = "this file sets the test's clock offset")]
     std::fs::write(&clock_offset_file, "3600000").expect("the clock offset is written");
     is_up.store(true, Ordering::Release);
     let config = config_with_clock_offset(&dir);
-    let rig = Rig::start_with(dir, config).await;
+    let server = TestServer::start_with(dir, config).await;
 
     wait_for_calls(&calls, |calls| accepted_sessions(calls).len() == 4).await;
     let calls = calls.lock().expect("not poisoned").clone();
@@ -425,7 +430,7 @@ async fn receiver_gets_missed_events_after_an_hour_of_downtime() {
     let is_signed_late =
         |claims: &Value| claims["iat"].as_u64() > claims["toe"].as_u64().map(|s| s + 3_500);
     assert!(accepted_calls.iter().all(|call| is_signed_late(&call.claims)), "{accepted_calls:?}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Waits until the receiver has logged `times` calls, and returns them.
@@ -442,12 +447,16 @@ async fn wait_for_call_count(received: &Mutex<Vec<String>>, times: usize) -> Vec
 }
 
 /// Polls a stream. Returns the events' claims by `jti`, and whether more events are available.
-async fn poll(rig: &Rig, stream: &str, mut body: Value) -> (BTreeMap<String, Value>, bool) {
+async fn poll(
+    server: &TestServer,
+    stream: &str,
+    mut body: Value,
+) -> (BTreeMap<String, Value>, bool) {
     if body.get("returnImmediately").is_none() {
         body["returnImmediately"] = true.into();
     }
 
-    let response = send_json(rig, "POST", &format!("/t/acme/ssf/poll/{stream}"), &body).await;
+    let response = send_json(server, "POST", &format!("/t/acme/ssf/poll/{stream}"), &body).await;
     assert_eq!(response.status, 200, "{response:?}");
 
     let response = response.json();
@@ -457,27 +466,27 @@ async fn poll(rig: &Rig, stream: &str, mut body: Value) -> (BTreeMap<String, Val
     (claims_by_jti.collect(), response["moreAvailable"] == true)
 }
 
-async fn create_stream(rig: &Rig, request: Value) -> String {
-    let create_response = send_json(rig, "POST", STREAM_PATH, &request).await;
+async fn create_stream(server: &TestServer, request: Value) -> String {
+    let create_response = send_json(server, "POST", STREAM_PATH, &request).await;
     assert_eq!(create_response.status, 201, "{create_response:?}");
     create_response.json()["stream_id"].as_str().expect("a stream id").to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn receiver_discovers_the_transmitter_metadata_from_the_issuer_url() {
-    let rig = start().await;
-    let metadata = get(rig.addr, "/.well-known/ssf-configuration/acme").await.json();
+    let server = start().await;
+    let metadata = get(server.addr, "/.well-known/ssf-configuration/acme").await.json();
     assert_eq!((&metadata["issuer"], &metadata["spec_version"]), (&json!(ISSUER), &json!("1_0")));
     assert_eq!(metadata["configuration_endpoint"], "https://jeton.example/t/acme/ssf/stream");
-    assert_eq!(get(rig.addr, "/.well-known/ssf-configuration").await.status, 404);
+    assert_eq!(get(server.addr, "/.well-known/ssf-configuration").await.status, 404);
 
-    let keys = get(rig.addr, "/t/acme/jwks.json").await;
+    let keys = get(server.addr, "/t/acme/jwks.json").await;
     assert_eq!(keys.header("access-control-allow-origin"), Some("*"));
     let first_key_id = keys.json()["keys"][0]["kid"].clone();
 
     let key_rotation = json!({ "tenant": "acme", "newKey": true });
-    call_ok(&rig, "/admin/v1/SignalService/SetIssuer", key_rotation).await;
-    let keys = get(rig.addr, "/t/acme/jwks.json").await.json();
+    call_ok(&server, "/admin/v1/SignalService/SetIssuer", key_rotation).await;
+    let keys = get(server.addr, "/t/acme/jwks.json").await.json();
     let key_ids: Vec<_> =
         keys["keys"].as_array().expect("keys").iter().map(|key| &key["kid"]).collect();
     assert_eq!(
@@ -486,77 +495,77 @@ async fn receiver_discovers_the_transmitter_metadata_from_the_issuer_url() {
         "the new key is published in advance"
     );
     assert!(!keys.to_string().contains("\"d\""), "the JWKS must not contain a private key");
-    assert_eq!(get(rig.addr, "/t/other/jwks.json").await.status, 404);
+    assert_eq!(get(server.addr, "/t/other/jwks.json").await.status, 404);
 
     // An issuer URL may end with a slash, and clients compare it verbatim.
     let url_with_slash = format!("{ISSUER}/");
     let rename_request = json!({ "tenant": "acme", "url": url_with_slash });
-    call_ok(&rig, "/admin/v1/SignalService/SetIssuer", rename_request).await;
-    let metadata = get(rig.addr, "/.well-known/ssf-configuration/acme").await.json();
+    call_ok(&server, "/admin/v1/SignalService/SetIssuer", rename_request).await;
+    let metadata = get(server.addr, "/.well-known/ssf-configuration/acme").await.json();
     assert_eq!(metadata["issuer"], url_with_slash);
     assert_eq!(metadata["configuration_endpoint"], "https://jeton.example/t/acme/ssf/stream");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_and_status_lists_are_signed_with_the_active_key() {
-    let rig = start().await;
-    let id = create_stream(&rig, json!({})).await;
+    let server = start().await;
+    let id = create_stream(&server, json!({})).await;
     let track_request = json!({ "tenant": "acme", "claims": { "subject": "alice" } });
-    call_ok(&rig, "/v1/RevocationService/TrackAccessToken", track_request).await;
+    call_ok(&server, "/v1/RevocationService/TrackAccessToken", track_request).await;
 
     // Returns the ids of the keys that sign a new event and the status list.
     let signing_key_ids = async || {
         let verification_request = json!({ "stream_id": id });
         assert_eq!(
-            send_json(&rig, "POST", "/t/acme/ssf/verify", &verification_request).await.status,
+            send_json(&server, "POST", "/t/acme/ssf/verify", &verification_request).await.status,
             204
         );
         let poll_response =
-            send_json(&rig, "POST", &format!("/t/acme/ssf/poll/{id}"), &json!({})).await.json();
+            send_json(&server, "POST", &format!("/t/acme/ssf/poll/{id}"), &json!({})).await.json();
         let event_tokens = poll_response["sets"].as_object().expect("events");
         let event = event_tokens.values().next_back().and_then(Value::as_str).expect("an event");
         // Wait until the node may rebuild the status list, which it does only at a minimum
         // interval.
         sleep(Duration::from_millis(100)).await;
-        let status_list = get(rig.addr, "/t/acme/status-lists/0").await.body;
+        let status_list = get(server.addr, "/t/acme/status-lists/0").await.body;
         [event, &status_list]
             .map(|token| decode_jwt_part(token, 0)["kid"].as_str().expect("a key id").to_owned())
     };
 
-    let initial_keys = published_key_ids(&rig).await;
+    let initial_keys = published_key_ids(&server).await;
     assert_eq!(signing_key_ids().await, [&*initial_keys[0], &*initial_keys[0]]);
 
     // Rotate the key without a publication delay, so that the new key signs at once.
     let key_rotation = json!({ "tenant": "acme", "newKey": true, "publishAheadMs": "0" });
-    call_ok(&rig, "/admin/v1/SignalService/SetIssuer", key_rotation).await;
-    let rotated_keys = published_key_ids(&rig).await;
+    call_ok(&server, "/admin/v1/SignalService/SetIssuer", key_rotation).await;
+    let rotated_keys = published_key_ids(&server).await;
     assert_eq!((rotated_keys.len(), &rotated_keys[0]), (2, &initial_keys[0]));
     assert_eq!(signing_key_ids().await, [&*rotated_keys[1], &*rotated_keys[1]]);
 
     // Replace the issuer, as an operator would after its key was lost or stolen. The tenant must
     // then serve nothing that is signed with an old key.
     let removal = json!({ "tenant": "acme" });
-    call_ok(&rig, "/admin/v1/SignalService/RemoveIssuer", removal).await;
+    call_ok(&server, "/admin/v1/SignalService/RemoveIssuer", removal).await;
     sleep(Duration::from_millis(100)).await;
-    assert_eq!(get(rig.addr, "/t/acme/status-lists/0").await.status, 404);
+    assert_eq!(get(server.addr, "/t/acme/status-lists/0").await.status, 404);
     let new_issuer =
         json!({ "tenant": "acme", "url": ISSUER, "endpoints": "https://jeton.example" });
-    call_ok(&rig, "/admin/v1/SignalService/SetIssuer", new_issuer).await;
-    let replacement_keys = published_key_ids(&rig).await;
+    call_ok(&server, "/admin/v1/SignalService/SetIssuer", new_issuer).await;
+    let replacement_keys = published_key_ids(&server).await;
     assert!(replacement_keys.len() == 1 && !rotated_keys.contains(&replacement_keys[0]));
     assert_eq!(signing_key_ids().await, [&*replacement_keys[0], &*replacement_keys[0]]);
 
     // A key id may only be given together with a private key.
     let key_id_request = json!({ "tenant": "acme", "keyId": "2027" });
-    let response = call(rig.addr, "/admin/v1/SignalService/SetIssuer", &key_id_request).await;
+    let response = call(server.addr, "/admin/v1/SignalService/SetIssuer", &key_id_request).await;
     assert!(response.status == 400 && response.body.contains("privateKey"), "{response:?}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn push_is_retried_with_the_same_credentials_after_an_authentication_failure() {
-    let rig = start().await;
+    let server = start().await;
     let (url, received) = spawn_scripted_receiver(|call_index| match call_index {
         0 => (400, r#"{"err":"authentication_failed"}"#),
         _ => (202, ""),
@@ -564,32 +573,32 @@ async fn push_is_retried_with_the_same_credentials_after_an_authentication_failu
     .await;
     let delivery = json!({ "method": "urn:ietf:rfc:8935", "endpoint_url": url,
                            "authorization_header": "Bearer one" });
-    let id = create_stream(&rig, json!({ "delivery": delivery })).await;
+    let id = create_stream(&server, json!({ "delivery": delivery })).await;
 
     // Read the stream's configuration and write it back. The GET response omits the authorization
     // header, so the PUT request omits it too. The node must keep the stored header.
     let path = format!("{STREAM_PATH}?stream_id={id}");
-    let mut stream_config = send_json(&rig, "GET", &path, &Value::Null).await.json();
+    let mut stream_config = send_json(&server, "GET", &path, &Value::Null).await.json();
     stream_config["description"] = "mail".into();
-    assert_eq!(send_json(&rig, "PUT", STREAM_PATH, &stream_config).await.status, 200);
+    assert_eq!(send_json(&server, "PUT", STREAM_PATH, &stream_config).await.status, 200);
 
-    sign_in_and_out(&rig, "one").await;
+    sign_in_and_out(&server, "one").await;
     let calls = wait_for_call_count(&received, 2).await;
     assert!(calls[0].starts_with("400 bearer one ") && calls[1].starts_with("202 bearer one "));
     let extract_jti = |call: &str| claims(call.rsplit(' ').next().expect("a token"))["jti"].clone();
     assert_eq!(extract_jti(&calls[0]), extract_jti(&calls[1]), "the retry sends the same event");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refused_event_does_not_block_later_events() {
-    let rig = start().await;
+    let server = start().await;
     let (url, received) =
         spawn_scripted_receiver(|call_index| (if call_index == 0 { 422 } else { 202 }, "")).await;
     let delivery = json!({ "method": "urn:ietf:rfc:8935", "endpoint_url": url });
-    create_stream(&rig, json!({ "delivery": delivery })).await;
+    create_stream(&server, json!({ "delivery": delivery })).await;
     for session in ["one", "two"] {
-        sign_in_and_out(&rig, session).await;
+        sign_in_and_out(&server, session).await;
     }
 
     let calls = wait_for_call_count(&received, 3).await;
@@ -603,25 +612,25 @@ async fn refused_event_does_not_block_later_events() {
         attempts.eq(expected.map(|(status, session)| (status.to_owned(), session.to_owned()))),
         "{calls:?}"
     );
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refused_account_disabled_event_is_not_retried_after_account_enabled() {
-    let rig = start().await;
+    let server = start().await;
     // The receiver refuses the `account-disabled` event. Retrying that event after
     // `account-enabled` would leave the account disabled at the receiver.
     let (url, received) =
         spawn_scripted_receiver(|call_index| (if call_index == 0 { 403 } else { 202 }, "")).await;
     let delivery = json!({ "method": "urn:ietf:rfc:8935", "endpoint_url": url });
-    create_stream(&rig, json!({ "delivery": delivery })).await;
+    create_stream(&server, json!({ "delivery": delivery })).await;
 
     let alice = json!({ "tenant": "acme", "what": { "subject": "alice" } });
-    call_ok(&rig, "/v1/RevocationService/Suspend", alice.clone()).await;
+    call_ok(&server, "/v1/RevocationService/Suspend", alice.clone()).await;
     wait_for_call_count(&received, 1).await;
-    call_ok(&rig, "/v1/RevocationService/Resume", alice).await;
+    call_ok(&server, "/v1/RevocationService/Resume", alice).await;
     wait_for_call_count(&received, 2).await;
-    sign_in_and_out(&rig, "one").await;
+    sign_in_and_out(&server, "one").await;
     let calls = wait_for_call_count(&received, 3).await;
 
     let events = calls.iter().map(|call| {
@@ -632,56 +641,56 @@ async fn refused_account_disabled_event_is_not_retried_after_account_enabled() {
     });
     let events: Vec<_> = events.collect();
     assert_eq!(events, ["account-disabled", "account-enabled", "session-revoked"]);
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn suspending_a_single_login_sends_no_account_disabled_event() {
-    let rig = start().await;
-    let id = create_stream(&rig, json!({})).await;
-    rig.family(1).await;
+    let server = start().await;
+    let id = create_stream(&server, json!({})).await;
+    server.family(1).await;
 
     // The family id is that of family 1, in base64.
     let login = json!({ "tenant": "acme", "what": { "familyId": "AQEBAQEBAQEBAQEBAQEBAQ==" } });
     for method in ["Suspend", "Resume"] {
-        call_ok(&rig, &format!("/v1/RevocationService/{method}"), login.clone()).await;
+        call_ok(&server, &format!("/v1/RevocationService/{method}"), login.clone()).await;
     }
-    let (events, _) = poll(&rig, &id, json!({})).await;
+    let (events, _) = poll(&server, &id, json!({})).await;
     let events: Vec<_> = events.values().map(|claims| &claims["events"]).collect();
     assert!(events.len() == 1 && events[0].to_string().contains("session-revoked"), "{events:?}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revoking_a_device_or_all_users_sends_back_channel_logouts() {
-    let rig = start().await;
+    let server = start().await;
     let (url, received) = spawn_scripted_receiver(|_| (200, "")).await;
     let stream = json!({ "tenant": "acme", "id": "web", "logoutUrl": url });
-    call_ok(&rig, "/admin/v1/SignalService/SetStream", json!({ "stream": stream })).await;
+    call_ok(&server, "/admin/v1/SignalService/SetStream", json!({ "stream": stream })).await;
 
     let criteria =
         [("device", json!("phone")), ("wholeTenant", json!(true)), ("allUsers", json!(true))];
     for (number, (name, value)) in criteria.into_iter().enumerate() {
         let create_request =
             json!({ "tenant": "acme", "session": name, "subject": "bob", "device": "phone" });
-        call_ok(&rig, "/v1/SessionService/CreateSession", create_request).await;
+        call_ok(&server, "/v1/SessionService/CreateSession", create_request).await;
 
         // Touching the session records that the client `web` takes part in it.
         let touch_request = json!({ "tenant": "acme", "session": name, "client": "web" });
-        call_ok(&rig, "/v1/SessionService/TouchSession", touch_request).await;
+        call_ok(&server, "/v1/SessionService/TouchSession", touch_request).await;
 
         let revocation = json!({ "tenant": "acme", name: value });
-        call_ok(&rig, "/v1/RevocationService/RevokeWhere", revocation).await;
+        call_ok(&server, "/v1/RevocationService/RevokeWhere", revocation).await;
         let calls = wait_for_call_count(&received, number + 1).await;
         let (_, token) = calls[number].rsplit_once('=').expect("a form");
         assert_eq!(claims(token)["sid"], name);
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_back_channel_logout_is_retried_after_newer_logouts_are_delivered() {
-    let rig = start().await;
+    let server = start().await;
     let extract_session_id = |body: &str| {
         claims(body.strip_prefix("logout_token=").expect("a form"))["sid"]
             .as_str()
@@ -691,17 +700,17 @@ async fn failed_back_channel_logout_is_retried_after_newer_logouts_are_delivered
     let (url, received) =
         spawn_scripted_receiver(|call_index| (if call_index == 0 { 400 } else { 200 }, "")).await;
     let stream = json!({ "tenant": "acme", "id": "web", "logoutUrl": url });
-    call_ok(&rig, "/admin/v1/SignalService/SetStream", json!({ "stream": stream })).await;
+    call_ok(&server, "/admin/v1/SignalService/SetStream", json!({ "stream": stream })).await;
 
     for session in ["one", "two"] {
         let create_request = json!({ "tenant": "acme", "session": session, "subject": "alice" });
-        call_ok(&rig, "/v1/SessionService/CreateSession", create_request).await;
+        call_ok(&server, "/v1/SessionService/CreateSession", create_request).await;
         let touch_request = json!({ "tenant": "acme", "session": session, "client": "web" });
-        call_ok(&rig, "/v1/SessionService/TouchSession", touch_request).await;
+        call_ok(&server, "/v1/SessionService/TouchSession", touch_request).await;
     }
     for session in ["one", "two"] {
         let end_request = json!({ "tenant": "acme", "session": session });
-        call_ok(&rig, "/v1/SessionService/EndSession", end_request).await;
+        call_ok(&server, "/v1/SessionService/EndSession", end_request).await;
     }
 
     let calls = wait_for_call_count(&received, 3).await;
@@ -726,27 +735,27 @@ async fn failed_back_channel_logout_is_retried_after_newer_logouts_are_delivered
     // contain only `sid`, and no `sub`.
     let pairwise_stream = json!({ "tenant": "acme", "id": "web", "pairwise": true });
     let set_request = json!({ "stream": pairwise_stream });
-    call_ok(&rig, "/admin/v1/SignalService/SetStream", set_request).await;
+    call_ok(&server, "/admin/v1/SignalService/SetStream", set_request).await;
     let create_request = json!({ "tenant": "acme", "session": "three", "subject": "alice" });
-    call_ok(&rig, "/v1/SessionService/CreateSession", create_request).await;
+    call_ok(&server, "/v1/SessionService/CreateSession", create_request).await;
     let touch_request = json!({ "tenant": "acme", "session": "three", "client": "web" });
-    call_ok(&rig, "/v1/SessionService/TouchSession", touch_request).await;
+    call_ok(&server, "/v1/SessionService/TouchSession", touch_request).await;
     let revocation = json!({ "tenant": "acme", "subject": "alice" });
-    call_ok(&rig, "/v1/RevocationService/RevokeWhere", revocation).await;
+    call_ok(&server, "/v1/RevocationService/RevokeWhere", revocation).await;
 
     let calls = wait_for_call_count(&received, 4).await;
     let (_, token) = calls[3].rsplit_once('=').expect("a form");
     let logout = claims(token);
     assert_eq!((&logout["sid"], logout.get("sub")), (&json!("three"), None), "{logout}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_can_be_created_updated_and_deleted() {
-    let rig = start().await;
-    let id = create_stream(&rig, json!({ "description": "mail" })).await;
+    let server = start().await;
+    let id = create_stream(&server, json!({ "description": "mail" })).await;
     let path = format!("{STREAM_PATH}?stream_id={id}");
-    let stream_config = send_json(&rig, "GET", &path, &Value::Null).await.json();
+    let stream_config = send_json(&server, "GET", &path, &Value::Null).await.json();
     assert_eq!(
         (&stream_config["iss"], &stream_config["description"]),
         (&json!(ISSUER), &json!("mail"))
@@ -757,7 +766,7 @@ async fn streams_can_be_created_updated_and_deleted() {
     // PATCH changes only the given fields. An unknown event type is not delivered.
     let event_type = "https://schemas.openid.net/secevent/caep/event-type/credential-change";
     let change = json!({ "stream_id": id, "events_requested": [event_type, "https://unknown"] });
-    let patched_stream = send_json(&rig, "PATCH", STREAM_PATH, &change).await.json();
+    let patched_stream = send_json(&server, "PATCH", STREAM_PATH, &change).await.json();
     assert_eq!(
         (&patched_stream["events_delivered"], &patched_stream["description"]),
         (&json!([event_type]), &json!("mail"))
@@ -765,7 +774,7 @@ async fn streams_can_be_created_updated_and_deleted() {
 
     // PUT resets the omitted fields to their defaults.
     let replaced_stream =
-        send_json(&rig, "PUT", STREAM_PATH, &json!({ "stream_id": id })).await.json();
+        send_json(&server, "PUT", STREAM_PATH, &json!({ "stream_id": id })).await.json();
     let supported_events = &replaced_stream["events_supported"];
     assert_eq!(
         (&replaced_stream["events_requested"], &replaced_stream["description"]),
@@ -784,7 +793,7 @@ async fn streams_can_be_created_updated_and_deleted() {
         ("POST", STREAM_PATH, json!({ "events_requested": ["session-revokd"] }), 400),
         ("POST", "/t/acme/ssf/status", json!({ "stream_id": id, "status": "off" }), 400),
     ] {
-        let response = send_json(&rig, method, path, &body).await;
+        let response = send_json(&server, method, path, &body).await;
         assert_eq!(response.status, status, "{method} {path} {body}: {response:?}");
     }
 
@@ -797,7 +806,7 @@ async fn streams_can_be_created_updated_and_deleted() {
         (status_path, json!({ "stream_id": id }), "status: is missing"),
         (status_path, json!(7), "body: is not a JSON object"),
     ] {
-        let response = send_json(&rig, "POST", path, &body).await;
+        let response = send_json(&server, "POST", path, &body).await;
         assert!(response.status == 400 && response.body.contains(message), "{body}: {response:?}");
     }
 
@@ -805,22 +814,22 @@ async fn streams_can_be_created_updated_and_deleted() {
     let build_push_config =
         |url: &str| json!({ "delivery": { "method": "urn:ietf:rfc:8935", "endpoint_url": url } });
     let error_response =
-        send_json(&rig, "POST", STREAM_PATH, &build_push_config("http://127.0.0.2/")).await;
+        send_json(&server, "POST", STREAM_PATH, &build_push_config("http://127.0.0.2/")).await;
     assert!(
         error_response.status == 400 && error_response.body.contains("receiver_hosts"),
         "{error_response:?}"
     );
     for url in ["http://rp.example/events", "HTTP://rp.example/events"] {
         let plain_http_response =
-            send_json(&rig, "POST", STREAM_PATH, &build_push_config(url)).await;
+            send_json(&server, "POST", STREAM_PATH, &build_push_config(url)).await;
         assert!(
             plain_http_response.status == 400 && plain_http_response.body.contains("without TLS"),
             "{plain_http_response:?}"
         );
     }
-    create_stream(&rig, build_push_config("https://rp.example/events")).await;
+    create_stream(&server, build_push_config("https://rp.example/events")).await;
     assert_eq!(
-        send_json(&rig, "GET", STREAM_PATH, &Value::Null)
+        send_json(&server, "GET", STREAM_PATH, &Value::Null)
             .await
             .json()
             .as_array()
@@ -829,14 +838,14 @@ async fn streams_can_be_created_updated_and_deleted() {
         2
     );
 
-    assert_eq!(send_json(&rig, "DELETE", &path, &Value::Null).await.status, 204);
-    assert_eq!(send_json(&rig, "GET", &path, &Value::Null).await.status, 404);
-    rig.stop().await;
+    assert_eq!(send_json(&server, "DELETE", &path, &Value::Null).await.status, 204);
+    assert_eq!(send_json(&server, "GET", &path, &Value::Null).await.status, 404);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn updating_a_stream_changes_only_the_given_fields_and_refuses_invalid_values() {
-    let rig = start().await;
+    let server = start().await;
     let path = "/admin/v1/SignalService/SetStream";
 
     // Builds a `SetStream` request that sets the given fields of the stream `siem`.
@@ -857,13 +866,13 @@ async fn updating_a_stream_changes_only_the_given_fields_and_refuses_invalid_val
         (json!({ "poll": true, "events": ["https://unknown.example/event"] }), "stream.events"),
         (json!({ "poll": true, "owner": "nobody" }), "stream.owner"),
     ] {
-        let response = call(rig.addr, path, &build_request(stream)).await;
+        let response = call(server.addr, path, &build_request(stream)).await;
         assert!(response.status == 400 && response.body.contains(field), "{field}: {response:?}");
     }
 
     let new_stream = json!({ "pushUrl": "https://rp.example/", "audience": "https://rp.example",
                        "events": ["session-revoked"] });
-    let created_stream = call_ok(&rig, path, build_request(new_stream)).await["stream"].clone();
+    let created_stream = call_ok(&server, path, build_request(new_stream)).await["stream"].clone();
     let event = "https://schemas.openid.net/secevent/caep/event-type/session-revoked";
     assert_eq!(
         (&created_stream["events"], &created_stream["status"]),
@@ -872,7 +881,7 @@ async fn updating_a_stream_changes_only_the_given_fields_and_refuses_invalid_val
 
     // Pausing the stream leaves its other fields unchanged.
     let pause_response =
-        call_ok(&rig, path, build_request(json!({ "status": "STREAM_STATUS_PAUSED" }))).await;
+        call_ok(&server, path, build_request(json!({ "status": "STREAM_STATUS_PAUSED" }))).await;
     let paused_stream = pause_response["stream"].clone();
     for field in ["pushUrl", "audience", "events"] {
         assert_eq!(paused_stream[field], created_stream[field], "{field} must not change");
@@ -882,18 +891,18 @@ async fn updating_a_stream_changes_only_the_given_fields_and_refuses_invalid_val
     // but not for a back-channel logout URL.
     let mut request = build_request(json!({}));
     request["authorization"] = "QmVhcmVyIG9uZQ==".into();
-    call_ok(&rig, path, request.clone()).await;
+    call_ok(&server, path, request.clone()).await;
     let logout_stream =
         json!({ "tenant": "acme", "id": "web", "logoutUrl": "https://rp.example/" });
     request["stream"] = logout_stream;
-    let response = call(rig.addr, path, &request).await;
+    let response = call(server.addr, path, &request).await;
     assert!(response.status == 400 && response.body.contains("only for streams"), "{response:?}");
 
     // Set the event filter to `all`, which the node reports as an empty list. The stream stays
     // paused, so it must report a backlog for the event that this logout causes.
-    sign_in_and_out(&rig, "one").await;
+    sign_in_and_out(&server, "one").await;
     let unfiltered_stream =
-        call_ok(&rig, path, build_request(json!({ "events": ["all"] }))).await["stream"].clone();
+        call_ok(&server, path, build_request(json!({ "events": ["all"] }))).await["stream"].clone();
     assert_eq!(
         (&unfiltered_stream["events"], &unfiltered_stream["status"]),
         (&json!([]), &paused_stream["status"])
@@ -901,30 +910,30 @@ async fn updating_a_stream_changes_only_the_given_fields_and_refuses_invalid_val
     assert!(unfiltered_stream["behindSinceUnixMs"].is_string(), "not behind: {unfiltered_stream}");
 
     let removal = json!({ "tenant": "acme", "id": "none" });
-    let response = call(rig.addr, "/admin/v1/SignalService/RemoveStream", &removal).await;
+    let response = call(server.addr, "/admin/v1/SignalService/RemoveStream", &removal).await;
     assert!(
         response.status == 404 && response.body.contains("this name does not exist"),
         "{response:?}"
     );
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn polled_events_are_returned_in_order_until_acknowledged() {
-    let rig = start().await;
-    let id = create_stream(&rig, json!({})).await;
+    let server = start().await;
+    let id = create_stream(&server, json!({})).await;
     for session in ["one", "two", "three"] {
-        sign_in_and_out(&rig, session).await;
+        sign_in_and_out(&server, session).await;
     }
 
-    let (first_batch, has_more) = poll(&rig, &id, json!({ "maxEvents": 2 })).await;
+    let (first_batch, has_more) = poll(&server, &id, json!({ "maxEvents": 2 })).await;
     let sessions: Vec<_> =
         first_batch.values().map(|event| &event["sub_id"]["session"]["id"]).collect();
     assert!(sessions == ["one", "two"] && has_more, "{first_batch:?}");
 
     // Acknowledge only the second event. The first event must be sent again.
     let jtis: Vec<_> = first_batch.keys().cloned().collect();
-    let (second_batch, has_more) = poll(&rig, &id, json!({ "ack": [jtis[1]] })).await;
+    let (second_batch, has_more) = poll(&server, &id, json!({ "ack": [jtis[1]] })).await;
     let sessions: Vec<_> =
         second_batch.values().map(|event| &event["sub_id"]["session"]["id"]).collect();
     assert!(sessions == ["one", "three"] && !has_more, "{second_batch:?}");
@@ -937,149 +946,151 @@ async fn polled_events_are_returned_in_order_until_acknowledged() {
     // Report an error for the first event, and acknowledge the third.
     let errors = json!({ &jtis[0]: { "err": "invalid_key", "description": "odd" } });
     let ack: Vec<_> = second_batch.keys().skip(1).collect();
-    let (remaining_events, _) = poll(&rig, &id, json!({ "ack": ack, "setErrs": errors })).await;
+    let (remaining_events, _) = poll(&server, &id, json!({ "ack": ack, "setErrs": errors })).await;
     assert_eq!(remaining_events.len(), 0, "resent without a backoff: {remaining_events:?}");
-    let problem = wait_for_problem(&rig, |problem| problem["refused"] == 1).await;
+    let problem = wait_for_problem(&server, |problem| problem["refused"] == 1).await;
     assert_eq!((&problem["reason"], &problem["jti"]), (&json!("invalid_key odd"), &json!(jtis[0])));
 
     // A long poll returns the refused event when its backoff has passed.
     let long_poll = json!({ "returnImmediately": false });
-    let (retried_events, _) = poll(&rig, &id, long_poll).await;
+    let (retried_events, _) = poll(&server, &id, long_poll).await;
     assert_eq!(
         retried_events.keys().collect::<Vec<_>>(),
         [&jtis[0]],
         "the refused event is resent"
     );
-    poll(&rig, &id, json!({ "ack": [jtis[0]] })).await;
-    wait_for_problem(&rig, Value::is_null).await;
+    poll(&server, &id, json!({ "ack": [jtis[0]] })).await;
+    wait_for_problem(&server, Value::is_null).await;
 
     // A verification request causes an event that repeats the request's `state`.
     let verification_request = json!({ "stream_id": id, "state": "so" });
     assert_eq!(
-        send_json(&rig, "POST", "/t/acme/ssf/verify", &verification_request).await.status,
+        send_json(&server, "POST", "/t/acme/ssf/verify", &verification_request).await.status,
         204
     );
-    let (events, _) = poll(&rig, &id, json!({})).await;
+    let (events, _) = poll(&server, &id, json!({})).await;
     let verification_event = events.values().next().expect("one event");
     assert_eq!(verification_event["sub_id"], json!({ "format": "opaque", "id": id }));
     let event = "https://schemas.openid.net/secevent/ssf/event-type/verification";
     assert_eq!(verification_event["events"][event]["state"], "so");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_can_be_acknowledged_in_any_order_without_fetching_more() {
-    let rig = start().await;
-    let id = create_stream(&rig, json!({})).await;
+    let server = start().await;
+    let id = create_stream(&server, json!({})).await;
     for session in 0..12 {
-        sign_in_and_out(&rig, &session.to_string()).await;
+        sign_in_and_out(&server, &session.to_string()).await;
     }
 
-    let (events, _) = poll(&rig, &id, json!({})).await;
+    let (events, _) = poll(&server, &id, json!({})).await;
     let jtis: Vec<_> = events.keys().cloned().collect();
 
     // Acknowledge the last four events. `maxEvents: 0` fetches no events.
     let (empty_batch, has_more) =
-        poll(&rig, &id, json!({ "ack": jtis[8..], "maxEvents": 0 })).await;
+        poll(&server, &id, json!({ "ack": jtis[8..], "maxEvents": 0 })).await;
     assert!(empty_batch.is_empty() && has_more);
 
     // Invalid ids in `ack` are ignored.
-    let (rest, _) = poll(&rig, &id, json!({ "ack": ["nonsense", "1.2.3", ""] })).await;
+    let (rest, _) = poll(&server, &id, json!({ "ack": ["nonsense", "1.2.3", ""] })).await;
     assert_eq!(rest.into_keys().collect::<Vec<_>>(), jtis[..8]);
-    poll(&rig, &id, json!({ "ack": jtis[..8], "maxEvents": 0 })).await;
-    assert_eq!(poll(&rig, &id, json!({})).await.0.len(), 0);
-    rig.stop().await;
+    poll(&server, &id, json!({ "ack": jtis[..8], "maxEvents": 0 })).await;
+    assert_eq!(poll(&server, &id, json!({})).await.0.len(), 0);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cutoff_with_exceptions_sends_one_event_per_revoked_session() {
-    let rig = start().await;
-    let id = create_stream(&rig, json!({})).await;
+    let server = start().await;
+    let id = create_stream(&server, json!({})).await;
     for session in ["desk", "phone"] {
         let create_request = json!({ "tenant": "acme", "session": session, "subject": "alice" });
-        call_ok(&rig, "/v1/SessionService/CreateSession", create_request).await;
+        call_ok(&server, "/v1/SessionService/CreateSession", create_request).await;
     }
 
     // The second, identical revocation must not cause another event.
     let revocation = json!({ "tenant": "acme", "subject": "alice", "exceptSessions": ["desk"] });
     for _ in 0..2 {
-        call_ok(&rig, "/v1/RevocationService/RevokeWhere", revocation.clone()).await;
+        call_ok(&server, "/v1/RevocationService/RevokeWhere", revocation.clone()).await;
     }
 
-    let (events, _) = poll(&rig, &id, json!({})).await;
+    let (events, _) = poll(&server, &id, json!({})).await;
     let revoked_sessions: Vec<_> =
         events.values().map(|event| &event["sub_id"]["session"]["id"]).collect();
     assert_eq!(revoked_sessions, ["phone"], "{events:?}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_poll_waits_for_events_and_paused_stream_retains_them() {
-    let rig = start().await;
-    let id = create_stream(&rig, json!({})).await;
+    let server = start().await;
+    let id = create_stream(&server, json!({})).await;
     let status_request =
         |status: &str| json!({ "stream_id": id, "status": status, "reason": "moving" });
 
     let long_poll = json!({ "returnImmediately": false });
-    let (events, ()) = tokio::join!(poll(&rig, &id, long_poll), async {
-        sign_in_and_out(&rig, "one").await;
+    let (events, ()) = tokio::join!(poll(&server, &id, long_poll), async {
+        sign_in_and_out(&server, "one").await;
     });
     assert_eq!(events.0.len(), 1, "a waiting poll gets the event: {events:?}");
     let ack: Vec<_> = events.0.keys().collect();
-    poll(&rig, &id, json!({ "ack": ack })).await;
+    poll(&server, &id, json!({ "ack": ack })).await;
 
     // A paused stream retains its events until it is enabled again.
     let pause_response =
-        send_json(&rig, "POST", "/t/acme/ssf/status", &status_request("paused")).await.json();
+        send_json(&server, "POST", "/t/acme/ssf/status", &status_request("paused")).await.json();
     assert_eq!(
         (&pause_response["status"], &pause_response["reason"]),
         (&json!("paused"), &json!("moving"))
     );
-    sign_in_and_out(&rig, "two").await;
-    assert_eq!(poll(&rig, &id, json!({})).await.0.len(), 0);
-    send_json(&rig, "POST", "/t/acme/ssf/status", &status_request("enabled")).await;
-    let (events, _) = poll(&rig, &id, json!({})).await;
+    sign_in_and_out(&server, "two").await;
+    assert_eq!(poll(&server, &id, json!({})).await.0.len(), 0);
+    send_json(&server, "POST", "/t/acme/ssf/status", &status_request("enabled")).await;
+    let (events, _) = poll(&server, &id, json!({})).await;
     assert_eq!(events.len(), 1, "the paused stream lost the event: {events:?}");
 
     // A disabled stream drops its events.
-    send_json(&rig, "POST", "/t/acme/ssf/status", &status_request("disabled")).await;
+    send_json(&server, "POST", "/t/acme/ssf/status", &status_request("disabled")).await;
     let verification_request = json!({ "stream_id": id });
     assert_eq!(
-        send_json(&rig, "POST", "/t/acme/ssf/verify", &verification_request).await.status,
+        send_json(&server, "POST", "/t/acme/ssf/verify", &verification_request).await.status,
         204
     );
-    sign_in_and_out(&rig, "three").await;
-    send_json(&rig, "POST", "/t/acme/ssf/status", &status_request("enabled")).await;
-    assert_eq!(poll(&rig, &id, json!({})).await.0.len(), 0, "the events were dropped");
+    sign_in_and_out(&server, "three").await;
+    send_json(&server, "POST", "/t/acme/ssf/status", &status_request("enabled")).await;
+    assert_eq!(poll(&server, &id, json!({})).await.0.len(), 0, "the events were dropped");
 
     // When an operator changes the stream's status, the receiver gets a `stream-updated` event.
     let stream =
         json!({ "tenant": "acme", "id": id, "poll": true, "status": "STREAM_STATUS_PAUSED" });
-    call_ok(&rig, "/admin/v1/SignalService/SetStream", json!({ "stream": stream })).await;
-    let (events, _) = poll(&rig, &id, json!({})).await;
+    call_ok(&server, "/admin/v1/SignalService/SetStream", json!({ "stream": stream })).await;
+    let (events, _) = poll(&server, &id, json!({})).await;
     let event = "https://schemas.openid.net/secevent/ssf/event-type/stream-updated";
     let update_event = events.values().next().expect("one event");
     assert_eq!(update_event["events"][event]["status"], "paused", "{events:?}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn erasure_removes_the_subject_from_an_event_but_keeps_its_jti() {
-    let rig = start().await;
-    let id = create_stream(&rig, json!({})).await;
-    sign_in_and_out(&rig, "one").await;
-    let (before, _) = poll(&rig, &id, json!({})).await;
+    let server = start().await;
+    let id = create_stream(&server, json!({})).await;
+    sign_in_and_out(&server, "one").await;
+    let (before, _) = poll(&server, &id, json!({})).await;
 
     // An erasure can take several calls. Repeat it until no page token is returned.
     let erase = json!({ "tenant": "acme", "subject": "alice" });
-    let mut erase_response = call_ok(&rig, "/v1/SubjectService/EraseSubject", erase.clone()).await;
+    let mut erase_response =
+        call_ok(&server, "/v1/SubjectService/EraseSubject", erase.clone()).await;
     while let Some(next) = erase_response["nextPageToken"].as_str().filter(|next| !next.is_empty())
     {
         let next_page_request = json!({ "tenant": "acme", "subject": "alice", "pageToken": next });
-        erase_response = call_ok(&rig, "/v1/SubjectService/EraseSubject", next_page_request).await;
+        erase_response =
+            call_ok(&server, "/v1/SubjectService/EraseSubject", next_page_request).await;
     }
 
-    let (after, _) = poll(&rig, &id, json!({ "maxEvents": 1 })).await;
+    let (after, _) = poll(&server, &id, json!({ "maxEvents": 1 })).await;
     assert_eq!(before.keys().next(), after.keys().next());
     let event = after.values().next().expect("the same event");
     assert_eq!(event["sub_id"]["session"]["id"], "one");
@@ -1087,46 +1098,46 @@ async fn erasure_removes_the_subject_from_an_event_but_keeps_its_jti() {
         !format!("{event}").contains("erased") && event["sub_id"].get("user").is_none(),
         "{event}"
     );
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn erasing_a_subject_sends_no_account_enabled_event() {
-    let rig = start().await;
-    let id = create_stream(&rig, json!({})).await;
+    let server = start().await;
+    let id = create_stream(&server, json!({})).await;
     let suspend = json!({ "tenant": "acme", "what": { "subject": "alice" } });
-    call_ok(&rig, "/v1/RevocationService/Suspend", suspend).await;
+    call_ok(&server, "/v1/RevocationService/Suspend", suspend).await;
 
     for (subject, is_suspended) in [("alice", true), ("bob", false)] {
         let erase = json!({ "tenant": "acme", "subject": subject });
-        let erase_response = call_ok(&rig, "/v1/SubjectService/EraseSubject", erase).await;
+        let erase_response = call_ok(&server, "/v1/SubjectService/EraseSubject", erase).await;
         assert_eq!(erase_response["stillSuspended"] == true, is_suspended, "{erase_response}");
     }
 
-    let events = format!("{:?}", poll(&rig, &id, json!({})).await.0);
+    let events = format!("{:?}", poll(&server, &id, json!({})).await.0);
     assert!(events.contains("account-disabled") && !events.contains("account-enabled"), "{events}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_status_list_contains_revocations_and_can_be_cached() {
-    let rig = start().await;
+    let server = start().await;
     let track = |jti: &str| {
         let claims = json!({ "jti": jti, "client": "web", "subject": jti });
         json!({ "tenant": "acme", "claims": claims })
     };
     let path = "/v1/RevocationService/TrackAccessToken";
-    let slot = call_ok(&rig, path, track("alice")).await["place"].clone();
+    let slot = call_ok(&server, path, track("alice")).await["place"].clone();
     assert_eq!(slot["uri"], "https://jeton.example/t/acme/status-lists/0");
-    let slots = [slot.clone(), call_ok(&rig, path, track("bob")).await["place"].clone()];
+    let slots = [slot.clone(), call_ok(&server, path, track("bob")).await["place"].clone()];
 
     let empty_claims = json!({ "tenant": "acme", "claims": {} });
-    assert_eq!(call(rig.addr, path, &empty_claims).await.status, 400, "claims are required");
+    assert_eq!(call(server.addr, path, &empty_claims).await.status, 400, "claims are required");
 
     // A status list may be cached for one minute in total: 20 s in an HTTP cache, plus the 40 s of
     // its `ttl` claim.
     let list_path = "/t/acme/status-lists/0";
-    let list_response = get(rig.addr, list_path).await;
+    let list_response = get(server.addr, list_path).await;
     assert_eq!(list_response.header("content-type"), Some("application/statuslist+jwt"));
     assert_eq!(
         list_response.header("cache-control"),
@@ -1153,7 +1164,7 @@ async fn a_status_list_contains_revocations_and_can_be_cached() {
     // uncompressed list.
     let etag = list_response.header("etag").expect("a tag").to_owned();
     let gzip_headers = [("Accept-Encoding", "br, gzip;q=0.5"), ("If-None-Match", etag.as_str())];
-    let gzip_response_head = web::head(rig.addr, "GET", list_path, &gzip_headers).await;
+    let gzip_response_head = web::head(server.addr, "GET", list_path, &gzip_headers).await;
     assert!(
         gzip_response_head.contains("content-encoding: gzip")
             && gzip_response_head.contains("vary: accept-encoding")
@@ -1163,19 +1174,20 @@ async fn a_status_list_contains_revocations_and_can_be_cached() {
     let conditional_headers = [("If-None-Match", etag.as_str())];
     sleep(Duration::from_millis(1_100)).await;
     assert_eq!(
-        web::request(rig.addr, "GET", list_path, &conditional_headers, b"").await.status,
+        web::request(server.addr, "GET", list_path, &conditional_headers, b"").await.status,
         304
     );
 
     let revoke = json!({ "tenant": "acme", "subject": "alice" });
-    call_ok(&rig, "/v1/RevocationService/RevokeWhere", revoke).await;
+    call_ok(&server, "/v1/RevocationService/RevokeWhere", revoke).await;
 
     let deadline = Instant::now() + TEST_TIMEOUT;
-    while web::request(rig.addr, "GET", list_path, &conditional_headers, b"").await.status == 304 {
+    while web::request(server.addr, "GET", list_path, &conditional_headers, b"").await.status == 304
+    {
         assert!(Instant::now() < deadline, "the status list was never rebuilt");
         sleep(Duration::from_millis(50)).await;
     }
-    let claims_after = claims(&get(rig.addr, list_path).await.body);
+    let claims_after = claims(&get(server.addr, list_path).await.body);
     assert_eq!(revocation_bits(&claims_after), [true, false], "only alice's token is revoked");
 
     for (path, status) in [
@@ -1185,11 +1197,11 @@ async fn a_status_list_contains_revocations_and_can_be_cached() {
         ("/t/other/status-lists/0", 404),
         ("/t/acme/status-lists/0?time=1686925000", 501),
     ] {
-        let response = get(rig.addr, path).await;
+        let response = get(server.addr, path).await;
         assert_eq!(
             (response.status, response.json()["status"].as_u64()),
             (status, Some(status.into()))
         );
     }
-    rig.stop().await;
+    server.stop().await;
 }

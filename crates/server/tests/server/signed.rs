@@ -12,7 +12,7 @@ use crate::oauth::{
     assert_revocation_ok, assert_token_inactive, post, with_clients,
 };
 use crate::reference_tokens::store_access_token;
-use crate::rig::{Rig, TENANT, config, create_family_request, with_deadline};
+use crate::test_server::{TENANT, TestServer, config, create_family_request, with_deadline};
 
 /// An authorization server's signing key.
 pub struct Signer {
@@ -64,7 +64,7 @@ impl Signer {
 
 /// Starts a server that trusts the signers' keys. The key file has a BOM and CRLF, as if saved by a
 /// Windows editor.
-pub async fn start(signers: &[&Signer]) -> (Rig, TempDir) {
+pub async fn start(signers: &[&Signer]) -> (TestServer, TempDir) {
     start_with_issuer(signers, None).await
 }
 
@@ -86,23 +86,23 @@ pub fn write_jwks(signers: &[&Signer], issuer: Option<&str>) -> (Vec<TokenKeys>,
 }
 
 /// Starts a server that trusts the signers' keys, optionally for one issuer only.
-async fn start_with_issuer(signers: &[&Signer], issuer: Option<&str>) -> (Rig, TempDir) {
+async fn start_with_issuer(signers: &[&Signer], issuer: Option<&str>) -> (TestServer, TempDir) {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = with_clients(config(dir.path()));
     let (keys, keys_dir) = write_jwks(signers, issuer);
     config.access_token_keys = keys;
-    let rig = Rig::start_with(dir, config).await;
-    rig.create_tenant().await;
-    (rig, keys_dir)
+    let server = TestServer::start_with(dir, config).await;
+    server.create_tenant().await;
+    (server, keys_dir)
 }
 
 /// Returns whether `CheckAccess` reports the token with this `jti` and client as active.
-async fn is_active(rig: &Rig, jti: &str, client: &str) -> bool {
+async fn is_active(server: &TestServer, jti: &str, client: &str) -> bool {
     let claims = v1::AccessClaims { jti: jti.into(), client: client.into(), ..Default::default() };
     let tenant = TENANT.to_owned();
     let request = v1::CheckAccessRequest { tenant, tokens: vec![claims], consistency: None };
     let response =
-        rig.revocations().check_access(with_deadline(request)).await.expect("a response");
+        server.revocations().check_access(with_deadline(request)).await.expect("a response");
     matches!(response.into_inner().answers[0].verdict, Some(v1::access::Verdict::Active(_)))
 }
 
@@ -110,30 +110,33 @@ async fn is_active(rig: &Rig, jti: &str, client: &str) -> bool {
 async fn revocation_of_a_signed_token_applies_only_to_its_jti_and_client() {
     let old_signer = Signer::new("1", Algorithm::ES256);
     let new_signer = Signer::new("2", Algorithm::ES384);
-    let (rig, _keys) = start(&[&old_signer, &new_signer]).await;
+    let (server, _keys) = start(&[&old_signer, &new_signer]).await;
 
     for (signer, jti) in [(&old_signer, "a"), (&new_signer, "b")] {
         let form = format!("token={}", signer.sign(json!({ "jti": jti })));
-        assert_oauth_error(&post(&rig, REVOKE, APP_AUTH, &form).await, 400, "invalid_grant");
-        assert!(is_active(&rig, jti, "web").await, "another client can't revoke the token");
-        assert_eq!(post(&rig, INTROSPECT, WEB_AUTH, &form).await.json()["active"], true);
+        assert_oauth_error(&post(&server, REVOKE, APP_AUTH, &form).await, 400, "invalid_grant");
+        assert!(is_active(&server, jti, "web").await, "another client can't revoke the token");
+        assert_eq!(post(&server, INTROSPECT, WEB_AUTH, &form).await.json()["active"], true);
 
         // The token's own client can revoke it.
-        assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
-        assert!(!is_active(&rig, jti, "web").await);
-        assert!(is_active(&rig, jti, "app").await, "the same jti stays active for another client");
+        assert_revocation_ok(&post(&server, REVOKE, WEB_AUTH, &form).await);
+        assert!(!is_active(&server, jti, "web").await);
+        assert!(
+            is_active(&server, jti, "app").await,
+            "the same jti stays active for another client"
+        );
         for client in [WEB_AUTH, API_AUTH, PHOTOS_AUTH] {
-            assert_token_inactive(&post(&rig, INTROSPECT, client, &form).await);
+            assert_token_inactive(&post(&server, INTROSPECT, client, &form).await);
         }
-        assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
+        assert_revocation_ok(&post(&server, REVOKE, WEB_AUTH, &form).await);
     }
 
     // The `ops` client may revoke the tokens of any client.
     let foreign_form =
         format!("token={}", new_signer.sign(json!({ "jti": "c", "client_id": "app" })));
-    assert_revocation_ok(&post(&rig, REVOKE, OPS_AUTH, &foreign_form).await);
-    assert!(!is_active(&rig, "c", "app").await, "`ops` has revoked the token");
-    rig.stop().await;
+    assert_revocation_ok(&post(&server, REVOKE, OPS_AUTH, &foreign_form).await);
+    assert!(!is_active(&server, "c", "app").await, "`ops` has revoked the token");
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -141,22 +144,22 @@ async fn revoking_a_jwt_that_no_key_of_the_tenant_signed_has_no_effect() {
     let trusted_signer = Signer::new("1", Algorithm::ES384);
     let forger = Signer::new("1", Algorithm::ES384);
     let unknown_signer = Signer::new("2", Algorithm::ES384);
-    let (rig, _keys) = start(&[&trusted_signer]).await;
+    let (server, _keys) = start(&[&trusted_signer]).await;
 
     // A known key id with an invalid signature makes an invalid token, which is not an error.
     let forged_form = format!("token={}", forger.sign(json!({})));
-    assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &forged_form).await);
-    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &forged_form).await);
+    assert_revocation_ok(&post(&server, REVOKE, WEB_AUTH, &forged_form).await);
+    assert_token_inactive(&post(&server, INTROSPECT, API_AUTH, &forged_form).await);
 
     // With an unknown key id, the node can't verify the token.
     let unknown_key_form = format!("token={}", unknown_signer.sign(json!({})));
     assert_oauth_error(
-        &post(&rig, REVOKE, WEB_AUTH, &unknown_key_form).await,
+        &post(&server, REVOKE, WEB_AUTH, &unknown_key_form).await,
         400,
         "unsupported_token_type",
     );
-    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &unknown_key_form).await);
-    assert!(is_active(&rig, "7f3a", "web").await, "an unverified token revokes nothing");
+    assert_token_inactive(&post(&server, INTROSPECT, API_AUTH, &unknown_key_form).await);
+    assert!(is_active(&server, "7f3a", "web").await, "an unverified token revokes nothing");
 
     // To deny a token until it expires, the node needs a usable `jti`, `client_id` and `exp`.
     // Without them it must return an error, and not pretend that the token is revoked.
@@ -168,60 +171,60 @@ async fn revoking_a_jwt_that_no_key_of_the_tenant_signed_has_no_effect() {
         json!({ "jti": "x".repeat(300) }),
     ] {
         let form = format!("token={}", trusted_signer.sign(claims.clone()));
-        let response = post(&rig, REVOKE, WEB_AUTH, &form).await;
+        let response = post(&server, REVOKE, WEB_AUTH, &form).await;
         assert_oauth_error(&response, 400, "unsupported_token_type");
     }
-    assert!(is_active(&rig, "7f3a", "web").await);
-    rig.stop().await;
+    assert!(is_active(&server, "7f3a", "web").await);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn token_with_a_trusted_key_but_another_issuer_is_refused() {
     let signer = Signer::new("1", Algorithm::ES384);
-    let (rig, _keys) = start_with_issuer(&[&signer], Some("https://auth")).await;
+    let (server, _keys) = start_with_issuer(&[&signer], Some("https://auth")).await;
     for issuer in [json!("https://auth/other"), json!(null), json!(["https://auth"])] {
         let foreign_form = format!("token={}", signer.sign(json!({ "iss": issuer })));
         assert_oauth_error(
-            &post(&rig, REVOKE, WEB_AUTH, &foreign_form).await,
+            &post(&server, REVOKE, WEB_AUTH, &foreign_form).await,
             400,
             "unsupported_token_type",
         );
-        assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &foreign_form).await);
+        assert_token_inactive(&post(&server, INTROSPECT, API_AUTH, &foreign_form).await);
     }
-    assert!(is_active(&rig, "7f3a", "web").await, "another issuer's token revokes nothing");
+    assert!(is_active(&server, "7f3a", "web").await, "another issuer's token revokes nothing");
 
     let own_form = format!("token={}", signer.sign(json!({})));
-    assert_eq!(post(&rig, INTROSPECT, API_AUTH, &own_form).await.json()["active"], true);
-    assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &own_form).await);
-    assert!(!is_active(&rig, "7f3a", "web").await);
-    rig.stop().await;
+    assert_eq!(post(&server, INTROSPECT, API_AUTH, &own_form).await.json()["active"], true);
+    assert_revocation_ok(&post(&server, REVOKE, WEB_AUTH, &own_form).await);
+    assert!(!is_active(&server, "7f3a", "web").await);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_record_decides_which_client_may_revoke_a_jwt() {
     let signer = Signer::new("1", Algorithm::ES384);
-    let (rig, _keys) = start(&[&signer]).await;
+    let (server, _keys) = start(&[&signer]).await;
 
     // The JWT names the client `app`, but its stored record names `web`.
     let token = signer.sign(json!({ "client_id": "app" }));
-    store_access_token(&rig, 20, &token, json!({ "client_id": "web" }).to_string().as_bytes())
+    store_access_token(&server, 20, &token, json!({ "client_id": "web" }).to_string().as_bytes())
         .await;
     let form = format!("token={token}");
 
     // The first request of `web` revokes the stored record. Its second request is refused: without
     // the record, the node uses the JWT's claims, which name another client.
-    assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
-    assert!(is_active(&rig, "7f3a", "app").await, "the jti of `app` is not denied");
-    assert_oauth_error(&post(&rig, REVOKE, WEB_AUTH, &form).await, 400, "invalid_grant");
-    rig.stop().await;
+    assert_revocation_ok(&post(&server, REVOKE, WEB_AUTH, &form).await);
+    assert!(is_active(&server, "7f3a", "app").await, "the jti of `app` is not denied");
+    assert_oauth_error(&post(&server, REVOKE, WEB_AUTH, &form).await, 400, "invalid_grant");
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn signed_token_is_active_only_while_valid_and_not_revoked() {
     let signer = Signer::new("1", Algorithm::ES384);
-    let (rig, _keys) = start(&[&signer]).await;
+    let (server, _keys) = start(&[&signer]).await;
     let introspect = async |client: &str, claims: Value| {
-        post(&rig, INTROSPECT, client, &format!("token={}", signer.sign(claims))).await
+        post(&server, INTROSPECT, client, &format!("token={}", signer.sign(claims))).await
     };
 
     let introspection = introspect(PHOTOS_AUTH, json!({})).await.json();
@@ -250,7 +253,7 @@ async fn signed_token_is_active_only_while_valid_and_not_revoked() {
     }
 
     // Create a family to get a valid position for the `jpos` claim.
-    let family = rig
+    let family = server
         .tokens()
         .create_family(with_deadline(create_family_request(1)))
         .await
@@ -285,30 +288,30 @@ async fn signed_token_is_active_only_while_valid_and_not_revoked() {
         subject,
         ..Default::default()
     };
-    rig.revocations().revoke_where(with_deadline(revocation)).await.expect("a response");
+    server.revocations().revoke_where(with_deadline(revocation)).await.expect("a response");
     for claims in active_claims {
         assert_token_inactive(&introspect(API_AUTH, claims).await);
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_whose_ids_are_numbers_is_revoked_like_any_other() {
     let signer = Signer::new("1", Algorithm::ES256);
-    let (rig, _keys) = start(&[&signer]).await;
+    let (server, _keys) = start(&[&signer]).await;
     let form = format!("token={}", signer.sign(json!({ "sub": 42, "client_id": 7, "jti": 1001 })));
-    assert_eq!(post(&rig, INTROSPECT, API_AUTH, &form).await.json()["active"], true);
-    assert_revocation_ok(&post(&rig, REVOKE, OPS_AUTH, &form).await);
-    assert!(!is_active(&rig, "1001", "7").await);
-    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &form).await);
-    rig.stop().await;
+    assert_eq!(post(&server, INTROSPECT, API_AUTH, &form).await.json()["active"], true);
+    assert_revocation_ok(&post(&server, REVOKE, OPS_AUTH, &form).await);
+    assert!(!is_active(&server, "1001", "7").await);
+    assert_token_inactive(&post(&server, INTROSPECT, API_AUTH, &form).await);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_without_an_expiry_stays_active() {
     let signer = Signer::new("1", Algorithm::ES256);
-    let (rig, _keys) = start(&[&signer]).await;
+    let (server, _keys) = start(&[&signer]).await;
     let form = format!("token={}", signer.sign(json!({ "exp": null })));
-    assert_eq!(post(&rig, INTROSPECT, API_AUTH, &form).await.json()["active"], true);
-    rig.stop().await;
+    assert_eq!(post(&server, INTROSPECT, API_AUTH, &form).await.json()["active"], true);
+    server.stop().await;
 }

@@ -11,12 +11,12 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::pipelines::{Pipeline, blocked_read, create_family_operation};
-use crate::rig::{Rig, TEST_TIMEOUT, create_family_request, with_deadline};
+use crate::test_server::{TEST_TIMEOUT, TestServer, create_family_request, with_deadline};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn health_check_reports_serving_for_every_service() {
-    let rig = Rig::start().await;
-    let mut health = HealthClient::new(rig.channel.clone());
+    let server = TestServer::start().await;
+    let mut health = HealthClient::new(server.channel.clone());
 
     for service in ["", "jeton.v1.TokenService", "jeton.v1.PipelineService"] {
         let deadline = Instant::now() + TEST_TIMEOUT;
@@ -35,29 +35,29 @@ async fn health_check_reports_serving_for_every_service() {
     let status =
         health.check(with_deadline(unknown_service_request)).await.expect_err("no such service");
     assert_eq!(status.code(), Code::NotFound);
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_completes_earlier_requests_and_ends_the_stream() {
-    let mut rig = Rig::start().await;
-    let mut pipeline = Pipeline::open(&rig).await;
+    let mut server = TestServer::start().await;
+    let mut pipeline = Pipeline::open(&server).await;
     pipeline.send((1..=100).map(create_family_operation).collect()).await;
     let responses = pipeline.responses(100).await;
     assert!(responses.values().all(|response| matches!(response, Answer::CreateFamily(_))));
 
-    rig.request_stop();
+    server.request_stop();
     // The server ends the stream. Requests sent in the meantime are refused, not lost.
     let read_to_end =
         timeout(TEST_TIMEOUT, async { while let Ok(Some(_)) = pipeline.message().await {} });
     read_to_end.await.expect("the stream ends");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn draining_server_refuses_new_requests_and_completes_pending_ones() {
-    let mut rig = Rig::start().await;
-    let mut pipeline = Pipeline::open(&rig).await;
+    let mut server = TestServer::start().await;
+    let mut pipeline = Pipeline::open(&server).await;
 
     // This read (tag 1,000) blocks until its timeout of 1.5 s, which keeps the server draining.
     pipeline.send(vec![blocked_read(1_000, 1_500)]).await;
@@ -67,7 +67,7 @@ async fn draining_server_refuses_new_requests_and_completes_pending_ones() {
     pipeline.responses(1).await;
 
     // Send writes until the server has noticed the stop request and refuses one.
-    rig.request_stop();
+    server.request_stop();
     for tag in 2.. {
         pipeline.send(vec![create_family_operation(tag)]).await;
         match pipeline.responses(1).await.remove(&tag) {
@@ -86,15 +86,15 @@ async fn draining_server_refuses_new_requests_and_completes_pending_ones() {
     assert!(
         matches!(&in_flight[&1_000], Answer::Failure(f) if f.code == Code::DeadlineExceeded as i32)
     );
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopped_server_refuses_connections_and_frees_port_and_directory() {
-    let rig = Rig::start().await;
-    let addr = rig.addr;
-    let channel = rig.channel.clone();
-    let dir = rig.stop().await;
+    let server = TestServer::start().await;
+    let addr = server.addr;
+    let channel = server.channel.clone();
+    let dir = server.stop().await;
 
     assert!(tokio::net::TcpStream::connect(addr).await.is_err(), "the port is closed");
     let mut tokens = jeton_wire::pb::v1::token_service_client::TokenServiceClient::new(channel);
@@ -107,5 +107,5 @@ async fn a_stopped_server_refuses_connections_and_frees_port_and_directory() {
     assert!(!failure.not_executed, "after a connection error, the outcome is unknown");
 
     // A new server can lock the data directory.
-    Rig::start_in(dir).await.stop().await;
+    TestServer::start_in(dir).await.stop().await;
 }

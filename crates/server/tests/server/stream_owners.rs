@@ -9,15 +9,15 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use crate::receivers::{create_api_identity, send_authorized};
-use crate::rig::{Rig, TEST_TIMEOUT, config};
 use crate::signals::{ReceivedCalls, STREAM_PATH, spawn_receiver, start, wait_for_calls};
+use crate::test_server::{TEST_TIMEOUT, TestServer, config};
 
 /// A stream id in the format that the node generates when a receiver creates a stream itself.
 const GENERATED_STREAM_ID: &str = "00112233445566778899aabbccddeeff";
 
 /// A node with access control, an operator, and a receiver `siem` that may create streams.
 struct Fixture {
-    rig: Rig,
+    server: TestServer,
     /// The operator's `Authorization` header.
     ops: String,
     /// The `Authorization` header of the receiver `siem`.
@@ -26,23 +26,23 @@ struct Fixture {
 
 impl Fixture {
     async fn new() -> Self {
-        let rig = start().await;
+        let server = start().await;
         let grant = |role: admin::Role| admin::Grant { role: role.into(), tenant: String::new() };
         let roles = vec![grant(admin::Role::Operator), grant(admin::Role::AuthServer)];
-        let operator = create_api_identity(&rig, "ops", 1, roles).await;
+        let operator = create_api_identity(&server, "ops", 1, roles).await;
         let siem =
-            create_api_identity(&rig, "siem", 2, vec![grant(admin::Role::ResourceServer)]).await;
+            create_api_identity(&server, "siem", 2, vec![grant(admin::Role::ResourceServer)]).await;
         let [ops, siem] = [&operator, &siem].map(|key| format!("Bearer {}", key.reveal()));
 
         // Restart with access control, now that the identities exist.
-        let dir = rig.stop().await;
+        let dir = server.stop().await;
         let mut config = config(dir.path());
         (config.access_control, config.receiver_hosts) = (true, vec!["127.0.0.1:*".to_owned()]);
-        Self { rig: Rig::start_as(dir, config, Some(operator)).await, ops, siem }
+        Self { server: TestServer::start_as(dir, config, Some(operator)).await, ops, siem }
     }
 
     async fn call_as_operator(&self, path: &str, body: Value) -> Value {
-        let response = send_authorized(&self.rig, &self.ops, "POST", path, &body).await;
+        let response = send_authorized(&self.server, &self.ops, "POST", path, &body).await;
         assert_eq!(response.status, 200, "{response:?}");
         response.json()
     }
@@ -74,7 +74,7 @@ impl Fixture {
     /// Creates a stream as the receiver `siem`, and returns the stream's id.
     async fn create_stream_as_siem(&self, stream: Value) -> String {
         let create_response =
-            send_authorized(&self.rig, &self.siem, "POST", STREAM_PATH, &stream).await;
+            send_authorized(&self.server, &self.siem, "POST", STREAM_PATH, &stream).await;
         create_response.json()["stream_id"].as_str().expect("a stream").to_owned()
     }
 
@@ -87,7 +87,8 @@ impl Fixture {
     async fn poll(&self, id: &str) -> usize {
         let path = format!("/t/acme/ssf/poll/{id}");
         let request = json!({ "returnImmediately": true });
-        let response = send_authorized(&self.rig, &self.siem, "POST", &path, &request).await.json();
+        let response =
+            send_authorized(&self.server, &self.siem, "POST", &path, &request).await.json();
         response["sets"].as_object().map_or(0, serde_json::Map::len)
     }
 }
@@ -120,7 +121,7 @@ async fn removing_an_identity_disables_its_streams_unless_an_operator_chose_thei
     fixture.set_stream(json!({ "id": "moved", "poll": true, "owner": "siem" })).await;
     let redirect_request = json!({ "stream_id": "moved", "delivery": push_delivery(&siem_url) });
     assert_eq!(
-        send_authorized(&fixture.rig, &fixture.siem, "PATCH", STREAM_PATH, &redirect_request)
+        send_authorized(&fixture.server, &fixture.siem, "PATCH", STREAM_PATH, &redirect_request)
             .await
             .status,
         200
@@ -150,7 +151,7 @@ async fn removing_an_identity_disables_its_streams_unless_an_operator_chose_thei
         let is_disabled = stream["status"] == "STREAM_STATUS_DISABLED";
         assert!(stream["owner"] == "" && is_disabled == (stream["id"] != "kept"), "{stream}");
     }
-    fixture.rig.stop().await;
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -167,7 +168,7 @@ async fn receiver_that_lost_its_role_can_poll_only_streams_that_an_operator_crea
     // Without any role, `siem` loses the stream that it created itself.
     assert_eq!(fixture.set_roles("siem", 2, &[]).await, json!([released_stream(&id, true)]));
     assert_eq!((fixture.poll(&id).await, fixture.poll("given").await), (0, 1));
-    fixture.rig.stop().await;
+    fixture.server.stop().await;
 }
 
 /// A stream can have an owner that has lost its role: release 0.2.0 leaves such streams behind, and
@@ -189,7 +190,7 @@ async fn restoring_the_owners_role_does_not_resume_its_stream() {
         (released_streams, fixture.poll(GENERATED_STREAM_ID).await),
         (json!([released_stream(GENERATED_STREAM_ID, true)]), 0)
     );
-    fixture.rig.stop().await;
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -200,7 +201,7 @@ async fn queued_events_are_not_pushed_after_the_owner_is_removed() {
     let id = fixture.create_stream_as_siem(json!({ "delivery": push_delivery(&url) })).await;
     let set_status = async |status: &str| {
         let body = json!({ "stream_id": id, "status": status });
-        send_authorized(&fixture.rig, &fixture.siem, "POST", "/t/acme/ssf/status", &body).await
+        send_authorized(&fixture.server, &fixture.siem, "POST", "/t/acme/ssf/status", &body).await
     };
 
     // Queue three events while the stream is paused.
@@ -219,7 +220,7 @@ async fn queued_events_are_not_pushed_after_the_owner_is_removed() {
 
     // The other two events must not be pushed.
     assert!(timeout(Duration::from_millis(500), listener.accept()).await.is_err());
-    fixture.rig.stop().await;
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -252,5 +253,5 @@ async fn streams_are_paused_if_their_oauth_client_is_suspended_and_disabled_if_i
     let removal_response =
         fixture.call_as_operator("/admin/v1/OauthClientService/RemoveOauthClient", removal).await;
     assert_eq!(removal_response["streams"], json!([released_stream(GENERATED_STREAM_ID, true)]));
-    fixture.rig.stop().await;
+    fixture.server.stop().await;
 }

@@ -6,17 +6,18 @@ use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::refusal::Code;
 use tonic::Code as Grpc;
 
-use crate::rig::{
-    Rig, TENANT, TEST_TIMEOUT, TokenHolder, expect_refusal, expect_rotated, id, name, with_deadline,
+use crate::test_server::{
+    TENANT, TEST_TIMEOUT, TestServer, TokenHolder, expect_refusal, expect_rotated, id, name,
+    with_deadline,
 };
 
-async fn rotate(rig: &Rig, request: v1::RotateRequest) -> v1::RotateResponse {
-    rig.tokens().rotate(with_deadline(request)).await.expect("a response").into_inner()
+async fn rotate(server: &TestServer, request: v1::RotateRequest) -> v1::RotateResponse {
+    server.tokens().rotate(with_deadline(request)).await.expect("a response").into_inner()
 }
 
-async fn validate(rig: &Rig, holder: &TokenHolder) -> Result<v1::Family, v1::Refusal> {
+async fn validate(server: &TestServer, holder: &TokenHolder) -> Result<v1::Family, v1::Refusal> {
     let response =
-        rig.tokens().validate(with_deadline(holder.validate())).await.expect("a response");
+        server.tokens().validate(with_deadline(holder.validate())).await.expect("a response");
     match response.into_inner().outcome {
         Some(v1::validate_response::Outcome::Active(family)) => Ok(*family),
         Some(v1::validate_response::Outcome::Refusal(refusal)) => Err(refusal),
@@ -26,15 +27,16 @@ async fn validate(rig: &Rig, holder: &TokenHolder) -> Result<v1::Family, v1::Ref
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_is_created_rotated_validated_and_revoked() {
-    let rig = Rig::start().await;
-    let first_holder = rig.family(1).await;
-    assert_eq!(validate(&rig, &first_holder).await.expect("active").subject, "alice");
+    let server = TestServer::start().await;
+    let first_holder = server.family(1).await;
+    assert_eq!(validate(&server, &first_holder).await.expect("active").subject, "alice");
 
     let second_holder =
-        first_holder.next(&expect_rotated(rotate(&rig, first_holder.rotate(10)).await));
+        first_holder.next(&expect_rotated(rotate(&server, first_holder.rotate(10)).await));
     assert_eq!(second_holder.token.generation, 1);
-    assert_eq!(validate(&rig, &second_holder).await.expect("active").generation, 1);
-    let spent_token_refusal = validate(&rig, &first_holder).await.expect_err("the token is spent");
+    assert_eq!(validate(&server, &second_holder).await.expect("active").generation, 1);
+    let spent_token_refusal =
+        validate(&server, &first_holder).await.expect_err("the token is spent");
     assert_eq!(spent_token_refusal.code(), Code::Spent);
 
     // Revoking with the spent token revokes the whole family.
@@ -44,19 +46,20 @@ async fn a_token_is_created_rotated_validated_and_revoked() {
         token: Some(first_holder.token.clone()),
         client: "web".into(),
     };
-    let response = rig.revocations().revoke_token(with_deadline(revoke)).await.expect("a response");
+    let response =
+        server.revocations().revoke_token(with_deadline(revoke)).await.expect("a response");
     let outcome = response.into_inner().outcome.expect("an outcome");
     let result = v1::RevocationResult::Revoked.into();
     assert_eq!(outcome, v1::revoke_token_response::Outcome::Result(result));
-    assert_eq!(validate(&rig, &second_holder).await.expect_err("revoked").code(), Code::Revoked);
-    rig.stop().await;
+    assert_eq!(validate(&server, &second_holder).await.expect_err("revoked").code(), Code::Revoked);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_and_concurrent_refresh_get_the_identical_successor() {
-    let rig = Rig::start().await;
-    let first_holder = rig.family(1).await;
-    let winning_rotation = rotate(&rig, first_holder.rotate(10)).await;
+    let server = TestServer::start().await;
+    let first_holder = server.family(1).await;
+    let winning_rotation = rotate(&server, first_holder.rotate(10)).await;
     let token = expect_rotated(winning_rotation.clone());
 
     // Present the spent token in two ways: in a retry of the same request, and in a "sibling", a
@@ -64,7 +67,7 @@ async fn retry_and_concurrent_refresh_get_the_identical_successor() {
     for (case, request) in
         [("retry", first_holder.rotate(10)), ("sibling", first_holder.rotate_to(11, 99))]
     {
-        let response = rotate(&rig, request).await;
+        let response = rotate(&server, request).await;
         let Some(v1::rotate_response::Outcome::Replayed(replayed)) = response.outcome else {
             panic!("{case}: not replayed: {:?}", response.outcome)
         };
@@ -75,49 +78,52 @@ async fn retry_and_concurrent_refresh_get_the_identical_successor() {
 
     // The rotation and both replays have returned the same MAC. Check that it is valid for the
     // successor that the rotation proposed.
-    assert!(validate(&rig, &first_holder.next(&token)).await.is_ok());
-    rig.stop().await;
+    assert!(validate(&server, &first_holder.next(&token)).await.is_ok());
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forged_token_is_refused_without_a_log_entry_or_side_effects() {
-    let rig = Rig::start().await;
-    let holder = rig.family(1).await;
-    let commands_applied_before = rig.status().await.commands_applied;
+    let server = TestServer::start().await;
+    let holder = server.family(1).await;
+    let commands_applied_before = server.status().await.commands_applied;
 
     let mut forged_holder = holder.clone();
     forged_holder.token.mac = id(0);
-    assert_eq!(expect_refusal(rotate(&rig, forged_holder.rotate(10)).await).code(), Code::NotFound);
-    assert_eq!(validate(&rig, &forged_holder).await.expect_err("forged").code(), Code::NotFound);
+    assert_eq!(
+        expect_refusal(rotate(&server, forged_holder.rotate(10)).await).code(),
+        Code::NotFound
+    );
+    assert_eq!(validate(&server, &forged_holder).await.expect_err("forged").code(), Code::NotFound);
 
     let mut other_key = holder.clone();
     other_key.token.kid = 77;
-    assert_eq!(expect_refusal(rotate(&rig, other_key.rotate(11)).await).code(), Code::NotFound);
+    assert_eq!(expect_refusal(rotate(&server, other_key.rotate(11)).await).code(), Code::NotFound);
 
     let mut future_generation = holder.clone();
     future_generation.token.generation = u64::MAX;
     assert_eq!(
-        expect_refusal(rotate(&rig, future_generation.rotate(12)).await).code(),
+        expect_refusal(rotate(&server, future_generation.rotate(12)).await).code(),
         Code::NotFound
     );
 
     assert_eq!(
-        rig.status().await.commands_applied,
+        server.status().await.commands_applied,
         commands_applied_before,
         "no forgery entered the log"
     );
 
     // The genuine token still works.
-    expect_rotated(rotate(&rig, holder.rotate(13)).await);
-    rig.stop().await;
+    expect_rotated(rotate(&server, holder.rotate(13)).await);
+    server.stop().await;
 }
 
 /// RFC 7009 §2.2: an invalid token is not an error, because the purpose of the revocation is
 /// already achieved.
 #[tokio::test(flavor = "multi_thread")]
 async fn revoking_an_invalid_token_succeeds_without_side_effects() {
-    let rig = Rig::start().await;
-    let holder = rig.family(1).await;
+    let server = TestServer::start().await;
+    let holder = server.family(1).await;
 
     let mut forged_token = holder.token.clone();
     forged_token.mac = id(0);
@@ -132,7 +138,7 @@ async fn revoking_an_invalid_token_succeeds_without_side_effects() {
             client: "web".into(),
         };
         let response =
-            rig.revocations().revoke_token(with_deadline(revoke)).await.expect("a response");
+            server.revocations().revoke_token(with_deadline(revoke)).await.expect("a response");
         let outcome = response.into_inner().outcome.expect("an outcome");
         let unknown_result = v1::RevocationResult::Unknown.into();
         assert_eq!(
@@ -142,16 +148,16 @@ async fn revoking_an_invalid_token_succeeds_without_side_effects() {
         );
     }
 
-    assert!(validate(&rig, &holder).await.is_ok(), "the family is untouched");
-    rig.stop().await;
+    assert!(validate(&server, &holder).await.is_ok(), "the family is untouched");
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn receipt_can_be_confirmed_for_the_newest_token_but_not_for_a_spent_token() {
-    let rig = Rig::start().await;
-    let first_holder = rig.family(1).await;
+    let server = TestServer::start().await;
+    let first_holder = server.family(1).await;
     let second_holder =
-        first_holder.next(&expect_rotated(rotate(&rig, first_holder.rotate(10)).await));
+        first_holder.next(&expect_rotated(rotate(&server, first_holder.rotate(10)).await));
 
     for (request, holder, refusal) in
         [(11, &second_holder, None), (12, &first_holder, Some(Code::Spent))]
@@ -163,66 +169,70 @@ async fn receipt_can_be_confirmed_for_the_newest_token_but_not_for_a_spent_token
             undelivered: false,
         };
         let response =
-            rig.tokens().touch(with_deadline(touch)).await.expect("a response").into_inner();
+            server.tokens().touch(with_deadline(touch)).await.expect("a response").into_inner();
         assert_eq!(response.refusal.map(|refusal| refusal.code()), refusal);
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn token_is_not_found_in_another_tenant() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     let other_tenant_request = admin::CreateTenantRequest {
         tenant: "other".into(),
         request_id: id(251),
         ..admin::CreateTenantRequest::default()
     };
-    rig.tenants()
+    server
+        .tenants()
         .create_tenant(with_deadline(other_tenant_request))
         .await
         .expect("a second tenant");
-    let holder = rig.family(1).await;
+    let holder = server.family(1).await;
 
     let mut wrong_tenant = holder.rotate(10);
     wrong_tenant.tenant = "other".into();
-    assert_eq!(expect_refusal(rotate(&rig, wrong_tenant).await).code(), Code::NotFound);
+    assert_eq!(expect_refusal(rotate(&server, wrong_tenant).await).code(), Code::NotFound);
 
     let mut unknown_tenant = holder.rotate(11);
     unknown_tenant.tenant = "nobody".into();
-    assert_eq!(expect_refusal(rotate(&rig, unknown_tenant).await).code(), Code::TenantUnknown);
-    assert!(validate(&rig, &holder).await.is_ok(), "the family is untouched");
-    rig.stop().await;
+    assert_eq!(expect_refusal(rotate(&server, unknown_tenant).await).code(), Code::TenantUnknown);
+    assert!(validate(&server, &holder).await.is_ok(), "the family is untouched");
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_requests_and_reused_request_ids_are_refused_with_an_explanation() {
-    let rig = Rig::start().await;
-    let holder = rig.family(1).await;
+    let server = TestServer::start().await;
+    let holder = server.family(1).await;
 
     // The request is 1 ms older than the maximum age of ten minutes.
     let mut stale_request = holder.rotate(10);
     stale_request.request = Some(v1::RequestName { id: id(10), age_ms: 10 * 60 * 1_000 + 1 });
-    let refusal = expect_refusal(rotate(&rig, stale_request).await);
+    let refusal = expect_refusal(rotate(&server, stale_request).await);
     assert_eq!(refusal.code(), Code::StaleRequest);
     assert!(refusal.message.contains("send a new one"), "{}", refusal.message);
 
     // Request id 1 created the family, so it can never be used for a different request.
-    let mut conflicting_request = crate::rig::create_family_request(1);
+    let mut conflicting_request = crate::test_server::create_family_request(1);
     conflicting_request.subject = "mallory".into();
-    let response =
-        rig.tokens().create_family(with_deadline(conflicting_request)).await.expect("a response");
+    let response = server
+        .tokens()
+        .create_family(with_deadline(conflicting_request))
+        .await
+        .expect("a response");
     let Some(v1::create_family_response::Outcome::Refusal(refusal)) = response.into_inner().outcome
     else {
         panic!("not refused")
     };
     assert_eq!(refusal.code(), Code::NameReused);
     assert!(refusal.message.contains("16 fresh random bytes"), "{}", refusal.message);
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rate_limited_rotation_reports_retry_after() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     let settings = admin::TenantSettings {
         rotation_burst: Some(2),
         rotations_per_s: Some(1),
@@ -235,15 +245,15 @@ async fn rate_limited_rotation_reports_retry_after() {
         ..admin::SetTenantRequest::default()
     };
     let set_response =
-        rig.tenants().set_tenant(with_deadline(change)).await.expect("set").into_inner();
+        server.tenants().set_tenant(with_deadline(change)).await.expect("set").into_inner();
     let settings = set_response.tenant.and_then(|t| t.settings).expect("settings");
     assert_eq!(settings.rotation_burst, Some(2));
     assert_eq!(settings.grace_default_ms, Some(30_000), "omitted settings don't change");
 
     // Rotate until the rate limit refuses a rotation.
-    let mut holder = rig.family(1).await;
+    let mut holder = server.family(1).await;
     let status = loop {
-        match rig.tokens().rotate(with_deadline(holder.rotate(20 + holder.secret))).await {
+        match server.tokens().rotate(with_deadline(holder.rotate(20 + holder.secret))).await {
             Ok(response) => holder = holder.next(&expect_rotated(response.into_inner())),
             Err(status) => break status,
         }
@@ -253,31 +263,31 @@ async fn rate_limited_rotation_reports_retry_after() {
     let failure = Failure::from(&status);
     assert_eq!((status.code(), &*failure.reason), (Grpc::ResourceExhausted, "RATE_LIMITED"));
     assert!(failure.retry_after.is_some_and(|after| after <= TEST_TIMEOUT) && failure.not_executed);
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_writes_survive_a_restart() {
-    let rig = Rig::start().await;
-    let first_holder = rig.family(1).await;
+    let server = TestServer::start().await;
+    let first_holder = server.family(1).await;
     let second_holder =
-        first_holder.next(&expect_rotated(rotate(&rig, first_holder.rotate(10)).await));
-    let dir = rig.stop().await;
+        first_holder.next(&expect_rotated(rotate(&server, first_holder.rotate(10)).await));
+    let dir = server.stop().await;
 
-    let rig = Rig::start_in(dir).await;
-    let family = validate(&rig, &second_holder).await.expect("still active");
+    let server = TestServer::start_in(dir).await;
+    let family = validate(&server, &second_holder).await.expect("still active");
     assert_eq!((family.generation, &family.payload[..]), (1, &b"opaque"[..]));
     let third_holder =
-        second_holder.next(&expect_rotated(rotate(&rig, second_holder.rotate(11)).await));
+        second_holder.next(&expect_rotated(rotate(&server, second_holder.rotate(11)).await));
     assert_eq!(third_holder.token.generation, 2);
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn families_are_read_at_the_requested_consistency() {
-    let rig = Rig::start().await;
-    let holder = rig.family(1).await;
-    let position = rotate(&rig, holder.rotate(10)).await.position;
+    let server = TestServer::start().await;
+    let holder = server.family(1).await;
+    let position = rotate(&server, holder.rotate(10)).await.position;
 
     use v1::consistency::Level;
     for level in [
@@ -293,7 +303,8 @@ async fn families_are_read_at_the_requested_consistency() {
             ..Default::default()
         };
 
-        let response = rig.tokens().get_family(with_deadline(request)).await.expect("a response");
+        let response =
+            server.tokens().get_family(with_deadline(request)).await.expect("a response");
         let response = response.into_inner();
         let Some(v1::get_family_response::Outcome::Family(family)) = response.outcome else {
             panic!("{level:?}: the family was not returned")
@@ -301,20 +312,21 @@ async fn families_are_read_at_the_requested_consistency() {
         assert_eq!(family.generation, 1, "{level:?}");
         assert!(response.read.is_some_and(|read| read.position >= position), "{level:?}");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tenants_can_be_paginated_and_their_keys_rotated() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     for (number, tenant) in ["b", "c", "d"].into_iter().enumerate() {
         let request = admin::CreateTenantRequest {
             tenant: tenant.into(),
             request_id: id(100 + number as u8),
             ..admin::CreateTenantRequest::default()
         };
-        rig.tenants().create_tenant(with_deadline(request.clone())).await.expect("created");
-        let response = rig.tenants().create_tenant(with_deadline(request)).await.expect("a retry");
+        server.tenants().create_tenant(with_deadline(request.clone())).await.expect("created");
+        let response =
+            server.tenants().create_tenant(with_deadline(request)).await.expect("a retry");
         assert_eq!(response.into_inner().tenant.map(|t| t.tenant).as_deref(), Some(tenant));
     }
 
@@ -322,8 +334,12 @@ async fn tenants_can_be_paginated_and_their_keys_rotated() {
     let mut page_token = String::new();
     loop {
         let request = admin::ListTenantsRequest { page_size: 3, page_token };
-        let page =
-            rig.tenants().list_tenants(with_deadline(request)).await.expect("a page").into_inner();
+        let page = server
+            .tenants()
+            .list_tenants(with_deadline(request))
+            .await
+            .expect("a page")
+            .into_inner();
         names.extend(page.tenants.into_iter().map(|t| t.tenant));
         page_token = page.next_page_token;
         if page_token.is_empty() {
@@ -334,24 +350,24 @@ async fn tenants_can_be_paginated_and_their_keys_rotated() {
     assert_eq!(names, ["acme", "b", "c", "d"]);
 
     // A token from before the key rotation is still accepted.
-    let holder = rig.family(1).await;
+    let holder = server.family(1).await;
     let rotate_key =
         admin::RotateTenantKeyRequest { tenant: TENANT.into(), request_id: id(120), age_ms: 0 };
     let key_response =
-        rig.tenants().rotate_tenant_key(with_deadline(rotate_key)).await.expect("a key");
+        server.tenants().rotate_tenant_key(with_deadline(rotate_key)).await.expect("a key");
     let kid = key_response.into_inner().kid;
     assert_ne!(kid, holder.token.kid);
 
-    let next = expect_rotated(rotate(&rig, holder.rotate(10)).await);
+    let next = expect_rotated(rotate(&server, holder.rotate(10)).await);
     assert_eq!(next.kid, kid, "the successor uses the new key");
-    assert!(validate(&rig, &holder.next(&next)).await.is_ok());
+    assert!(validate(&server, &holder.next(&next)).await.is_ok());
 
     let missing_tenant_request = admin::GetTenantRequest { tenant: "nobody".into() };
-    let status = rig
+    let status = server
         .tenants()
         .get_tenant(with_deadline(missing_tenant_request))
         .await
         .expect_err("no such tenant");
     assert_eq!(status.code(), Grpc::NotFound);
-    rig.stop().await;
+    server.stop().await;
 }

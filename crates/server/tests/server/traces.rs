@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-use crate::rig::{CLIENT, Rig, TENANT, TEST_TIMEOUT, config};
+use crate::test_server::{CLIENT, TENANT, TEST_TIMEOUT, TestServer, config};
 use crate::web;
 
 /// Accepts the next export request, responds with `status`, and returns the exported spans.
@@ -31,20 +31,20 @@ async fn receive_spans(collector: &TcpListener, status: u16) -> Vec<Value> {
 }
 
 /// Starts a collector, and a server that exports its traces to it.
-async fn start_with_collector() -> (TcpListener, Rig) {
+async fn start_with_collector() -> (TcpListener, TestServer) {
     let collector = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = collector.local_addr().expect("an address");
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
     config.trace_collector = format!("http://{address}/v1/traces");
-    let rig = Rig::start_with(dir, config).await;
-    rig.create_tenant().await;
-    (collector, rig)
+    let server = TestServer::start_with(dir, config).await;
+    server.create_tenant().await;
+    (collector, server)
 }
 
 #[tokio::test]
 async fn sampled_call_exports_its_trace_spans() {
-    let (collector, rig) = start_with_collector().await;
+    let (collector, server) = start_with_collector().await;
 
     // The collector rejects the first export with 400. The server must still send the second one.
     for (status, session) in [(400, "s-1"), (200, "s-2")] {
@@ -59,7 +59,7 @@ async fn sampled_call_exports_its_trace_spans() {
             let body = json!({ "tenant": "acme", "session": session, "subject": "alice" });
             let path = "/v1/SessionService/CreateSession";
             let body = body.to_string();
-            let response = web::request(rig.addr, "POST", path, &headers, body.as_bytes()).await;
+            let response = web::request(server.addr, "POST", path, &headers, body.as_bytes()).await;
             assert_eq!(response.status, 200, "{response:?}");
         }
 
@@ -92,16 +92,16 @@ async fn sampled_call_exports_its_trace_spans() {
             );
         }
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test]
 async fn client_propagates_the_callers_trace_context_to_the_node() {
-    let (collector, rig) = start_with_collector().await;
+    let (collector, server) = start_with_collector().await;
 
     // Test both the pipelined and the unary transport.
     for (trace, unary) in [(7_u128, false), (8, true)] {
-        let config = jeton_client::Config::new([rig.addr.to_string()]).unary(unary);
+        let config = jeton_client::Config::new([server.addr.to_string()]).unary(unary);
         let client = Client::connect(config).await.expect("a connection");
         let acme = client.tenant(TENANT).expect("a name");
         let new = NewFamily::new("alice", CLIENT);
@@ -124,5 +124,5 @@ async fn client_propagates_the_callers_trace_context_to_the_node() {
         assert_eq!(spans[0]["parentSpanId"], parent.to_string());
         assert!(spans[1..].iter().all(|step| step["parentSpanId"] == spans[0]["spanId"]));
     }
-    rig.stop().await;
+    server.stop().await;
 }

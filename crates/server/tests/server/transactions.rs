@@ -11,7 +11,9 @@ use jeton_wire::pb::v1::transaction_service_client::TransactionServiceClient;
 use serde_json::json;
 use tonic::{Code as Grpc, Status};
 
-use crate::rig::{Rig, TENANT, TokenHolder, create, expect_rotated, id, name, with_deadline};
+use crate::test_server::{
+    TENANT, TestServer, TokenHolder, create, expect_rotated, id, name, with_deadline,
+};
 use crate::web::{call, get};
 
 fn transact_request(number: u8, then: Vec<Operation>) -> v1::TransactRequest {
@@ -31,8 +33,11 @@ fn operations(operations: Vec<Operation>) -> Vec<v1::TransactOperation> {
         .collect()
 }
 
-async fn transact(rig: &Rig, request: v1::TransactRequest) -> Result<v1::TransactResponse, Status> {
-    let mut transactions = TransactionServiceClient::new(rig.channel.clone());
+async fn transact(
+    server: &TestServer,
+    request: v1::TransactRequest,
+) -> Result<v1::TransactResponse, Status> {
+    let mut transactions = TransactionServiceClient::new(server.channel.clone());
     transactions.transact(with_deadline(request)).await.map(tonic::Response::into_inner)
 }
 
@@ -76,16 +81,16 @@ fn record_is_absent(key_number: u8) -> v1::Comparison {
     v1::Comparison { holds: Some(v1::comparison::Holds::RecordAbsent(key(key_number))) }
 }
 
-async fn is_active(rig: &Rig, holder: &TokenHolder) -> bool {
+async fn is_active(server: &TestServer, holder: &TokenHolder) -> bool {
     let response =
-        rig.tokens().validate(with_deadline(holder.validate())).await.expect("a response");
+        server.tokens().validate(with_deadline(holder.validate())).await.expect("a response");
     matches!(response.into_inner().outcome, Some(v1::validate_response::Outcome::Active(_)))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_token_that_a_transaction_issues_has_its_own_mac() {
-    let rig = Rig::start().await;
-    let existing_holder = rig.family(1).await;
+    let server = TestServer::start().await;
+    let existing_holder = server.family(1).await;
     let second_family = TokenHolder::first(2);
     let third_family = TokenHolder::first(3);
     let request = transact_request(
@@ -97,7 +102,7 @@ async fn every_token_that_a_transaction_issues_has_its_own_mac() {
             create_family(&third_family),
         ],
     );
-    let first_response = transact(&rig, request.clone()).await.expect("a response");
+    let first_response = transact(&server, request.clone()).await.expect("a response");
 
     // Collect the issued tokens by pairing each step's result with its token. The second step is a
     // `PutRecord`, which issues no token, so its entry is a placeholder.
@@ -125,20 +130,20 @@ async fn every_token_that_a_transaction_issues_has_its_own_mac() {
 
     assert_eq!(holders.len(), 3);
     for holder in &holders {
-        assert!(is_active(&rig, holder).await, "family {}", holder.family);
+        assert!(is_active(&server, holder).await, "family {}", holder.family);
     }
-    assert!(!is_active(&rig, &existing_holder).await, "the rotated token is spent");
+    assert!(!is_active(&server, &existing_holder).await, "the rotated token is spent");
 
     // A retry gets identical tokens, including their MACs.
-    assert_eq!(transact(&rig, request).await.expect("a response"), first_response);
-    rig.stop().await;
+    assert_eq!(transact(&server, request).await.expect("a response"), first_response);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transaction_with_a_forged_token_is_refused_without_writing_a_log_entry() {
-    let rig = Rig::start().await;
-    let holder = rig.family(1).await;
-    let commands_applied_before = rig.status().await.commands_applied;
+    let server = TestServer::start().await;
+    let holder = server.family(1).await;
+    let commands_applied_before = server.status().await.commands_applied;
 
     let mut forged_holder = holder.clone();
     forged_holder.token.mac = id(0);
@@ -154,7 +159,7 @@ async fn transaction_with_a_forged_token_is_refused_without_writing_a_log_entry(
             transact_request(number + 20, vec![put(1, b"yes"), rotate(&forgery)]),
             forged_in_otherwise,
         ] {
-            let response = transact(&rig, request).await.expect("a response");
+            let response = transact(&server, request).await.expect("a response");
             let Some(Outcome::Refusal(refusal)) = response.outcome else {
                 panic!("not refused: {response:?}")
             };
@@ -163,20 +168,21 @@ async fn transaction_with_a_forged_token_is_refused_without_writing_a_log_entry(
     }
 
     assert_eq!(
-        rig.status().await.commands_applied,
+        server.status().await.commands_applied,
         commands_applied_before,
         "no forgery entered the log"
     );
-    assert!(is_active(&rig, &holder).await);
-    rig.stop().await;
+    assert!(is_active(&server, &holder).await);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reused_token_revokes_its_family_and_aborts_the_transaction() {
-    let rig = Rig::start().await;
-    let first_holder = rig.family(1).await;
+    let server = TestServer::start().await;
+    let first_holder = server.family(1).await;
     let second = expect_rotated(
-        rig.tokens()
+        server
+            .tokens()
             .rotate(with_deadline(first_holder.rotate(10)))
             .await
             .expect("rotated")
@@ -193,13 +199,13 @@ async fn reused_token_revokes_its_family_and_aborts_the_transaction() {
         grace_ms: Some(0),
         ..v1::UpdateFamilyRequest::default()
     };
-    rig.tokens().update_family(with_deadline(update)).await.expect("a response");
+    server.tokens().update_family(with_deadline(update)).await.expect("a response");
 
     // The transaction stops at its second operation, which presents the spent token.
     let mut stolen_token_request =
         transact_request(12, vec![put(1, b"stolen"), rotate(&first_holder)]);
     stolen_token_request.compare = vec![record_is_absent(9)];
-    let response = transact(&rig, stolen_token_request).await.expect("a response");
+    let response = transact(&server, stolen_token_request).await.expect("a response");
     assert_eq!(response.unmet, None);
     let Some(Outcome::Stopped(stopped)) = response.outcome else {
         panic!("not stopped: {response:?}")
@@ -208,31 +214,31 @@ async fn reused_token_revokes_its_family_and_aborts_the_transaction() {
     let Some(Answer::Rotate(rotation)) = stopped.answer.and_then(|result| result.answer) else {
         panic!("expected the result of the rotation")
     };
-    assert_eq!(crate::rig::expect_refusal(rotation).code(), Code::Reused);
-    assert!(!is_active(&rig, &second_holder).await, "the family is revoked");
+    assert_eq!(crate::test_server::expect_refusal(rotation).code(), Code::Reused);
+    assert!(!is_active(&server, &second_holder).await, "the family is revoked");
 
     // The aborted transaction did not write the record.
     let mut check_request = transact_request(13, vec![put(1, b"good")]);
     check_request.compare = vec![record_is_absent(1)];
-    let check_response = transact(&rig, check_request).await.expect("a response");
+    let check_response = transact(&server, check_request).await.expect("a response");
     assert_eq!((check_response.unmet, expect_done(check_response).len()), (None, 1));
 
-    let metrics = get(rig.addr, "/metrics").await.body;
+    let metrics = get(server.addr, "/metrics").await.body;
     for line in [
         "jeton_operations_total{operation=\"transact\",outcome=\"ok\"} 1",
         "jeton_operations_total{operation=\"transact\",outcome=\"reused\"} 1",
     ] {
         assert!(metrics.lines().any(|l| l == line), "{line} is not in\n{metrics}");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn second_transaction_with_the_same_token_replays_the_first_rotation() {
-    let rig = Rig::start().await;
-    let first_holder = rig.family(1).await;
+    let server = TestServer::start().await;
+    let first_holder = server.family(1).await;
     let first_response =
-        transact(&rig, transact_request(10, vec![rotate(&first_holder), put(1, b"one")])).await;
+        transact(&server, transact_request(10, vec![rotate(&first_holder), put(1, b"one")])).await;
     let first_results = expect_done(first_response.expect("a response"));
     let Answer::Rotate(first_rotation) = first_results[0].clone() else {
         panic!("expected a rotation")
@@ -243,7 +249,7 @@ async fn second_transaction_with_the_same_token_replays_the_first_rotation() {
     let mut competing_rotation = first_holder.rotate_to(0, 99);
     (competing_rotation.tenant, competing_rotation.request) = (String::new(), None);
     let second_response = transact(
-        &rig,
+        &server,
         transact_request(11, vec![Operation::Rotate(competing_rotation), put(2, b"two")]),
     )
     .await;
@@ -257,13 +263,13 @@ async fn second_transaction_with_the_same_token_replays_the_first_rotation() {
 
     assert_eq!(replayed.token, Some(successor.clone()));
     assert_eq!(&replayed.seal[..], b"sealed 1");
-    assert!(is_active(&rig, &first_holder.next(&successor)).await);
-    rig.stop().await;
+    assert!(is_active(&server, &first_holder.next(&successor)).await);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transaction_can_be_sent_as_json() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     const PATH: &str = "/v1/TransactionService/Transact";
     const KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQ==";
     let request = json!({
@@ -274,45 +280,45 @@ async fn transaction_can_be_sent_as_json() {
         "otherwise": [{ "deleteRecord": { "kind": "consent", "key": KEY } }],
     });
 
-    let first = call(rig.addr, PATH, &request).await;
+    let first = call(server.addr, PATH, &request).await;
     assert_eq!(first.status, 200, "{first:?}");
     let body = first.json();
     assert_eq!(body["done"]["answers"][0]["putRecord"]["version"], "1", "{body}");
     assert!(body.get("unmet").is_none_or(serde_json::Value::is_null), "{body}");
-    assert_eq!(call(rig.addr, PATH, &request).await.json(), body, "same response to a retry");
+    assert_eq!(call(server.addr, PATH, &request).await.json(), body, "same response to a retry");
 
     // With a new request id, the record exists already, so the `otherwise` branch runs.
     let mut other_request = request.clone();
     other_request["request"] = json!({ "id": "CgoKCgoKCgoKCgoKCgoKCg==" });
-    let body = call(rig.addr, PATH, &other_request).await.json();
+    let body = call(server.addr, PATH, &other_request).await.json();
     assert_eq!(body["unmet"], 0, "{body}");
     assert_eq!(body["done"]["answers"][0]["deleteRecord"]["existed"], true, "{body}");
 
     // An operation must not name a different tenant.
     let mut invalid_request = request.clone();
     invalid_request["then"][0]["putRecord"]["tenant"] = json!("other");
-    let error_response = call(rig.addr, PATH, &invalid_request).await;
+    let error_response = call(server.addr, PATH, &invalid_request).await;
     assert_eq!(error_response.status, 400, "{error_response:?}");
     assert_eq!(error_response.json()["violations"][0]["field"], "then[0].putRecord.tenant");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transaction_too_large_for_a_log_entry_is_refused() {
     const VALUE: &[u8] = &[7; 128 * 1024];
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
 
     // Four values of 128 KiB exceed the size of a log entry.
     let four_puts = (1..5).map(|key| put(key, VALUE)).collect();
     let failure = Failure::from(
-        transact(&rig, transact_request(10, four_puts)).await.expect_err("too large"),
+        transact(&server, transact_request(10, four_puts)).await.expect_err("too large"),
     );
     assert_eq!((failure.code, &*failure.reason), (Grpc::InvalidArgument, "TOO_LARGE"));
     assert!(failure.not_executed);
 
     // Three values fit.
     let three_puts = (1..4).map(|key| put(key, VALUE)).collect();
-    let response = transact(&rig, transact_request(11, three_puts)).await.expect("a response");
+    let response = transact(&server, transact_request(11, three_puts)).await.expect("a response");
     assert_eq!(expect_done(response).len(), 3);
-    rig.stop().await;
+    server.stop().await;
 }

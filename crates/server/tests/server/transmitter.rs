@@ -13,11 +13,11 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 
 use crate::receivers::{create_api_identity, send_authorized};
-use crate::rig::{Rig, config};
 use crate::signals::{
     ISSUER, ReceivedCalls, STREAM_PATH, decode_jwt_part, spawn_receiver, start, wait_for_calls,
 };
 use crate::signed::{Signer, write_jwks};
+use crate::test_server::{TestServer, config};
 use crate::web::{HttpResponse, get};
 
 const STATUS_PATH: &str = "/t/acme/ssf/status";
@@ -27,7 +27,7 @@ const VERIFICATION: &str = "https://schemas.openid.net/secevent/ssf/event-type/v
 
 /// A node that authenticates receivers by OAuth token, and all other callers by API key.
 struct Transmitter {
-    rig: Rig,
+    server: TestServer,
     signer: Signer,
     /// The `Authorization` header of the authorization server, which is also the operator.
     server_authorization: String,
@@ -36,21 +36,21 @@ struct Transmitter {
 
 impl Transmitter {
     async fn start() -> Self {
-        let rig = start().await;
+        let server = start().await;
         let roles = [admin::Role::Operator, admin::Role::AuthServer];
         let grants = roles.map(|role| admin::Grant { role: role.into(), tenant: String::new() });
-        let key = create_api_identity(&rig, "server", 1, grants.to_vec()).await;
+        let key = create_api_identity(&server, "server", 1, grants.to_vec()).await;
 
         // Restart with access control, and with a key that verifies the receivers' OAuth tokens.
-        let dir = rig.stop().await;
+        let dir = server.stop().await;
         let signer = Signer::new("1", Algorithm::ES256);
         let (keys, keys_dir) = write_jwks(&[&signer], None);
         let mut config = config(dir.path());
         config.receiver_hosts = vec!["127.0.0.1:*".to_owned()];
         (config.access_control, config.access_token_keys) = (true, keys);
         let server_authorization = format!("Bearer {}", key.reveal());
-        let rig = Rig::start_as(dir, config, Some(key)).await;
-        Self { rig, signer, server_authorization, _keys_dir: keys_dir }
+        let server = TestServer::start_as(dir, config, Some(key)).await;
+        Self { server, signer, server_authorization, _keys_dir: keys_dir }
     }
 
     /// Returns an `Authorization` header with a receiver's access token for `scope`.
@@ -63,7 +63,7 @@ impl Transmitter {
 
     /// Sends a request as the conformance suite, with a token that has the `ssf.manage` scope.
     async fn send_as_receiver(&self, method: &str, path: &str, body: &Value) -> HttpResponse {
-        send_authorized(&self.rig, &self.bearer_header("ssf.manage"), method, path, body).await
+        send_authorized(&self.server, &self.bearer_header("ssf.manage"), method, path, body).await
     }
 
     async fn create_stream(&self, request: Value) -> Value {
@@ -76,7 +76,7 @@ impl Transmitter {
     async fn call_as_server(&self, path: &str, mut body: Value) {
         body["tenant"] = "acme".into();
         let response =
-            send_authorized(&self.rig, &self.server_authorization, "POST", path, &body).await;
+            send_authorized(&self.server, &self.server_authorization, "POST", path, &body).await;
         assert_eq!(response.status, 200, "{path}: {response:?}");
         assert!(response.json().get("refusal").is_none_or(Value::is_null), "{path}: {response:?}");
     }
@@ -103,7 +103,7 @@ impl Transmitter {
     /// Verifies an event's signature and the claims common to all events, and returns its claims.
     async fn verify_event(&self, token: &str, stream: &Value) -> Value {
         let keys: JwkSet =
-            serde_json::from_value(get(self.rig.addr, "/t/acme/jwks.json").await.json())
+            serde_json::from_value(get(self.server.addr, "/t/acme/jwks.json").await.json())
                 .expect("keys");
         let header = decode_jwt_part(token, 0);
         assert_eq!((&header["typ"], &header["alg"]), (&json!("secevent+jwt"), &json!("RS256")));
@@ -144,8 +144,8 @@ fn is_verification_event(claims: &Value, stream: &Value, state: &str) -> bool {
 /// Reproduces the conformance module `openid-ssf-transmitter-metadata`.
 #[tokio::test(flavor = "multi_thread")]
 async fn metadata_contains_the_required_fields() {
-    let rig = start().await;
-    let metadata = get(rig.addr, "/.well-known/ssf-configuration/acme").await.json();
+    let server = start().await;
+    let metadata = get(server.addr, "/.well-known/ssf-configuration/acme").await.json();
     assert_eq!((&metadata["issuer"], &metadata["spec_version"]), (&json!(ISSUER), &json!("1_0")));
     for name in ["jwks_uri", "configuration_endpoint", "status_endpoint", "verification_endpoint"] {
         assert!(metadata[name].as_str().is_some_and(|url| url.starts_with("https://")), "{name}");
@@ -159,7 +159,7 @@ async fn metadata_contains_the_required_fields() {
     let members = string_set(&metadata["critical_subject_members"]);
     assert_eq!(members, BTreeSet::from(["application", "device", "session"]));
 
-    let keys = get(rig.addr, &url_path(&metadata["jwks_uri"])).await.json();
+    let keys = get(server.addr, &url_path(&metadata["jwks_uri"])).await.json();
     for key in keys["keys"].as_array().expect("keys") {
         assert_eq!((&key["kty"], &key["use"]), (&json!("RSA"), &json!("sig")));
         assert!(key["kid"].is_string() && key.get("d").is_none());
@@ -167,7 +167,7 @@ async fn metadata_contains_the_required_fields() {
         // The modulus has at least 256 bytes, encoded in base64.
         assert!(key["n"].as_str().is_some_and(|n| n.len() >= 256 * 4 / 3), "2,048 bits");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Reproduces the conformance modules `openid-ssf-stream-control-happy-path`,
@@ -252,7 +252,7 @@ async fn stream_configuration_matches_the_receivers_requests() {
     }
 
     assert_eq!(node.send_as_receiver("DELETE", &path, &Value::Null).await.status, 204);
-    node.rig.stop().await;
+    node.server.stop().await;
 }
 
 /// Reproduces the conformance modules `openid-ssf-stream-control-error-…`,
@@ -288,14 +288,14 @@ async fn invalid_requests_get_the_status_codes_of_the_specification() {
     for (method, path, body) in stream_requests(id).into_iter().chain(create_and_poll_requests) {
         // Without a token, the `WWW-Authenticate` header has no error code, so check only the HTTP
         // status.
-        let anonymous_response = send_authorized(&node.rig, "", method, &path, &body).await;
+        let anonymous_response = send_authorized(&node.server, "", method, &path, &body).await;
         assert_eq!(
             status_and_challenge(&anonymous_response).0,
             401,
             "{method} {path}: {anonymous_response:?}"
         );
         for token in ["Bearer invalid", "Bearer e30.e30.e30"] {
-            let response = send_authorized(&node.rig, token, method, &path, &body).await;
+            let response = send_authorized(&node.server, token, method, &path, &body).await;
             let expected = (401, "Bearer error=\"invalid_token\"".to_owned());
             assert_eq!(status_and_challenge(&response), expected, "{method} {path}: {response:?}");
         }
@@ -305,12 +305,12 @@ async fn invalid_requests_get_the_status_codes_of_the_specification() {
     let token = node.bearer_header("ssf.manage").replace("Bearer ", "");
     let query = format!("{}&access_token={token}", with_stream_id(STREAM_PATH, id));
     let headers = [("Content-Type", "application/json")];
-    let response = crate::web::request(node.rig.addr, "GET", &query, &headers, b"").await;
+    let response = crate::web::request(node.server.addr, "GET", &query, &headers, b"").await;
     assert_eq!(status_and_challenge(&response), (401, "Bearer".to_owned()), "the token is ignored");
 
     // A read-only token can't create a stream.
     let response = send_authorized(
-        &node.rig,
+        &node.server,
         &node.bearer_header("ssf.read"),
         "POST",
         STREAM_PATH,
@@ -334,7 +334,8 @@ async fn invalid_requests_get_the_status_codes_of_the_specification() {
         for broken in [";{ broken", "{\"stream_id\": "] {
             let headers = [headers[0], ("Authorization", &*manage_token)];
             let response =
-                crate::web::request(node.rig.addr, method, path, &headers, broken.as_bytes()).await;
+                crate::web::request(node.server.addr, method, path, &headers, broken.as_bytes())
+                    .await;
             assert_eq!(response.status, 400, "{method} {path} {broken}: {response:?}");
         }
     }
@@ -346,7 +347,7 @@ async fn invalid_requests_get_the_status_codes_of_the_specification() {
         let response = node.send_as_receiver(method, &path, &body).await;
         assert_eq!(response.status, 404, "{method} {path}: {response:?}");
     }
-    node.rig.stop().await;
+    node.server.stop().await;
 }
 
 /// Reproduces the conformance modules `openid-ssf-transmitter-stream-verification-poll-only`,
@@ -414,7 +415,7 @@ async fn verification_event_is_delivered_by_polling() {
         let ack: Vec<_> = events.iter().map(|claims| &claims["jti"]).collect();
         node.poll(&stream, json!({ "ack": ack })).await;
     }
-    node.rig.stop().await;
+    node.server.stop().await;
 }
 
 /// Reproduces the conformance module `openid-ssf-transmitter-stream-verification-long-poll`. Many
@@ -428,7 +429,7 @@ async fn idle_long_poll_returns_before_proxies_time_out() {
     let long_poll = node.send_as_receiver("POST", &poll_path, &request);
     let response = timeout(Duration::from_secs(29), long_poll).await.expect("in time");
     assert_eq!((response.status, response.json()), (200, json!({ "sets": {} })));
-    node.rig.stop().await;
+    node.server.stop().await;
 }
 
 /// Reproduces the conformance modules `openid-ssf-transmitter-stream-verification-push` and
@@ -460,7 +461,7 @@ async fn verification_event_is_delivered_by_push() {
         // Some firewalls reject requests without a `User-Agent`.
         assert!(head.iter().any(|header| header.starts_with("user-agent: jeton/")), "{head:?}");
     }
-    node.rig.stop().await;
+    node.server.stop().await;
 }
 
 fn first_call_headers(calls: &ReceivedCalls) -> Vec<String> {
@@ -553,5 +554,5 @@ async fn events_conform_to_the_caep_interoperability_profile() {
         .find(|claims| claims["events"].to_string().contains("device-compliance-change"));
     let subject = &compliance_change.expect("the event of the device")["sub_id"];
     assert_eq!((&subject["device"], &subject["user"]["sub"]), (&device, &json!("alice")));
-    node.rig.stop().await;
+    node.server.stop().await;
 }

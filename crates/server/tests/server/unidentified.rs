@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jeton_pki::{Authority, CertificatePurpose};
 use jeton_server::Config;
-use jeton_tls::{ClientTls, Dialer, Files, IDENTIFY_TIMEOUT, Mode};
+use jeton_tls::{ClientTls, Dialer, IDENTIFY_TIMEOUT, PemFiles, TlsMode};
 use jeton_wire::pb::admin_v1 as admin;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -19,7 +19,7 @@ use tonic_health::pb::health_client::HealthClient;
 
 use crate::oauth::{REVOKE, WEB_AUTH, with_clients};
 use crate::receivers::create_api_identity;
-use crate::rig::{Rig, TENANT, TEST_TIMEOUT, config};
+use crate::test_server::{TENANT, TEST_TIMEOUT, TestServer, config};
 use crate::web::{get, request};
 
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
@@ -41,16 +41,16 @@ const INCOMPLETE_REQUESTS: [&[u8]; 7] = [
 ];
 
 /// Starts a node with access control, and returns it with an authorization server's API key.
-async fn start_with_access_control(adjust: impl FnOnce(&mut Config)) -> (Rig, String) {
-    let rig = Rig::start().await;
+async fn start_with_access_control(adjust: impl FnOnce(&mut Config)) -> (TestServer, String) {
+    let server = TestServer::start().await;
     let grant = admin::Grant { role: admin::Role::AuthServer.into(), tenant: TENANT.to_owned() };
-    let key = create_api_identity(&rig, "web", 1, vec![grant]).await;
-    let dir = rig.stop().await;
+    let key = create_api_identity(&server, "web", 1, vec![grant]).await;
+    let dir = server.stop().await;
     let mut config = with_clients(config(dir.path()));
     config.access_control = true;
     config.trusted_proxies = vec!["127.0.0.1".to_owned()];
     adjust(&mut config);
-    (Rig::start_as(dir, config, Some(key.clone())).await, key.reveal().to_string())
+    (TestServer::start_as(dir, config, Some(key.clone())).await, key.reveal().to_string())
 }
 
 /// Opens a connection, and sends `bytes` on it.
@@ -102,35 +102,35 @@ async fn advance_time(time: Duration) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn authenticated_callers_evict_unauthenticated_connections_of_every_protocol() {
-    let (rig, key) = start_with_access_control(|config| config.connections_max = 20).await;
+    let (server, key) = start_with_access_control(|config| config.connections_max = 20).await;
     let invalid_logins = auth_command("jkey_wrong").repeat(30);
     for prefix in INCOMPLETE_REQUESTS.into_iter().chain([PING, LIVEZ_REQUEST, &invalid_logins]) {
         let mut unauthenticated_connections = Vec::new();
         // Open more connections than the node allows.
         for _ in 0..160 {
-            unauthenticated_connections.push(connect_and_send(rig.addr, prefix).await);
+            unauthenticated_connections.push(connect_and_send(server.addr, prefix).await);
         }
 
         // Callers with credentials are still served by the JSON, OAuth and Redis protocols.
         let label = prefix.escape_ascii();
-        assert_eq!(log_out(rig.addr, &key).await, 200, "{label}");
+        assert_eq!(log_out(server.addr, &key).await, 200, "{label}");
         let form =
             [("Content-Type", "application/x-www-form-urlencoded"), ("Authorization", WEB_AUTH)];
-        assert_eq!(request(rig.addr, "POST", REVOKE, &form, b"token=a").await.status, 200);
-        read_until(&mut connect_and_send(rig.addr, &auth_command(&key)).await, b"+OK").await;
-        assert_eq!(get(rig.addr, "/openapi.json").await.status, 200, "public paths are served");
+        assert_eq!(request(server.addr, "POST", REVOKE, &form, b"token=a").await.status, 200);
+        read_until(&mut connect_and_send(server.addr, &auth_command(&key)).await, b"+OK").await;
+        assert_eq!(get(server.addr, "/openapi.json").await.status, 200, "public paths are served");
 
         // The node has closed the oldest unauthenticated connection to make space for newer
         // connections.
         assert!(is_closed(&mut unauthenticated_connections[0]).await, "{label}");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test]
 async fn authenticated_caller_is_served_during_a_connection_flood() {
-    let (rig, key) = start_with_access_control(|config| config.connections_max = 4).await;
-    let addr = rig.addr;
+    let (server, key) = start_with_access_control(|config| config.connections_max = 4).await;
+    let addr = server.addr;
     let mut flood = JoinSet::new();
     let mut pooled_connection = connect_and_send(addr, &auth_command(&key)).await;
     read_until(&mut pooled_connection, b"+OK").await;
@@ -150,16 +150,16 @@ async fn authenticated_caller_is_served_during_a_connection_flood() {
     }
     assert_pong(&mut pooled_connection).await;
     flood.shutdown().await;
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn authenticated_connections_cannot_exceed_the_connection_limit() {
-    let (rig, key) = start_with_access_control(|config| config.connections_max = 2).await;
+    let (server, key) = start_with_access_control(|config| config.connections_max = 2).await;
 
     // The node allows two connections, and the test's own gRPC channel is already one of them.
-    let mut anonymous_connection = connect_and_send(rig.addr, b"").await;
-    let mut authenticated_connection = connect_and_send(rig.addr, b"").await;
+    let mut anonymous_connection = connect_and_send(server.addr, b"").await;
+    let mut authenticated_connection = connect_and_send(server.addr, b"").await;
     assert_pong(&mut anonymous_connection).await;
     authenticated_connection.write_all(&auth_command(&key)).await.expect("sent");
     read_until(&mut authenticated_connection, b"+OK").await;
@@ -167,12 +167,12 @@ async fn authenticated_connections_cannot_exceed_the_connection_limit() {
 
     // Authenticated callers now hold both allowed connections, so further callers are refused.
     read_until(
-        &mut connect_and_send(rig.addr, &auth_command(&key)).await,
+        &mut connect_and_send(server.addr, &auth_command(&key)).await,
         b"-ERR max number of clients",
     )
     .await;
-    assert_eq!(log_out(rig.addr, &key).await, 429);
-    rig.stop().await;
+    assert_eq!(log_out(server.addr, &key).await, 429);
+    server.stop().await;
 }
 
 #[tokio::test]
@@ -192,11 +192,11 @@ async fn authentication_timeout_closes_only_unauthenticated_connections() {
         let issued = authority.issue(purpose, &[name.to_owned()], DAY).expect("a certificate");
         let certificate = &issued.certificate;
         let key = save(&format!("{name}.key"), &issued.key);
-        Files { certificate: save(name, certificate), key, authorities: authorities.clone() }
+        PemFiles { certificate: save(name, certificate), key, authorities: authorities.clone() }
     };
-    let (rig, key) = start_with_access_control(|config| {
+    let (server, key) = start_with_access_control(|config| {
         let node = issue(CertificatePurpose::Node, "127.0.0.1");
-        (config.client_tls, config.client_tls_authorities) = (Mode::Prefer, node.authorities);
+        (config.client_tls, config.client_tls_authorities) = (TlsMode::Prefer, node.authorities);
         (config.client_tls_certificate, config.client_tls_key) = (node.certificate, node.key);
         config.access_operators = vec!["ops.example".to_owned()];
     })
@@ -205,12 +205,12 @@ async fn authentication_timeout_closes_only_unauthenticated_connections() {
     // This connection is authenticated by its client certificate.
     let tls =
         Arc::new(ClientTls::new(issue(CertificatePurpose::Client, "ops.example"), None).http1());
-    let uri = format!("https://{}/", rig.addr).parse().expect("a URL");
+    let uri = format!("https://{}/", server.addr).parse().expect("a URL");
     let mut mtls_connection =
         Dialer::servers(tls).call(uri).await.expect("a connection").into_inner();
 
     // These connections never authenticate.
-    let mut health = HealthClient::new(rig.connect().await);
+    let mut health = HealthClient::new(server.connect().await);
     let mut watch =
         health.watch(HealthCheckRequest::default()).await.expect("a stream").into_inner();
     let mut unauthenticated_connections = Vec::new();
@@ -220,19 +220,19 @@ async fn authentication_timeout_closes_only_unauthenticated_connections() {
         PING,
         &auth_command("jkey_wrong"),
     ]) {
-        unauthenticated_connections.push(connect_and_send(rig.addr, prefix).await);
+        unauthenticated_connections.push(connect_and_send(server.addr, prefix).await);
     }
 
     // Open more unauthenticated connections, which the test checks individually below.
-    let mut pooled_connection = connect_and_send(rig.addr, b"").await;
-    let mut http2 = connect_and_send(rig.addr, HTTP2_PREFACE).await;
-    let mut reset_connection = connect_and_send(rig.addr, PING).await;
-    let mut health_checker = connect_and_send(rig.addr, LIVEZ_REQUEST).await;
+    let mut pooled_connection = connect_and_send(server.addr, b"").await;
+    let mut http2 = connect_and_send(server.addr, HTTP2_PREFACE).await;
+    let mut reset_connection = connect_and_send(server.addr, PING).await;
+    let mut health_checker = connect_and_send(server.addr, LIVEZ_REQUEST).await;
     assert!(!read_until(&mut health_checker, b"ok\n").await.contains("connection: close"));
-    let mut late_health_checker = connect_and_send(rig.addr, b"").await;
+    let mut late_health_checker = connect_and_send(server.addr, b"").await;
 
     // This reply proves that the node has accepted all earlier connections.
-    assert_pong(&mut connect_and_send(rig.addr, b"").await).await;
+    assert_pong(&mut connect_and_send(server.addr, b"").await).await;
 
     // Before the deadline for authentication:
     // - `pooled` authenticates.
@@ -267,7 +267,7 @@ async fn authentication_timeout_closes_only_unauthenticated_connections() {
     // The authenticated connections stay open.
     assert_pong(&mut pooled_connection).await;
     assert_pong(&mut mtls_connection).await;
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test]
@@ -275,10 +275,10 @@ async fn without_access_control_only_connections_with_incomplete_requests_time_o
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
     config.connections_max = 3;
-    let rig = Rig::start_with(dir, config).await;
-    rig.create_tenant().await;
+    let server = TestServer::start_with(dir, config).await;
+    server.create_tenant().await;
 
-    let mut pooled_connection = connect_and_send(rig.addr, b"").await;
+    let mut pooled_connection = connect_and_send(server.addr, b"").await;
     assert_pong(&mut pooled_connection).await;
 
     let mut unauthenticated_connections = Vec::new();
@@ -286,10 +286,10 @@ async fn without_access_control_only_connections_with_incomplete_requests_time_o
         .into_iter()
         .filter(|bytes| !bytes.is_empty() && !bytes.starts_with(b"PROXY"))
     {
-        unauthenticated_connections.push(connect_and_send(rig.addr, prefix).await);
+        unauthenticated_connections.push(connect_and_send(server.addr, prefix).await);
     }
-    let mut unused_connection = connect_and_send(rig.addr, b"").await;
-    assert_eq!(log_out(rig.addr, "any").await, 200);
+    let mut unused_connection = connect_and_send(server.addr, b"").await;
+    assert_eq!(log_out(server.addr, "any").await, 200);
 
     advance_time(IDENTIFY_TIMEOUT).await;
     assert_pong(&mut pooled_connection).await;
@@ -302,13 +302,13 @@ async fn without_access_control_only_connections_with_incomplete_requests_time_o
     assert_pong(&mut pooled_connection).await;
     drop(pooled_connection);
     assert_pong(&mut unused_connection).await;
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn buffer_limit_applies_only_before_authentication() {
-    let (rig, key) = start_with_access_control(|_| {}).await;
-    let mut ping_connection = connect_and_send(rig.addr, PING).await;
+    let (server, key) = start_with_access_control(|_| {}).await;
+    let mut ping_connection = connect_and_send(server.addr, PING).await;
 
     // These incomplete requests add up to 40 MB, more than unauthenticated callers may buffer.
     let value = "v".repeat(200_000);
@@ -316,7 +316,7 @@ async fn buffer_limit_applies_only_before_authentication() {
     let mut unauthenticated_connections = Vec::new();
     for _ in 0..200 {
         unauthenticated_connections
-            .push(connect_and_send(rig.addr, incomplete_command.as_bytes()).await);
+            .push(connect_and_send(server.addr, incomplete_command.as_bytes()).await);
     }
     assert!(
         is_closed(&mut unauthenticated_connections[0]).await,
@@ -326,15 +326,15 @@ async fn buffer_limit_applies_only_before_authentication() {
     // The same large request succeeds after `AUTH`. The unauthenticated connection that has sent
     // little data was not evicted.
     let pipelined_commands = [&auth_command(&key), incomplete_command.as_bytes(), b"\r\n"].concat();
-    read_until(&mut connect_and_send(rig.addr, &pipelined_commands).await, b"+OK\r\n+OK").await;
+    read_until(&mut connect_and_send(server.addr, &pipelined_commands).await, b"+OK\r\n+OK").await;
     assert_pong(&mut ping_connection).await;
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn peer_port_limits_unauthenticated_connections() {
-    let rig = Rig::start().await;
-    let addr = rig.status().await.members[0].peer_address.parse().expect("an address");
+    let server = TestServer::start().await;
+    let addr = server.status().await.members[0].peer_address.parse().expect("an address");
     let mut unauthenticated_connections = Vec::new();
     for prefix in [&b""[..], b"P"].into_iter().cycle().take(100) {
         unauthenticated_connections.push(connect_and_send(addr, prefix).await);
@@ -344,5 +344,5 @@ async fn peer_port_limits_unauthenticated_connections() {
     for connection in &mut unauthenticated_connections[..60] {
         assert!(is_closed(connection).await);
     }
-    rig.stop().await;
+    server.stop().await;
 }

@@ -17,7 +17,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus};
 
-use crate::rig::{Rig, TEST_TIMEOUT, config, with_deadline};
+use crate::test_server::{TEST_TIMEOUT, TestServer, config, with_deadline};
 use crate::web::get;
 
 /// A server that waits to join or form a cluster: its data directory is empty, and its
@@ -30,14 +30,14 @@ struct WaitingNode {
     _dir: tempfile::TempDir,
 }
 
-/// Adds a learner to the rig's cluster, then stops the learner.
-pub async fn add_stopped_learner(rig: &Rig) {
+/// Adds a learner to the server's cluster, then stops the learner.
+pub async fn add_stopped_learner(server: &TestServer) {
     let peer = jeton_harness::ports::free_address().expect("a free port");
     let WaitingNode { stop, server_task, _dir, .. } =
         WaitingNode::start_with(|config| config.peer_listen = peer).await;
 
     let add = admin::AddMemberRequest { peer_address: peer.to_string(), voter: false };
-    ClusterServiceClient::new(rig.channel.clone())
+    ClusterServiceClient::new(server.channel.clone())
         .add_member(with_deadline(add))
         .await
         .expect("added");

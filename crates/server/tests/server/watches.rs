@@ -18,7 +18,7 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use v1::watch_response::Response;
 
-use crate::rig::{Rig, TENANT, TEST_TIMEOUT, name, with_deadline};
+use crate::test_server::{TENANT, TEST_TIMEOUT, TestServer, name, with_deadline};
 use crate::web::{call, get};
 
 /// The client side of an open `Watch` stream.
@@ -29,8 +29,8 @@ struct Watcher {
     started: v1::FeedPosition,
 }
 
-async fn try_watch(rig: &Rig, from: Option<v1::FeedPosition>) -> Result<Watcher, Status> {
-    try_watch_over(rig.channel.clone(), TENANT, from).await
+async fn try_watch(server: &TestServer, from: Option<v1::FeedPosition>) -> Result<Watcher, Status> {
+    try_watch_over(server.channel.clone(), TENANT, from).await
 }
 
 async fn try_watch_over(
@@ -76,7 +76,7 @@ impl Watcher {
 }
 
 /// Revokes `subject` with request id `number`, and returns the position of the revocation.
-async fn revoke_subject(rig: &Rig, subject: &str, number: u8) -> u64 {
+async fn revoke_subject(server: &TestServer, subject: &str, number: u8) -> u64 {
     let revocation = v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),
         request: name(number),
@@ -84,7 +84,7 @@ async fn revoke_subject(rig: &Rig, subject: &str, number: u8) -> u64 {
         ..v1::RevokeWhereRequest::default()
     };
     let response =
-        rig.revocations().revoke_where(with_deadline(revocation)).await.expect("a response");
+        server.revocations().revoke_where(with_deadline(revocation)).await.expect("a response");
     response.into_inner().position
 }
 
@@ -94,15 +94,15 @@ fn position(event: &v1::RevocationEvent) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watcher_gets_each_event_immediately_and_before_the_next_heartbeat_response() {
-    let rig = Rig::start().await;
-    let mut watcher = try_watch(&rig, None).await.expect("watching");
-    let mut other_watcher = try_watch(&rig, None).await.expect("watching");
+    let server = TestServer::start().await;
+    let mut watcher = try_watch(&server, None).await.expect("watching");
+    let mut other_watcher = try_watch(&server, None).await.expect("watching");
 
-    let first = revoke_subject(&rig, "alice", 20).await;
+    let first = revoke_subject(&server, "alice", 20).await;
     assert_eq!(position(&watcher.next_event().await), first, "pushed without a probe");
 
     // An event that happened before a heartbeat request must arrive before the heartbeat response.
-    let second = revoke_subject(&rig, "bob", 21).await;
+    let second = revoke_subject(&server, "bob", 21).await;
     watcher.send_probe(7).await;
     assert_eq!(position(&watcher.next_event().await), second);
     let Response::Echo(echo) = watcher.next().await else { panic!("not an echo") };
@@ -115,21 +115,24 @@ async fn watcher_gets_each_event_immediately_and_before_the_next_heartbeat_respo
             "every watcher receives every event"
         );
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heartbeat_reports_that_events_are_still_pending() {
-    let rig = Rig::start().await;
-    let mut watcher = try_watch(&rig, None).await.expect("watching");
+    let server = TestServer::start().await;
+    let mut watcher = try_watch(&server, None).await.expect("watching");
 
     // A revocation by region is a predicate, so the node finds its matches in the background.
     let attributes = json!({ "region": "eu" });
     let session =
         json!({ "tenant": TENANT, "session": "s", "subject": "a", "attributes": attributes });
-    assert_eq!(call(rig.addr, "/v1/SessionService/CreateSession", &session).await.status, 200);
+    assert_eq!(call(server.addr, "/v1/SessionService/CreateSession", &session).await.status, 200);
     let revocation = json!({ "tenant": TENANT, "region": "eu" });
-    assert_eq!(call(rig.addr, "/v1/RevocationService/RevokeWhere", &revocation).await.status, 200);
+    assert_eq!(
+        call(server.addr, "/v1/RevocationService/RevokeWhere", &revocation).await.status,
+        200
+    );
 
     // Send heartbeat requests until a response reports that no events are missing. The session's
     // revocation event must have arrived by then.
@@ -150,26 +153,26 @@ async fn heartbeat_reports_that_events_are_still_pending() {
         (1..heartbeat_response.at.expect("a position").at_unix_ms)
             .contains(&heartbeat_response.horizon_unix_ms)
     );
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watch_resumes_from_a_valid_position_and_refuses_invalid_ones() {
-    let rig = Rig::start().await;
-    let watcher = try_watch(&rig, None).await.expect("watching");
+    let server = TestServer::start().await;
+    let watcher = try_watch(&server, None).await.expect("watching");
     let cursor = watcher.started.clone();
     drop(watcher);
 
     let mut positions = Vec::new();
     for (number, subject) in (20..).zip(["a", "b", "c"]) {
-        positions.push(revoke_subject(&rig, subject, number).await);
+        positions.push(revoke_subject(&server, subject, number).await);
     }
 
     let mut resumed_watcher =
-        try_watch(&rig, Some(cursor.clone())).await.expect("a valid position");
+        try_watch(&server, Some(cursor.clone())).await.expect("a valid position");
     let first_event = resumed_watcher.next_event().await;
     assert_eq!(position(&first_event), positions[0]);
-    let mut later_watcher = try_watch(&rig, first_event.at).await.expect("a valid position");
+    let mut later_watcher = try_watch(&server, first_event.at).await.expect("a valid position");
     assert_eq!(
         position(&later_watcher.next_event().await),
         positions[1],
@@ -179,8 +182,8 @@ async fn watch_resumes_from_a_valid_position_and_refuses_invalid_ones() {
     // A position is refused if it belongs to another cluster, is too old, or lies in the future.
     let reason = |status: Status| Failure::from(&status).reason.into_owned();
     let expect_watch_error = |from| {
-        let rig = &rig;
-        async move { try_watch(rig, Some(from)).await.err().expect("refused") }
+        let server = &server;
+        async move { try_watch(server, Some(from)).await.err().expect("refused") }
     };
     let other_cluster = v1::FeedPosition { cluster_id: Bytes::from(vec![9; 16]), ..cursor.clone() };
     assert_eq!(reason(expect_watch_error(other_cluster).await), "WRONG_CLUSTER");
@@ -189,14 +192,14 @@ async fn watch_resumes_from_a_valid_position_and_refuses_invalid_ones() {
     assert_eq!(reason(expect_watch_error(too_old.clone()).await), "COMPACTED");
     let in_future = v1::FeedPosition { position: u64::MAX, at_unix_ms: u64::MAX / 2, ..too_old };
     assert_eq!(reason(expect_watch_error(in_future).await), "INVALID_REQUEST");
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Starts with a request that is invalid in every way, and fixes one error at a time.
 #[tokio::test(flavor = "multi_thread")]
 async fn watch_request_with_several_errors_reports_them_in_the_documented_order() {
-    let rig = Rig::start().await;
-    let cursor = try_watch(&rig, None).await.expect("watching").started;
+    let server = TestServer::start().await;
+    let cursor = try_watch(&server, None).await.expect("watching").started;
     let other_cluster = v1::FeedPosition {
         cluster_id: Bytes::from(vec![9; 16]),
         position: u64::MAX,
@@ -214,25 +217,25 @@ async fn watch_request_with_several_errors_reports_them_in_the_documented_order(
     ];
 
     for (tenant, from, reason) in cases {
-        let watch_result = try_watch_over(rig.channel.clone(), tenant, Some(from)).await;
+        let watch_result = try_watch_over(server.channel.clone(), tenant, Some(from)).await;
         let failure = Failure::from(&watch_result.err().expect(reason));
         assert_eq!(failure.reason, reason, "{tenant:?}: {failure}");
     }
-    assert!(try_watch(&rig, Some(cursor)).await.is_ok());
-    rig.stop().await;
+    assert!(try_watch(&server, Some(cursor)).await.is_ok());
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_returns_active_revocations_and_a_resume_position() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
 
     // Write more revocations than fit into one snapshot part.
     let mut revoked = Vec::new();
     for number in 0..130_u8 {
-        revoked.push(revoke_subject(&rig, &format!("subject {number}"), number + 10).await);
+        revoked.push(revoke_subject(&server, &format!("subject {number}"), number + 10).await);
     }
 
-    let mut client = WatchServiceClient::new(rig.channel.clone());
+    let mut client = WatchServiceClient::new(server.channel.clone());
     let request = v1::SnapshotRevocationsRequest { tenant: TENANT.to_owned() };
     let mut parts = client.snapshot_revocations(request).await.expect("a response").into_inner();
     let mut received = Vec::new();
@@ -245,27 +248,27 @@ async fn snapshot_returns_active_revocations_and_a_resume_position() {
     assert_eq!(received, revoked);
 
     // A watch from the snapshot's position begins with the next revocation.
-    let mut watcher = try_watch(&rig, resume_position).await.expect("a valid position");
-    let next = revoke_subject(&rig, "later", 200).await;
+    let mut watcher = try_watch(&server, resume_position).await.expect("a valid position");
+    let next = revoke_subject(&server, "later", 200).await;
     assert_eq!(position(&watcher.next_event().await), next);
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_stops_notifies_its_watchers() {
-    let mut rig = Rig::start().await;
-    let mut watcher = try_watch(&rig, None).await.expect("watching");
-    rig.request_stop();
+    let mut server = TestServer::start().await;
+    let mut watcher = try_watch(&server, None).await.expect("watching");
+    server.request_stop();
     let last_message = timeout(TEST_TIMEOUT, watcher.responses.message()).await.expect("in time");
     let failure = Failure::from(&last_message.expect_err("the stream ends with an error"));
     assert_eq!(failure.reason, "SHUTTING_DOWN");
     drop(watcher);
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Runs `count` concurrent revocations with maximum-length names, and returns their sorted
 /// positions.
-async fn revoke_many(rig: &Rig, count: usize) -> Vec<u64> {
+async fn revoke_many(server: &TestServer, count: usize) -> Vec<u64> {
     let revocations = (0..count).map(|number| async move {
         let mut id = [7; 16];
         id[..8].copy_from_slice(&(number as u64).to_be_bytes());
@@ -278,7 +281,7 @@ async fn revoke_many(rig: &Rig, count: usize) -> Vec<u64> {
             ..v1::RevokeWhereRequest::default()
         };
         let response =
-            rig.revocations().revoke_where(with_deadline(revocation)).await.expect("a response");
+            server.revocations().revoke_where(with_deadline(revocation)).await.expect("a response");
         response.into_inner().position
     });
     let mut positions: Vec<u64> = stream::iter(revocations).buffer_unordered(256).collect().await;
@@ -287,20 +290,20 @@ async fn revoke_many(rig: &Rig, count: usize) -> Vec<u64> {
 }
 
 /// Returns the value of a metric that has no labels.
-async fn metric(rig: &Rig, name: &str) -> u64 {
-    let page = get(rig.addr, "/metrics").await.body;
+async fn metric(server: &TestServer, name: &str) -> u64 {
+    let page = get(server.addr, "/metrics").await.body;
     let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.unwrap_or_else(|| panic!("there is no {name}")).parse().expect("a number")
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_watcher_is_disconnected_and_can_resume_without_loss() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     // The idle watcher gets its own connection, so that its unread messages delay no other stream.
-    let channel = rig.connect().await;
+    let channel = server.connect().await;
     let mut idle_watcher = try_watch_over(channel, TENANT, None).await.expect("watching");
     let cursor = idle_watcher.started.clone();
-    let mut reading_watcher = try_watch(&rig, None).await.expect("watching");
+    let mut reading_watcher = try_watch(&server, None).await.expect("watching");
 
     // Far more events than the buffers between the node and the idle watcher can hold.
     const REVOCATIONS: usize = 6_000;
@@ -314,15 +317,15 @@ async fn slow_watcher_is_disconnected_and_can_resume_without_loss() {
         }
         positions
     };
-    let (revoked, read) = tokio::join!(revoke_many(&rig, REVOCATIONS), read_all);
+    let (revoked, read) = tokio::join!(revoke_many(&server, REVOCATIONS), read_all);
     assert_eq!(read, revoked, "the idle watcher doesn't block the eager one");
 
     let deadline = Instant::now() + 2 * TEST_TIMEOUT;
-    while metric(&rig, "jeton_watchers_cut_off_total").await == 0 {
+    while metric(&server, "jeton_watchers_cut_off_total").await == 0 {
         assert!(Instant::now() < deadline, "the idle watcher was never disconnected");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    assert_eq!(metric(&rig, "jeton_watchers").await, 1);
+    assert_eq!(metric(&server, "jeton_watchers").await, 1);
 
     // The watcher that has not been reading now receives its buffered events, in order and without
     // gaps. They are followed by the error that disconnected it.
@@ -352,45 +355,46 @@ async fn slow_watcher_is_disconnected_and_can_resume_without_loss() {
     assert_eq!(received[..], revoked[..received.len()]);
 
     // Resuming from the last received position yields the remaining events.
-    let mut resumed_watcher = try_watch(&rig, Some(last_position)).await.expect("a valid position");
+    let mut resumed_watcher =
+        try_watch(&server, Some(last_position)).await.expect("a valid position");
     for expected in &revoked[received.len()..] {
         assert_eq!(position(&resumed_watcher.next_event().await), *expected);
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_reads_a_revocation_once_to_send_it_to_a_thousand_watchers() {
     const WATCHERS: usize = 1_000;
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     let mut watchers = Vec::new();
     for _ in 0..10 {
-        let channel = rig.connect().await;
+        let channel = server.connect().await;
         let batch = (0..WATCHERS / 10).map(|_| try_watch_over(channel.clone(), TENANT, None));
         for watcher in futures::future::join_all(batch).await {
             watchers.push(watcher.expect("watching"));
         }
     }
-    assert_eq!(metric(&rig, "jeton_watchers").await, WATCHERS as u64);
+    assert_eq!(metric(&server, "jeton_watchers").await, WATCHERS as u64);
 
-    let feed_reads_before = metric(&rig, "jeton_feed_reads_total").await;
+    let feed_reads_before = metric(&server, "jeton_feed_reads_total").await;
     let event_position = |event: v1::RevocationEvent| position(&event);
-    let expected = revoke_subject(&rig, "alice", 20).await;
+    let expected = revoke_subject(&server, "alice", 20).await;
     for watcher in &mut watchers {
         assert_eq!(event_position(watcher.next_event().await), expected);
     }
 
     // The node reads the revocation feed once for all watchers. It may read twice if a read races
     // with the revocation.
-    let feed_reads = metric(&rig, "jeton_feed_reads_total").await - feed_reads_before;
+    let feed_reads = metric(&server, "jeton_feed_reads_total").await - feed_reads_before;
     assert!((1..=2).contains(&feed_reads), "{feed_reads} feed reads");
 
     // The node forgets watchers that have disconnected.
     drop(watchers);
     let deadline = Instant::now() + TEST_TIMEOUT;
-    while metric(&rig, "jeton_watchers").await > 0 {
+    while metric(&server, "jeton_watchers").await > 0 {
         assert!(Instant::now() < deadline, "disconnected watchers are still counted");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    rig.stop().await;
+    server.stop().await;
 }

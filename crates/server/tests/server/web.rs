@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::rig::TEST_TIMEOUT;
+use crate::test_server::TEST_TIMEOUT;
 
 /// A parsed HTTP response.
 #[derive(Debug)]

@@ -1,19 +1,19 @@
 //! Browser requests to a node without access control.
 
-use jeton_server::config::Layers;
+use jeton_server::config::ConfigLayers;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::redis::Redis;
-use crate::rig::{Rig, TEST_TIMEOUT, config};
 use crate::signals::start_in;
+use crate::test_server::{TEST_TIMEOUT, TestServer, config};
 use crate::web::{HttpResponse, send};
 
 const WHO_AM_I: &str = "POST /admin/v1/AccessService/WhoAmI";
 const CHROME_HEADERS: &str = "User-Agent: Mozilla/5.0 Chrome/140\r\nAccept-Language: en";
 
-async fn start() -> Rig {
+async fn start() -> TestServer {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
     config.client_advertise = "jeton-0.example:7401".to_owned();
@@ -22,18 +22,18 @@ async fn start() -> Rig {
     start_in(dir, config).await
 }
 
-async fn send_request(rig: &Rig, line: &str, host: &str, headers: &str) -> HttpResponse {
+async fn send_request(server: &TestServer, line: &str, host: &str, headers: &str) -> HttpResponse {
     let body = match line {
         WHO_AM_I => "Content-Type: application/json\r\nContent-Length: 2\r\n\r\n{}",
         _ => "Content-Length: 0\r\n\r\n",
     };
     let head = format!("{line} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n{headers}\r\n");
-    send(rig.addr, (head + body).as_bytes()).await
+    send(server.addr, (head + body).as_bytes()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cross_origin_and_dns_rebinding_requests_are_refused() {
-    let rig = start().await;
+    let server = start().await;
     let node_host = "127.0.0.1:7401";
 
     // In a DNS rebinding attack, the name of a foreign web page resolves to the node's address.
@@ -56,23 +56,27 @@ async fn cross_origin_and_dns_rebinding_requests_are_refused() {
         ("GET /metrics", rebound_host, CHROME_HEADERS),
         ("GET /v1/WatchService/Watch?tenant=acme", rebound_host, CHROME_HEADERS),
     ] {
-        let response = send_request(&rig, line, host, headers).await;
+        let response = send_request(&server, line, host, headers).await;
         let is_refused = response.status == 403 && response.body.contains("web_origins");
         assert!(is_refused, "{line} {host} {headers}: {response:?}");
     }
 
     // gRPC reports the refusal as status 7, `PERMISSION_DENIED`.
     let grpc_headers = "Origin: http://pages.example:7401\r\nContent-Type: application/grpc";
-    let response =
-        send_request(&rig, "POST /jeton.admin.v1.AccessService/WhoAmI", rebound_host, grpc_headers)
-            .await;
+    let response = send_request(
+        &server,
+        "POST /jeton.admin.v1.AccessService/WhoAmI",
+        rebound_host,
+        grpc_headers,
+    )
+    .await;
     assert_eq!(response.header("grpc-status"), Some("7"), "{response:?}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn origin_check_allows_non_browser_callers_reverse_proxies_and_the_console() {
-    let rig = start().await;
+    let server = start().await;
     for (line, host, headers) in [
         // Programs other than browsers may use any host name.
         (WHO_AM_I, "any.example", "User-Agent: curl/8"),
@@ -95,16 +99,16 @@ async fn origin_check_allows_non_browser_callers_reverse_proxies_and_the_console
         ("OPTIONS /oauth2/revoke", "any.example", "Origin: https://pages.example"),
         ("OPTIONS /t/acme/oauth2/revoke", "any.example", "Origin: https://pages.example"),
     ] {
-        let response = send_request(&rig, line, host, headers).await;
+        let response = send_request(&server, line, host, headers).await;
         assert!(response.status < 300, "{line} {host} {headers}: {response:?}");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// A web page can choose an HTTP method that looks like the start of a Redis command.
 #[tokio::test(flavor = "multi_thread")]
 async fn http_body_is_never_executed_as_redis_commands() {
-    let rig = start().await;
+    let server = start().await;
 
     // The body holds the Redis commands `AUTH acme x` and `SET k v`.
     let body = "*3\r\n$4\r\nAUTH\r\n$4\r\nacme\r\n$1\r\nx\r\n\
@@ -112,7 +116,7 @@ async fn http_body_is_never_executed_as_redis_commands() {
     for method in ["POST", "*", "*0", "*-1", "*1"] {
         let length = body.len();
         let head = format!("Host: a\r\nConnection: close\r\nContent-Length: {length}");
-        let mut stream = TcpStream::connect(rig.addr).await.expect("a connection");
+        let mut stream = TcpStream::connect(server.addr).await.expect("a connection");
         let request = format!("{method} / HTTP/1.1\r\n{head}\r\n\r\n{body}");
         stream.write_all(request.as_bytes()).await.expect("sent");
 
@@ -124,17 +128,17 @@ async fn http_body_is_never_executed_as_redis_commands() {
     }
 
     // None of the requests has set the key.
-    let mut redis = Redis::connect(&rig).await;
+    let mut redis = Redis::connect(&server).await;
     assert_eq!(redis.execute(&["AUTH", "acme", "x"]).await, "OK");
     assert_eq!(redis.execute(&["GET", "k"]).await, "nil");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[test]
 fn web_origins_setting_rejects_values_that_are_not_valid_origins() {
     for invalid in ["*", "null", "console.example", "https://*.example", "https://a.example/path"] {
         let flags = vec![("web-origins".to_owned(), invalid.to_owned())];
-        let error = Layers { flags, ..Layers::default() }.load().expect_err(invalid);
+        let error = ConfigLayers { flags, ..ConfigLayers::default() }.load().expect_err(invalid);
         assert!(error.to_string().contains("web_origins"), "{error}");
     }
 }

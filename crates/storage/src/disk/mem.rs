@@ -25,7 +25,7 @@ pub enum CrashLoss {
     /// All unsynced changes.
     Unsynced,
     /// The crash loses a random subset of the unsynced changes. The value is the random seed.
-    Some(u64),
+    RandomSubset(u64),
 }
 
 /// An in-memory disk. Clones share the same state.
@@ -119,7 +119,7 @@ impl MemDisk {
         match loss {
             CrashLoss::Nothing => {}
             CrashLoss::Unsynced => state.lose_unsynced(|| false),
-            CrashLoss::Some(seed) => {
+            CrashLoss::RandomSubset(seed) => {
                 let mut random = Random(seed);
                 state.lose_unsynced(|| random.flip_coin());
             }

@@ -85,12 +85,12 @@ impl DataKey {
 
 /// A random generator for keys, salts and nonces, which applies HKDF to a secret seed and a
 /// counter. The caller supplies the seed, so that simulations are reproducible.
-pub(super) struct Random {
+pub(super) struct KeyRng {
     seed: Zeroizing<[u8; 32]>,
     counter: AtomicU64,
 }
 
-impl Random {
+impl KeyRng {
     pub(super) fn new(seed: [u8; 32]) -> Self {
         Self { seed: Zeroizing::new(seed), counter: AtomicU64::new(0) }
     }
@@ -110,7 +110,7 @@ pub struct Keyring {
     /// Whether new files are encrypted. If so, they use the newest data key.
     pub(super) encrypts: bool,
     refuses_plaintext: AtomicBool,
-    pub(super) random: Random,
+    pub(super) random: KeyRng,
 }
 
 impl fmt::Debug for Keyring {
@@ -120,7 +120,7 @@ impl fmt::Debug for Keyring {
 }
 
 impl Keyring {
-    pub(super) fn new(keys: Vec<DataKey>, encrypts: bool, random: Random) -> Self {
+    pub(super) fn new(keys: Vec<DataKey>, encrypts: bool, random: KeyRng) -> Self {
         let ids = keys.iter().map(DataKey::id).collect();
         Self { keys, ids, encrypts, refuses_plaintext: AtomicBool::new(false), random }
     }
@@ -147,7 +147,7 @@ impl Keyring {
     /// and `seed` must be random.
     #[must_use]
     pub fn fixed(keys: &[[u8; 32]], encrypts: bool, seed: [u8; 32]) -> Self {
-        Self::new(keys.iter().copied().map(DataKey::new).collect(), encrypts, Random::new(seed))
+        Self::new(keys.iter().copied().map(DataKey::new).collect(), encrypts, KeyRng::new(seed))
     }
 
     /// Generates the id and cipher for a new file. Returns `None` if encryption is off.

@@ -5,7 +5,7 @@
 //! A day without overwritten values has the marker file `COMPACT`, which is durably removed before
 //! the first overwrite. Days written by release 0.2.0 lack the marker, so they are compacted once.
 //!
-//! | after the step | a crash leaves | [`History::recover`] |
+//! | after the step | a crash leaves | [`HistoryStore::recover`] |
 //! |---|---|---|
 //! | copy `DAY` to `DAY.new`, sync | a copy, perhaps unfinished | removes the copy |
 //! | rename `DAY` to `DAY.old` | `DAY.new` and `DAY.old`, but no `DAY` | renames `DAY.new` |
@@ -15,7 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::database::Database;
-use super::{DAY_START_KEY, DayId, Entry, History, apply};
+use super::{DAY_START_KEY, DayId, Entry, HistoryStore, apply};
 use crate::disk::{self, Disk as _, RealDisk};
 
 const COMPACT_MARKER: &str = "COMPACT";
@@ -39,7 +39,7 @@ enum CopyProgress {
     Finished,
 }
 
-impl History {
+impl HistoryStore {
     /// Finishes or undoes a compaction that was interrupted. Call it before anything else.
     ///
     /// # Errors
@@ -66,9 +66,9 @@ impl History {
         RealDisk.sync_dir(&self.dir)
     }
 
-    /// Queues daily databases for [`History::compact`]: all of them if `all` is set, and otherwise
-    /// only those with overwritten values. A compaction in progress is not interrupted. Returns
-    /// whether any database is queued.
+    /// Queues daily databases for [`HistoryStore::compact`]: all of them if `all` is set, and
+    /// otherwise only those with overwritten values. A compaction in progress is not interrupted.
+    /// Returns whether any database is queued.
     ///
     /// # Errors
     /// The operating system's error.

@@ -14,21 +14,21 @@ use super::*;
 
 const NOON: UnixMs = UnixMs(20_000 * DAY.0 + DAY.0 / 2);
 
-fn open_history(dir: &TempDir, days: u64) -> History {
-    History::new(dir.path().to_owned(), days, Box::new(|| 0))
+fn open_history(dir: &TempDir, days: u64) -> HistoryStore {
+    HistoryStore::new(dir.path().to_owned(), days, Box::new(|| 0))
 }
 
 fn days_later(days: u64) -> UnixMs {
     UnixMs(NOON.0 + days * DAY.0)
 }
 
-fn put(history: &mut History, at: UnixMs, key: &[u8], value: &[u8]) -> io::Result<()> {
+fn put(history: &mut HistoryStore, at: UnixMs, key: &[u8], value: &[u8]) -> io::Result<()> {
     history.put(at, vec![(key.to_vec(), value.to_vec())], Vec::new())
 }
 
 /// Returns the values whose keys start with `prefix`, newest day first. Also returns the time since
 /// which the history has lost no entries.
-fn find_values(history: &mut History, prefix: &[u8]) -> (Vec<Vec<u8>>, Option<UnixMs>) {
+fn find_values(history: &mut HistoryStore, prefix: &[u8]) -> (Vec<Vec<u8>>, Option<UnixMs>) {
     let mut values = Vec::new();
     let since = history.find(&[prefix.to_vec()], |entries| {
         values.extend(entries.into_iter().map(|(_, value)| value));
@@ -85,7 +85,7 @@ fn oldest_days_are_removed_when_disk_space_is_low() {
     let missing_disk_bytes = Arc::new(AtomicU64::new(0));
     let shared_shortage = Arc::clone(&missing_disk_bytes);
     let bytes_to_free = Box::new(move || shared_shortage.load(Ordering::Relaxed));
-    let mut history = History::new(dir.path().to_owned(), 4, bytes_to_free);
+    let mut history = HistoryStore::new(dir.path().to_owned(), 4, bytes_to_free);
     for day in 0..4_u8 {
         put(&mut history, days_later(day.into()), &[b'a', day], &[day]).expect("put succeeds");
     }
@@ -272,18 +272,18 @@ fn files_contain(dir: &Path, text: &[u8]) -> bool {
     })
 }
 
-fn erase(history: &mut History, prefix: &[u8]) {
+fn erase(history: &mut HistoryStore, prefix: &[u8]) {
     history.rewrite(&[prefix.to_vec()], |_| Some(Vec::new())).expect("rewrite succeeds");
 }
 
-fn compact(history: &mut History) {
+fn compact(history: &mut HistoryStore) {
     history.plan_compaction(false).expect("planning succeeds");
     while history.compact(Some).expect("a batch is copied") {}
 }
 
 /// Builds a history of two days, each larger than one compaction batch. Alice's entry is in the
 /// first day, and has been erased.
-fn history_with_erasure(dir: &TempDir) -> History {
+fn history_with_erasure(dir: &TempDir) -> HistoryStore {
     let mut history = open_history(dir, 3);
     for day in 0..2 {
         let unrelated_entries =

@@ -21,7 +21,7 @@ pub const HEADER_BYTES: usize = 32;
 /// The kind of a record. The numbers are stored on disk, so they must never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Kind {
+pub enum LogRecordKind {
     /// The first record of a segment. The header's index field holds the index of the log's next
     /// entry, and the payload holds the index of the log's first entry.
     Begin = 1,
@@ -46,9 +46,9 @@ pub enum Kind {
 
 /// A decoded record header whose checksum has been verified.
 #[derive(Debug, Clone, Copy)]
-pub struct Header {
+pub struct RecordHeader {
     pub payload_bytes: usize,
-    pub kind: Kind,
+    pub kind: LogRecordKind,
     /// A log index, whose meaning depends on `kind`. It is 0 for kinds that need none.
     pub index: u64,
     pub previous_crc: u32,
@@ -58,9 +58,9 @@ pub struct Header {
     pub crc: u32,
 }
 
-impl Kind {
+impl LogRecordKind {
     fn from_byte(byte: u8) -> Option<Self> {
-        use Kind::{Begin, Committed, Entry, Owner, Purge, Seal, Synced, Truncate, Vote};
+        use LogRecordKind::{Begin, Committed, Entry, Owner, Purge, Seal, Synced, Truncate, Vote};
         [Begin, Entry, Vote, Committed, Truncate, Purge, Seal, Synced, Owner]
             .into_iter()
             .find(|kind| *kind as u8 == byte)
@@ -75,7 +75,7 @@ pub fn size(payload_bytes: usize) -> usize {
 /// Appends a record to `buffer` and returns its header's crc.
 pub fn encode(
     buffer: &mut Vec<u8>,
-    kind: Kind,
+    kind: LogRecordKind,
     index: u64,
     payload: &[u8],
     previous_crc: u32,
@@ -105,16 +105,16 @@ pub fn encode(
 
 /// Decodes the header at the start of `bytes`. Returns `None` if it is incomplete, or its checksum
 /// or kind is invalid.
-pub fn decode_header(bytes: &[u8]) -> Option<Header> {
+pub fn decode_header(bytes: &[u8]) -> Option<RecordHeader> {
     let (header, _) = bytes.split_first_chunk::<HEADER_BYTES>()?;
     let crc = u32_at(header, 28);
     if crc32fast::hash(&header[..28]) != crc {
         return None;
     }
 
-    Some(Header {
+    Some(RecordHeader {
         payload_bytes: u32_at(header, 0) as usize,
-        kind: Kind::from_byte(header[4])?,
+        kind: LogRecordKind::from_byte(header[4])?,
         index: u64::from(u32_at(header, 8)) | u64::from(u32_at(header, 12)) << 32,
         previous_crc: u32_at(header, 16),
         synced_to: u32_at(header, 20),
@@ -123,7 +123,7 @@ pub fn decode_header(bytes: &[u8]) -> Option<Header> {
     })
 }
 
-impl Header {
+impl RecordHeader {
     /// Returns the payload of the record at the start of `bytes`, or `None` if the payload is
     /// incomplete or corrupt.
     pub fn payload<'a>(&self, bytes: &'a [u8]) -> Option<&'a [u8]> {

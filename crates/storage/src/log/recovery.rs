@@ -25,7 +25,7 @@ use bytes::Bytes;
 use super::error::LogError;
 use super::index::Index;
 use super::log_state::LogMetadata;
-use super::record::{self, Kind};
+use super::record::{self, LogRecordKind};
 use super::segment::{self, FIRST_RECORD_OFFSET, SegmentFile};
 use super::writer::ActiveSegment;
 use crate::disk::Disk;
@@ -203,7 +203,7 @@ impl SegmentReplay {
             // is corrupt. A torn write can't produce such a header.
             let corruption_error = |reason: String| Err(LogError::damaged(&path, offset, reason));
             // A segment's first record must be a `Begin` record, and no other record may be one.
-            if (header.kind == Kind::Begin) != (offset == FIRST_RECORD_OFFSET) {
+            if (header.kind == LogRecordKind::Begin) != (offset == FIRST_RECORD_OFFSET) {
                 return corruption_error(format!(
                     "a record of kind {:?} can't be here",
                     header.kind
@@ -216,7 +216,7 @@ impl SegmentReplay {
             let Some(payload) = header.payload(rest) else { break };
             let content = match header.kind {
                 // Recovery needs only an entry's offset. Entries are decrypted when they are read.
-                Kind::Entry => Some(Bytes::new()),
+                LogRecordKind::Entry => Some(Bytes::new()),
                 _ => file.decrypt_payload(&header, Bytes::copy_from_slice(payload)),
             };
             let Some(content) = content else {
@@ -227,13 +227,13 @@ impl SegmentReplay {
             }
 
             self.last_crc = Some(header.crc);
-            self.ends_with_sync_marker = header.kind == Kind::Synced;
+            self.ends_with_sync_marker = header.kind == LogRecordKind::Synced;
             offset += record::size(payload.len());
             self.index.set_end(offset as u32);
             let file = file.clone();
             let synced_to = header.synced_to as usize;
             self.unsynced_tail = Some(UnsyncedTail { sequence, file, synced_to, end: offset });
-            if header.kind == Kind::Seal {
+            if header.kind == LogRecordKind::Seal {
                 return Ok(SegmentEnd::Sealed);
             }
         }
@@ -242,7 +242,7 @@ impl SegmentReplay {
 
     fn apply_record(
         &mut self,
-        header: &record::Header,
+        header: &record::RecordHeader,
         payload: Bytes,
         offset: usize,
     ) -> Result<(), String> {
@@ -254,23 +254,23 @@ impl SegmentReplay {
         }
 
         match header.kind {
-            Kind::Begin => self.apply_begin_record(&payload, index)?,
-            Kind::Entry => {
+            LogRecordKind::Begin => self.apply_begin_record(&payload, index)?,
+            LogRecordKind::Entry => {
                 metadata.append(index, 1).map_err(|error| error.to_string())?;
                 self.index.add(index, offset as u32);
             }
-            Kind::Vote => metadata.vote = Some(payload),
-            Kind::Committed => metadata.committed = Some(payload),
-            Kind::Owner => metadata.owner = Some(payload),
-            Kind::Truncate => {
+            LogRecordKind::Vote => metadata.vote = Some(payload),
+            LogRecordKind::Committed => metadata.committed = Some(payload),
+            LogRecordKind::Owner => metadata.owner = Some(payload),
+            LogRecordKind::Truncate => {
                 metadata.truncate(index);
                 self.index.truncate(metadata.next);
             }
-            Kind::Purge => {
+            LogRecordKind::Purge => {
                 metadata.purge(index, payload);
                 self.index.purge(index);
             }
-            Kind::Seal | Kind::Synced => {}
+            LogRecordKind::Seal | LogRecordKind::Synced => {}
         }
         Ok(())
     }
@@ -430,7 +430,7 @@ mod tests {
         disk.create_dir_all(dir).unwrap();
         let file = segment::create(&disk, dir, 1, 4_096)?;
         let mut begin_record = Vec::new();
-        record::encode(&mut begin_record, Kind::Begin, next, &first.to_le_bytes(), 0, 0);
+        record::encode(&mut begin_record, LogRecordKind::Begin, next, &first.to_le_bytes(), 0, 0);
         file.write_at(&begin_record, FIRST_RECORD_OFFSET as u64).unwrap();
         recover(&disk, dir, 4_096)
     }

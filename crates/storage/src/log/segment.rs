@@ -27,7 +27,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 
 use super::error::LogError;
-use super::record::{Header, Kind};
+use super::record::{LogRecordKind, RecordHeader};
 use crate::disk::{Disk, DiskFile};
 use crate::encryption::{
     FILE_HEADER_BYTES, FileCipher, FileId, Keyring, SEAL_BYTES, finish_header, parse_file_id,
@@ -71,7 +71,7 @@ impl Deref for SegmentFile {
 }
 
 /// Builds the associated data that binds an encrypted payload to its record.
-fn associated_data(kind: Kind, index: u64, previous_crc: u32) -> [u8; 13] {
+fn associated_data(kind: LogRecordKind, index: u64, previous_crc: u32) -> [u8; 13] {
     let mut aad = [0; 13];
     aad[0] = kind as u8;
     aad[1..9].copy_from_slice(&index.to_le_bytes());
@@ -89,7 +89,7 @@ impl SegmentFile {
     /// Encrypts the payload of a record, if this segment is encrypted.
     pub fn encrypt_payload<'p>(
         &self,
-        kind: Kind,
+        kind: LogRecordKind,
         index: u64,
         payload: &'p [u8],
         previous_crc: u32,
@@ -104,7 +104,7 @@ impl SegmentFile {
 
     /// Decrypts the payload of a record, if this segment is encrypted. Returns `None` if the record
     /// was altered.
-    pub fn decrypt_payload(&self, header: &Header, payload: Bytes) -> Option<Bytes> {
+    pub fn decrypt_payload(&self, header: &RecordHeader, payload: Bytes) -> Option<Bytes> {
         let Some(cipher) = self.cipher_for(&payload) else {
             return Some(payload);
         };

@@ -11,7 +11,7 @@ use std::io::{self, BufRead as _, BufReader, Read};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::record::{self, HEADER_BYTES, Kind};
+use super::record::{self, HEADER_BYTES, LogRecordKind};
 use super::segment::{self, FIRST_RECORD_OFFSET};
 use super::{LogError, RaftLog};
 use crate::background;
@@ -96,7 +96,7 @@ impl RaftLog {
             bytes.resize(record::size(header.payload_bytes), 0);
             reader.read_exact(&mut bytes[HEADER_BYTES..]).map_err(LogError::io("read", &path))?;
             header.payload(&bytes).ok_or_else(damage)?;
-            if header.kind == Kind::Seal {
+            if header.kind == LogRecordKind::Seal {
                 break;
             }
             offset += bytes.len();

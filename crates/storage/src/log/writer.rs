@@ -8,13 +8,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jeton_core::planted::Fault;
+use jeton_core::planted::PlantedFault;
 use parking_lot::Mutex;
 
 use super::error::LogError;
 use super::index::Index;
 use super::log_state::LogMetadata;
-use super::record::{self, Kind};
+use super::record::{self, LogRecordKind};
 use super::segment::{self, FIRST_RECORD_OFFSET, SegmentFile};
 use super::segment_allocator::SegmentAllocator;
 
@@ -122,7 +122,7 @@ impl Writer {
         match op {
             WriteOperation::Entries { first, entries } => {
                 for (index, entry) in (*first..).zip(entries) {
-                    let offset = self.append_record(Kind::Entry, index, entry)?;
+                    let offset = self.append_record(LogRecordKind::Entry, index, entry)?;
                     self.metadata.append(index, 1)?;
                     let mut offset_index = self.index.lock();
                     offset_index.add(index, offset);
@@ -130,24 +130,24 @@ impl Writer {
                 }
             }
             WriteOperation::Vote(vote) => {
-                self.append_record(Kind::Vote, NO_INDEX, vote)?;
+                self.append_record(LogRecordKind::Vote, NO_INDEX, vote)?;
                 self.metadata.vote = Some(vote.clone());
             }
             WriteOperation::Committed(committed) => {
-                self.append_record(Kind::Committed, NO_INDEX, committed)?;
+                self.append_record(LogRecordKind::Committed, NO_INDEX, committed)?;
                 self.metadata.committed = Some(committed.clone());
             }
             WriteOperation::Owner(owner) => {
-                self.append_record(Kind::Owner, NO_INDEX, owner)?;
+                self.append_record(LogRecordKind::Owner, NO_INDEX, owner)?;
                 self.metadata.owner = Some(owner.clone());
             }
             WriteOperation::Truncate(index) => {
-                self.append_record(Kind::Truncate, *index, &[])?;
+                self.append_record(LogRecordKind::Truncate, *index, &[])?;
                 self.metadata.truncate(*index);
                 self.index.lock().truncate(self.metadata.next);
             }
             WriteOperation::Purge(index, log_id) => {
-                self.append_record(Kind::Purge, *index, log_id)?;
+                self.append_record(LogRecordKind::Purge, *index, log_id)?;
                 self.metadata.purge(*index, log_id.clone());
                 self.index.lock().purge(*index);
                 self.may_have_obsolete_segments = true;
@@ -170,7 +170,7 @@ impl Writer {
         if self.has_unsynced_records {
             let path = || segment::path(&self.dir, self.tail.sequence);
             // Tests can plant a fault that skips the fsync, to check that they detect lost writes.
-            if !Fault::LostSync.is_planted() {
+            if !PlantedFault::LostSync.is_planted() {
                 self.tail.file.sync().map_err(|error| LogError::sync(&path())(error))?;
             }
             self.syncs += 1;
@@ -195,7 +195,7 @@ impl Writer {
             return Ok(());
         }
 
-        self.buffer_record(Kind::Synced, NO_INDEX, &[]);
+        self.buffer_record(LogRecordKind::Synced, NO_INDEX, &[]);
         self.has_sync_marker = true;
         self.flush_buffer()
     }
@@ -212,7 +212,12 @@ impl Writer {
 
     /// Buffers one record, and returns its offset. Switches to the next segment first if the record
     /// doesn't fit into the current one.
-    fn append_record(&mut self, kind: Kind, index: u64, payload: &[u8]) -> Result<u32, LogError> {
+    fn append_record(
+        &mut self,
+        kind: LogRecordKind,
+        index: u64,
+        payload: &[u8],
+    ) -> Result<u32, LogError> {
         // Always leave space for the final `Seal` record.
         let needed_bytes =
             record::size(self.tail.file.stored_bytes(payload)) + record::HEADER_BYTES;
@@ -223,7 +228,7 @@ impl Writer {
     }
 
     /// Buffers one record without checking that it fits, and returns its offset.
-    fn buffer_record(&mut self, kind: Kind, index: u64, payload: &[u8]) -> u32 {
+    fn buffer_record(&mut self, kind: LogRecordKind, index: u64, payload: &[u8]) -> u32 {
         let offset = self.end_offset();
         let stored_payload = self.tail.file.encrypt_payload(kind, index, payload, self.tail.crc);
         let synced_to = self.synced_to as u32;
@@ -308,7 +313,7 @@ impl Writer {
         let path = segment::path(&self.dir, sequence);
         let bytes = file.len().map_err(LogError::io("measure", &path))?;
 
-        self.buffer_record(Kind::Seal, self.metadata.next, &[]);
+        self.buffer_record(LogRecordKind::Seal, self.metadata.next, &[]);
         self.index.lock().set_end(self.end_offset() as u32);
         self.sync()?;
 
@@ -331,18 +336,18 @@ impl Writer {
     /// can later be removed without copying anything out of them.
     fn begin_segment(&mut self) {
         let metadata = self.metadata.clone();
-        self.buffer_record(Kind::Begin, metadata.next, &metadata.first.to_le_bytes());
+        self.buffer_record(LogRecordKind::Begin, metadata.next, &metadata.first.to_le_bytes());
         if let Some(owner) = &metadata.owner {
-            self.buffer_record(Kind::Owner, NO_INDEX, owner);
+            self.buffer_record(LogRecordKind::Owner, NO_INDEX, owner);
         }
         if let Some(vote) = &metadata.vote {
-            self.buffer_record(Kind::Vote, NO_INDEX, vote);
+            self.buffer_record(LogRecordKind::Vote, NO_INDEX, vote);
         }
         if let Some(committed) = &metadata.committed {
-            self.buffer_record(Kind::Committed, NO_INDEX, committed);
+            self.buffer_record(LogRecordKind::Committed, NO_INDEX, committed);
         }
         if let Some((index, log_id)) = &metadata.purged {
-            self.buffer_record(Kind::Purge, *index, log_id);
+            self.buffer_record(LogRecordKind::Purge, *index, log_id);
         }
         self.index.lock().set_end(self.end_offset() as u32);
     }

@@ -35,12 +35,12 @@ impl GateState {
 /// Coordinates the thread that applies log entries with the checkpointer. The applying thread waits
 /// here for memory, and the checkpointer waits for a checkpoint to become due.
 #[derive(Debug, Default)]
-pub(super) struct Gate {
+pub(super) struct Backpressure {
     state: Mutex<GateState>,
     state_changed: Condvar,
 }
 
-impl Gate {
+impl Backpressure {
     pub(super) fn bytes(&self) -> usize {
         self.state.lock().bytes
     }
@@ -107,8 +107,8 @@ impl Gate {
         }
     }
 
-    /// Blocks until a checkpoint is due, [`Gate::wake`] is called, the store stops, or `timeout`
-    /// expires.
+    /// Blocks until a checkpoint is due, [`Backpressure::wake`] is called, the store stops, or
+    /// `timeout` expires.
     pub(super) fn wait_due(&self, timeout: Duration) {
         self.wait_once(timeout, |state| !state.is_checkpoint_due && !state.disk_full);
     }
@@ -142,7 +142,7 @@ impl Gate {
         state.wake_requested = false;
     }
 
-    /// Interrupts [`Gate::wait_due`] and [`Gate::wait_for_change`].
+    /// Interrupts [`Backpressure::wait_due`] and [`Backpressure::wait_for_change`].
     pub(super) fn wake(&self) {
         self.state.lock().wake_requested = true;
         self.state_changed.notify_all();

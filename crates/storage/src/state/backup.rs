@@ -21,8 +21,8 @@ use jeton_core::tables::digest::row_digest;
 use super::base::BaseReader;
 use super::error::StateError;
 use super::files::remove;
-use super::marker::Marker;
-use super::row_file::{FileHeader, Kind, Reader, Writer, disk_error, publish};
+use super::marker::StateMarker;
+use super::row_file::{FileHeader, Reader, RowFileKind, Writer, disk_error, publish};
 use crate::disk::{Disk, DiskFile};
 
 /// Filters a row for a backup: returns the value to store, or `None` to omit the row.
@@ -40,13 +40,13 @@ impl BackupReader {
     /// # Errors
     /// [`StateError`] if the file can't be read, is damaged or is not a backup.
     pub fn from_file(file: Arc<dyn DiskFile>, path: &Path) -> Result<Self, StateError> {
-        Ok(Self { reader: Reader::from_file(file, path, Kind::Backup)? })
+        Ok(Self { reader: Reader::from_file(file, path, RowFileKind::Backup)? })
     }
 
     /// Returns the metadata at the start of the file. Its `opaque` field holds the backup's header,
     /// and its digest covers the rows in the file.
     #[must_use]
-    pub fn marker(&self) -> &Marker {
+    pub fn marker(&self) -> &StateMarker {
         &self.reader.file_header().marker
     }
 
@@ -72,7 +72,7 @@ pub fn write_backup(
     base: &Path,
     path: &Path,
     filter: RowFilter<'_>,
-    build_header: &dyn Fn(&Marker, u64) -> Result<Bytes, StateError>,
+    build_header: &dyn Fn(&StateMarker, u64) -> Result<Bytes, StateError>,
 ) -> Result<(Arc<dyn DiskFile>, u64), StateError> {
     let mut digest = 0_u128;
     let mut rows = 0_u64;
@@ -93,10 +93,10 @@ pub fn write_backup(
     let header_bytes = build_header(&marker, rows)?;
     // A marker's `rows` field holds the digest of the rows, not their number.
     let file_header = FileHeader {
-        marker: Marker { index: marker.index, rows: digest, opaque: header_bytes },
+        marker: StateMarker { index: marker.index, rows: digest, opaque: header_bytes },
         previous_index: None,
     };
-    let mut writer = Writer::create(disk, path, Kind::Backup, &file_header)?;
+    let mut writer = Writer::create(disk, path, RowFileKind::Backup, &file_header)?;
     let copy_result =
         for_each_row(copy_reader, base, filter, &mut |key, value| writer.push((key, Some(value))));
     if let Err(error) = copy_result {
@@ -141,10 +141,10 @@ pub fn convert_backup_to_base(
     disk: &dyn Disk,
     mut reader: BackupReader,
     path: &Path,
-    marker: &Marker,
+    marker: &StateMarker,
 ) -> Result<(), StateError> {
     let file_header = FileHeader { marker: marker.clone(), previous_index: None };
-    let mut writer = Writer::create(disk, path, Kind::Base, &file_header)?;
+    let mut writer = Writer::create(disk, path, RowFileKind::Base, &file_header)?;
     while let Some(page) = reader.next_rows()? {
         for (key, value) in &page {
             writer.push((key, Some(value)))?;

@@ -21,16 +21,18 @@ use super::error::StateError;
 use super::files::{base_path, remove_best_effort};
 use super::frame::{Frame, FrameSummaryBuilder};
 use super::frames::{self, Frames};
-use super::marker::Marker;
+use super::marker::StateMarker;
 use super::redo::RedoFiles;
-use super::row_file::{BASE_FRAME_BYTES, BaseRow, FileHeader, Kind, Reader, Writer, base_rows};
+use super::row_file::{
+    BASE_FRAME_BYTES, BaseRow, FileHeader, Reader, RowFileKind, Writer, base_rows,
+};
 use crate::disk::{Disk, tmp_path};
 
 /// A base file on this node's disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BaseInfo {
     /// The log index and digest of the state in the file.
-    pub marker: Marker,
+    pub marker: StateMarker,
     /// Path of the file. A newer base replaces it, but readers that have opened it can continue.
     pub path: PathBuf,
     /// Length of the file.
@@ -56,12 +58,12 @@ impl BaseReader {
     /// # Errors
     /// [`StateError`] if it can't be read, or is damaged.
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<Self, StateError> {
-        Ok(Self { reader: Reader::open(disk, path, Kind::Base)? })
+        Ok(Self { reader: Reader::open(disk, path, RowFileKind::Base)? })
     }
 
     /// Returns the log index and digest of the state in the file.
     #[must_use]
-    pub fn marker(&self) -> &Marker {
+    pub fn marker(&self) -> &StateMarker {
         &self.reader.file_header().marker
     }
 
@@ -96,7 +98,7 @@ impl BaseReader {
 
 /// Reads a base file's metadata from its header.
 pub(super) fn read_info(disk: &dyn Disk, path: &Path) -> Result<BaseInfo, StateError> {
-    Ok(BaseInfo::from_reader(&Reader::open(disk, path, Kind::Base)?))
+    Ok(BaseInfo::from_reader(&Reader::open(disk, path, RowFileKind::Base)?))
 }
 
 /// Writes a new base file for the state at `marker`, by merging the base `previous_base` with
@@ -105,7 +107,7 @@ pub(super) fn read_info(disk: &dyn Disk, path: &Path) -> Result<BaseInfo, StateE
 pub(super) fn write(
     disk: &dyn Disk,
     dir: &Path,
-    marker: &Marker,
+    marker: &StateMarker,
     previous_base: &Frames,
     mut changes: RedoFiles<'_>,
     should_continue: &dyn Fn() -> Result<bool, StateError>,
@@ -127,7 +129,7 @@ pub(super) fn write(
 pub(super) fn write_pages(
     disk: &dyn Disk,
     dir: &Path,
-    marker: &Marker,
+    marker: &StateMarker,
     next_page: &mut dyn FnMut() -> Result<Vec<(Bytes, Bytes)>, StateError>,
     mut changes: RedoFiles<'_>,
 ) -> Result<(), StateError> {
@@ -156,9 +158,9 @@ struct BaseBuilder<'d> {
 }
 
 impl<'d> BaseBuilder<'d> {
-    fn new(disk: &'d dyn Disk, path: &Path, marker: &Marker) -> Result<Self, StateError> {
+    fn new(disk: &'d dyn Disk, path: &Path, marker: &StateMarker) -> Result<Self, StateError> {
         let file_header = FileHeader { marker: marker.clone(), previous_index: None };
-        let writer = Writer::create(disk, path, Kind::Base, &file_header)?;
+        let writer = Writer::create(disk, path, RowFileKind::Base, &file_header)?;
         Ok(Self {
             writer,
             frames: Directory::default(),
@@ -168,7 +170,7 @@ impl<'d> BaseBuilder<'d> {
 
     /// Completes the file if the digest of its rows matches `marker`. Otherwise removes it and
     /// fails.
-    fn finish(self, path: &Path, marker: &Marker) -> Result<Frames, StateError> {
+    fn finish(self, path: &Path, marker: &StateMarker) -> Result<Frames, StateError> {
         if let Err(error) = marker.check(frames::digest(&self.frames)) {
             self.writer.abandon()?;
             return Err(error);

@@ -35,8 +35,8 @@ use super::files::{base_path, index_path};
 use super::filter::BloomFilter;
 use super::frame::{Frame, FrameSummary};
 use super::frames::Frames;
-use super::marker::Marker;
-use super::row_file::{FileHeader, FrameLocation, Kind, Reader, Writer, disk_error};
+use super::marker::StateMarker;
+use super::row_file::{FileHeader, FrameLocation, Reader, RowFileKind, Writer, disk_error};
 use super::{Location, State};
 use crate::disk::check_free_space;
 
@@ -90,7 +90,7 @@ impl State {
 /// which contains a checksum of all preceding bytes. An index file therefore matches only the exact
 /// base file that it was built from.
 fn index_header(base: &Reader) -> Result<FileHeader, StateError> {
-    let marker = Marker { opaque: base.last_frame()?, ..base.file_header().marker };
+    let marker = StateMarker { opaque: base.last_frame()?, ..base.file_header().marker };
     Ok(FileHeader { marker, previous_index: None })
 }
 
@@ -103,8 +103,8 @@ fn write(location: &Location, base: &Frames, info: &BaseInfo) -> Result<(), Stat
     check_free_space(disk, &location.dir, info.bytes / 8 * 9)
         .map_err(disk_error("write", &path))?;
 
-    let file_header = index_header(&Reader::open(disk, &info.path, Kind::Base)?)?;
-    let mut writer = Writer::create(disk, &path, Kind::Index, &file_header)?;
+    let file_header = index_header(&Reader::open(disk, &info.path, RowFileKind::Base)?)?;
+    let mut writer = Writer::create(disk, &path, RowFileKind::Index, &file_header)?;
     let frames = base.frames();
     for slot in frames.iter_from(b"") {
         let value = encode(&frames[slot].summary);
@@ -123,8 +123,8 @@ fn write(location: &Location, base: &Frames, info: &BaseInfo) -> Result<(), Stat
 pub(super) fn read(location: &Location, index: u64) -> Result<Frames, StateError> {
     let disk = location.disk.as_ref();
     let path = index_path(&location.dir, index);
-    let base = Reader::open(disk, &base_path(&location.dir, index), Kind::Base)?;
-    let mut reader = Reader::open(disk, &path, Kind::Index)?;
+    let base = Reader::open(disk, &base_path(&location.dir, index), RowFileKind::Base)?;
+    let mut reader = Reader::open(disk, &path, RowFileKind::Index)?;
     if *reader.file_header() != index_header(&base)? {
         return Err(StateError::Damaged { path, reason: "it belongs to another base file".into() });
     }

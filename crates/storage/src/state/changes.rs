@@ -11,8 +11,8 @@ use jeton_core::tables::{ReadTables, Tables, TablesError};
 
 use super::State;
 use super::error::RowsError;
-use super::layers::{Layers, Writes};
-use super::marker::Marker;
+use super::layers::{MemoryLayers, WriteSet};
+use super::marker::StateMarker;
 use super::rows::ReadMode;
 use super::view::tables_error;
 
@@ -40,7 +40,7 @@ const COMMIT_LOCK_TIMEOUT: Duration = Duration::from_micros(100);
 /// them.
 pub struct Changes {
     state: State,
-    writes: Writes,
+    writes: WriteSet,
     /// How many more rows this log entry may read if it must not block, or `None` if it may block.
     /// Set to 0 after a read that would have blocked.
     rows_left: Option<Cell<usize>>,
@@ -49,7 +49,7 @@ pub struct Changes {
 impl Changes {
     pub(super) fn new(state: State, may_block: bool) -> Self {
         let rows_left = if may_block { None } else { Some(Cell::new(NONBLOCKING_ROWS_MAX)) };
-        Self { state, writes: Writes::new(), rows_left }
+        Self { state, writes: WriteSet::new(), rows_left }
     }
 
     /// Returns whether a read failed because it would have blocked or exceeded the row budget. If
@@ -65,7 +65,7 @@ impl Changes {
     fn read<T>(
         &self,
         rows_max: usize,
-        read: impl FnOnce(&Layers, usize, ReadMode) -> Result<T, RowsError>,
+        read: impl FnOnce(&MemoryLayers, usize, ReadMode) -> Result<T, RowsError>,
         count_rows: impl FnOnce(&T) -> usize,
     ) -> Result<T, TablesError> {
         let Some(rows_left) = &self.rows_left else {
@@ -91,7 +91,7 @@ impl Changes {
     /// # Panics
     /// If the log index in `marker` is not greater than the state's, because an entry would then be
     /// applied twice.
-    pub fn commit(mut self, marker: Marker) {
+    pub fn commit(mut self, marker: StateMarker) {
         let writes = std::mem::take(&mut self.writes);
         self.state.merge(self.state.inner.layers.write(), writes, marker);
     }
@@ -102,7 +102,7 @@ impl Changes {
     /// # Panics
     /// If the log index in `marker` is not greater than the state's.
     #[must_use]
-    pub fn try_commit(mut self, marker: Marker) -> bool {
+    pub fn try_commit(mut self, marker: StateMarker) -> bool {
         let writes = std::mem::take(&mut self.writes);
         let Some(layers) = self.state.inner.layers.try_write_for(COMMIT_LOCK_TIMEOUT) else {
             return false;
@@ -133,7 +133,7 @@ impl ReadTables for Changes {
         rows_max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, TablesError> {
         let pending_writes = Some(&self.writes);
-        let scan = |layers: &Layers, rows_max, read_mode| {
+        let scan = |layers: &MemoryLayers, rows_max, read_mode| {
             layers.scan(pending_writes, from, to, rows_max, read_mode)
         };
         self.read(rows_max, scan, Vec::len)
@@ -170,8 +170,8 @@ mod tests {
         ([[0x50].as_slice(), &number.to_be_bytes()].concat(), number.to_le_bytes().repeat(32))
     }
 
-    fn marker(index: u64, rows: u128) -> Marker {
-        Marker { index, rows, opaque: Bytes::new() }
+    fn marker(index: u64, rows: u128) -> StateMarker {
+        StateMarker { index, rows, opaque: Bytes::new() }
     }
 
     /// Returns a state with `rows` rows, and the sum of their digests.

@@ -11,7 +11,7 @@ use super::base::{self, BaseInfo};
 use super::error::StateError;
 use super::frames::Frames;
 use super::layers::FrozenOverlay;
-use super::marker::Marker;
+use super::marker::StateMarker;
 use super::packed::WriteNumber;
 use super::redo::RedoFiles;
 use super::row_file::disk_error;
@@ -47,7 +47,7 @@ const REDO_FILES_MIN: usize = 32;
 /// The state that the files on disk hold after a checkpoint.
 pub(super) struct CheckpointPosition {
     /// The state's log index and digest.
-    pub(super) marker: Marker,
+    pub(super) marker: StateMarker,
     /// The sequence number of the last row write that the checkpoint includes.
     last_write: WriteNumber,
 }
@@ -63,7 +63,10 @@ impl State {
     /// # Errors
     /// If the disk is full ([`StateError::is_disk_full`]), nothing is lost and the caller may try
     /// again. Any other error stops the store.
-    pub fn checkpoint(&self, wait_for_log: WaitForLog<'_>) -> Result<Option<Marker>, StateError> {
+    pub fn checkpoint(
+        &self,
+        wait_for_log: WaitForLog<'_>,
+    ) -> Result<Option<StateMarker>, StateError> {
         let mut durable_marker = self.inner.durable_marker.lock();
         self.inner.backpressure_gate.check()?;
 
@@ -333,7 +336,7 @@ impl State {
     /// Makes the overlay read-only, and returns it for a checkpoint. If a failed checkpoint has
     /// left a frozen overlay behind, returns that overlay instead. Returns `None` if nothing has
     /// changed.
-    fn freeze(&self, durable: Option<&Marker>) -> Option<Arc<FrozenOverlay>> {
+    fn freeze(&self, durable: Option<&StateMarker>) -> Option<Arc<FrozenOverlay>> {
         let mut layers = self.inner.layers.write();
         if let Some(frozen) = layers.frozen_overlay() {
             return Some(Arc::clone(frozen));

@@ -21,8 +21,8 @@ use jeton_core::text::error_chain;
 use super::base::{self, BaseReader};
 use super::error::{RowsError, StateError};
 use super::files::{self, base_path, remove};
-use super::marker::Marker;
-use super::recovery::Finding;
+use super::marker::StateMarker;
+use super::recovery::RecoveryAnomaly;
 use super::redo::{self, RedoFiles, UnreadableRedo};
 use super::row_file::disk_error;
 use crate::disk::Disk;
@@ -51,7 +51,7 @@ pub(super) fn run(
     disk: &dyn Disk,
     dir: &Path,
     open_legacy: OpenLegacyRows<'_>,
-    findings: &mut Vec<Finding>,
+    findings: &mut Vec<RecoveryAnomaly>,
 ) -> Result<(), StateError> {
     let state_files = files::list_state_files(disk, dir)?;
     let exists = |path: PathBuf| disk.exists(&path).map_err(disk_error("look for", &path));
@@ -69,7 +69,7 @@ pub(super) fn run(
         // The early release created the file `suspect` if it detected corruption in these rows.
         if exists(legacy_dir.join("suspect"))? {
             let reason = "an earlier process found them damaged".to_owned();
-            findings.push(Finding::RowsDamaged { reason });
+            findings.push(RecoveryAnomaly::RowsDamaged { reason });
         } else {
             tracing::info!(
                 path = %legacy_dir.display(),
@@ -82,7 +82,7 @@ pub(super) fn run(
                     return Err(error);
                 }
                 let reason = error_chain(&error);
-                findings.push(Finding::RowsDamaged { reason });
+                findings.push(RecoveryAnomaly::RowsDamaged { reason });
             }
         }
     }
@@ -110,10 +110,10 @@ fn import_rows(
     legacy_dir: &Path,
     state_files: &files::StateFiles,
     open_legacy: OpenLegacyRows<'_>,
-    findings: &mut Vec<Finding>,
+    findings: &mut Vec<RecoveryAnomaly>,
 ) -> Result<(), StateError> {
     let legacy_rows = open_legacy(legacy_dir)?;
-    let stored_marker = legacy_rows.marker()?.as_deref().map(Marker::decode).transpose()?;
+    let stored_marker = legacy_rows.marker()?.as_deref().map(StateMarker::decode).transpose()?;
     // The log index of the legacy rows. `None` is the empty state, and is less than any index.
     let mut index = stored_marker.as_ref().map(|marker| marker.index);
     let newest_base = state_files.base_indexes.last().copied();
@@ -136,7 +136,7 @@ fn import_rows(
             Ok(_) => {
                 interrupted_redo = Some(*redo);
                 index = Some(head.marker.index);
-                findings.push(Finding::CheckpointFinished { index: head.marker.index });
+                findings.push(RecoveryAnomaly::CheckpointFinished { index: head.marker.index });
                 marker = Some(head.marker);
                 break;
             }
@@ -145,7 +145,7 @@ fn import_rows(
                     return Err(error);
                 }
                 let reason = error_chain(&error);
-                findings.push(Finding::RedoDamaged { index: *redo, reason });
+                findings.push(RecoveryAnomaly::RedoDamaged { index: *redo, reason });
             }
         }
     }
@@ -163,7 +163,7 @@ fn import_rows(
     if let Some(base) = newest_base
         && base > marker.index
     {
-        findings.push(Finding::BaseAhead { base, rows: index });
+        findings.push(RecoveryAnomaly::BaseAhead { base, rows: index });
         return Ok(());
     }
 
@@ -215,7 +215,7 @@ mod tests {
     #[derive(Clone)]
     struct TestRows {
         rows: Rows,
-        marker: Option<Marker>,
+        marker: Option<StateMarker>,
     }
 
     impl LegacyRows for TestRows {
@@ -240,9 +240,9 @@ mod tests {
         (1..=index * 200).map(row).collect()
     }
 
-    fn marker(index: u64) -> Marker {
+    fn marker(index: u64) -> StateMarker {
         let digests = rows(index).into_iter().map(|(key, value)| row_digest(&key, &value));
-        Marker { index, rows: digests.fold(0, u128::wrapping_add), opaque: Bytes::new() }
+        StateMarker { index, rows: digests.fold(0, u128::wrapping_add), opaque: Bytes::new() }
     }
 
     /// Returns a disk as an earlier release left it: a base at index `base`, a redo file that leads
@@ -347,7 +347,7 @@ mod tests {
                 let disk = legacy_disk(base, redo);
                 disk.stop_after(calls);
                 let open_result = open(&disk, &legacy_rows);
-                disk.crash(CrashLoss::Some(calls));
+                disk.crash(CrashLoss::RandomSubset(calls));
 
                 let reopened = open(&disk, &legacy_rows).unwrap();
                 assert_eq!(reopened.applied, Some(marker(3)), "{base:?}, {redo:?}: call {calls}");
@@ -370,7 +370,7 @@ mod tests {
         let disk = legacy_disk(Some(2), None);
 
         let report = open(&disk, &legacy_rows).unwrap();
-        assert!(matches!(report.findings[..], [Finding::RowsDamaged { .. }]), "{report:?}");
+        assert!(matches!(report.findings[..], [RecoveryAnomaly::RowsDamaged { .. }]), "{report:?}");
         assert!(report.rebuilt);
         assert_reopens_at(&disk, 2);
     }
@@ -380,7 +380,7 @@ mod tests {
         let legacy_rows = TestRows { rows: rows(1), marker: Some(marker(1)) };
         let disk = legacy_disk(Some(3), None);
         let report = open(&disk, &legacy_rows).unwrap();
-        assert_eq!(report.findings, [Finding::BaseAhead { base: 3, rows: Some(1) }]);
+        assert_eq!(report.findings, [RecoveryAnomaly::BaseAhead { base: 3, rows: Some(1) }]);
         assert_reopens_at(&disk, 3);
     }
 }

@@ -11,8 +11,8 @@ use super::error::StateError;
 use super::files::{
     StateFiles, base_path, incoming_path, index_path, list_state_files, redo_path, remove,
 };
-use super::layers::Layers;
-use super::marker::Marker;
+use super::layers::MemoryLayers;
+use super::marker::StateMarker;
 use super::recovery::LoadedBase;
 use super::redo::ReplayedChanges;
 use super::row_file::{disk_error, publish};
@@ -27,7 +27,7 @@ pub struct ReceivedBase {
 impl ReceivedBase {
     /// Returns the log index and digest of the state in the received base file.
     #[must_use]
-    pub fn marker(&self) -> &Marker {
+    pub fn marker(&self) -> &StateMarker {
         self.loaded_base.marker.as_ref().unwrap_or_else(|| unreachable!("a base has a marker"))
     }
 }
@@ -55,7 +55,7 @@ impl State {
     ///
     /// # Panics
     /// If an entry is being applied at the same time.
-    pub fn install_received(&self, received: ReceivedBase) -> Result<Marker, StateError> {
+    pub fn install_received(&self, received: ReceivedBase) -> Result<StateMarker, StateError> {
         let ReceivedBase { file, loaded_base } = received;
         self.install_loaded(&file, || Ok(loaded_base))
     }
@@ -75,7 +75,7 @@ impl State {
     ///
     /// # Panics
     /// If an entry is being applied at the same time.
-    pub fn install(&self, file: &Path) -> Result<Marker, StateError> {
+    pub fn install(&self, file: &Path) -> Result<StateMarker, StateError> {
         self.install_loaded(file, || Ok(self.receive(file)?.loaded_base))
     }
 
@@ -83,7 +83,7 @@ impl State {
         &self,
         file: &Path,
         load: impl FnOnce() -> Result<LoadedBase, StateError>,
-    ) -> Result<Marker, StateError> {
+    ) -> Result<StateMarker, StateError> {
         // The `is_installing_base` flag makes a running build of a base file stop and release its
         // lock.
         self.inner.is_installing_base.store(true, Ordering::Release);
@@ -118,7 +118,11 @@ impl State {
 
     /// Replaces the state with the received base file. The rename is the commit point: after it, a
     /// restart uses the received file.
-    fn switch_to_base(&self, file: &Path, mut loaded: LoadedBase) -> Result<Marker, StateError> {
+    fn switch_to_base(
+        &self,
+        file: &Path,
+        mut loaded: LoadedBase,
+    ) -> Result<StateMarker, StateError> {
         let location = &self.inner.location;
         let disk = location.disk.as_ref();
         let marker = loaded.marker.clone().unwrap_or_else(|| unreachable!("a base has a marker"));
@@ -137,7 +141,7 @@ impl State {
         );
         self.discard_sled()?;
         let layers =
-            Layers::new(loaded, ReplayedChanges::default(), self.inner.options.memory_bytes);
+            MemoryLayers::new(loaded, ReplayedChanges::default(), self.inner.options.memory_bytes);
         let old_layers = std::mem::replace(&mut *self.inner.layers.write(), layers);
 
         self.inner.base_is_only_copy.store(true, Ordering::Release);

@@ -20,7 +20,7 @@ use super::change_size::{ChangeSize, ChangeSizeTracker};
 use super::error::RowsError;
 use super::frames::Frames;
 use super::gaps::EmptyKeyRanges;
-use super::marker::Marker;
+use super::marker::StateMarker;
 use super::overlay::Overlay;
 use super::packed::{Row, WriteNumber};
 use super::recovery::LoadedBase;
@@ -33,18 +33,18 @@ use super::written_keys::TouchedKeyCollector;
 const PINNED_ROW_OVERHEAD_BYTES: usize = 200;
 
 /// The writes of one log entry, by key. A value of `None` removes the row.
-pub(super) type Writes = BTreeMap<Vec<u8>, Option<Bytes>>;
+pub(super) type WriteSet = BTreeMap<Vec<u8>, Option<Bytes>>;
 
 /// An overlay that has become read-only, so that a checkpoint can write it to a redo file.
 pub(super) struct FrozenOverlay {
     pub(super) overlay: Overlay,
     /// The state's log index and digest at the moment when the overlay was frozen.
-    pub(super) marker: Marker,
+    pub(super) marker: StateMarker,
 }
 
 /// The in-memory parts of the state. One lock protects all of them, so readers see each log entry
 /// atomically.
-pub(super) struct Layers {
+pub(super) struct MemoryLayers {
     /// The in-memory table, which loads missing rows from the snapshot (base) file.
     rows: Arc<Rows>,
     /// The database of the sled engine, if it serves reads. It has all writes up to
@@ -63,7 +63,7 @@ pub(super) struct Layers {
     expiry_growth: i64,
     /// The state's log index and digest after the last applied log entry, or `None` if no entry has
     /// been applied.
-    marker: Option<Marker>,
+    marker: Option<StateMarker>,
     /// Key ranges that are known to contain no rows, so that scans can skip their tombstones.
     empty_ranges: Mutex<EmptyKeyRanges>,
     /// The keys of recent writes, for a reader that tracks changes incrementally.
@@ -81,7 +81,7 @@ fn pinned_bytes(key: &[u8], value: &[u8]) -> usize {
     key.len() + value.len() + PINNED_ROW_OVERHEAD_BYTES
 }
 
-impl Layers {
+impl MemoryLayers {
     pub(super) fn new(loaded: LoadedBase, replayed: ReplayedChanges, memory_bytes: usize) -> Self {
         let LoadedBase { base, pinned_rows, marker, .. } = loaded;
         let ReplayedChanges { table, mut size_tracker } = replayed;
@@ -110,7 +110,7 @@ impl Layers {
         &self.key_collector
     }
 
-    pub(super) fn marker(&self) -> Option<&Marker> {
+    pub(super) fn marker(&self) -> Option<&StateMarker> {
         self.marker.as_ref()
     }
 
@@ -171,7 +171,7 @@ impl Layers {
     }
 
     /// Applies the writes of a log entry to all layers, which makes them visible to readers.
-    pub(super) fn merge(&mut self, writes: Writes, marker: Marker) {
+    pub(super) fn merge(&mut self, writes: WriteSet, marker: StateMarker) {
         let mut table = self.rows.table();
         for (key, value) in &writes {
             let key = &key[..];
@@ -247,7 +247,7 @@ impl Layers {
     /// precedence.
     pub(super) fn scan(
         &self,
-        uncommitted: Option<&Writes>,
+        uncommitted: Option<&WriteSet>,
         from: &[u8],
         to: &[u8],
         rows_max: usize,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::error::StateError;
 use super::files::{self, StateFiles, base_path};
-use super::marker::Marker;
+use super::marker::StateMarker;
 use super::row_file::publish;
 use super::{base, redo};
 use crate::disk::Disk;
@@ -45,7 +45,7 @@ impl LostState {
 
     /// Returns the log index and digest from the newest file whose header is intact.
     #[must_use]
-    pub fn last_readable_marker(&self) -> Option<Marker> {
+    pub fn last_readable_marker(&self) -> Option<StateMarker> {
         let disk = self.disk.as_ref();
         let mut markers = Vec::new();
         for &index in &self.files.base_indexes {

@@ -8,12 +8,12 @@ use bytes::Bytes;
 use super::error::StateError;
 
 const VERSION: u8 = 1;
-/// The size of an encoded marker, excluding [`Marker::opaque`].
+/// The size of an encoded marker, excluding [`StateMarker::opaque`].
 const FIXED_BYTES: usize = 1 + 8 + 16 + 4 + 4;
 
 /// Identifies a version of the state by its log index and the digest of its rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Marker {
+pub struct StateMarker {
     /// Log index of the last entry applied.
     pub index: u64,
     /// The wrapping sum of all rows' digests (`jeton_core`'s `row_digest`), as computed by the
@@ -24,12 +24,12 @@ pub struct Marker {
     pub opaque: Bytes,
 }
 
-/// The reason why bytes can't be decoded as a [`Marker`], which holds a state's log index and
+/// The reason why bytes can't be decoded as a [`StateMarker`], which holds a state's log index and
 /// digest.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MarkerError {
-    /// The bytes are truncated or altered, or are not an encoded [`Marker`] at all.
+    /// The bytes are truncated or altered, or are not an encoded [`StateMarker`] at all.
     #[error("the marker is damaged")]
     Damaged,
     /// Written by a newer release.
@@ -37,7 +37,7 @@ pub enum MarkerError {
     Newer(u8),
 }
 
-impl Marker {
+impl StateMarker {
     /// Fails unless `found`, the sum of the stored rows' digests, equals the sum that the state
     /// machine computed.
     pub(super) fn check(&self, found: u128) -> Result<(), StateError> {
@@ -64,7 +64,7 @@ impl Marker {
         out
     }
 
-    /// Decodes the result of [`Marker::encode`].
+    /// Decodes the result of [`StateMarker::encode`].
     ///
     /// # Errors
     /// [`MarkerError`] if the bytes are corrupt, or have an unknown format version.
@@ -98,8 +98,8 @@ impl Marker {
 mod tests {
     use super::*;
 
-    fn sample() -> Marker {
-        Marker { index: 7, rows: 0x0102, opaque: Bytes::from_static(b"meta") }
+    fn sample() -> StateMarker {
+        StateMarker { index: 7, rows: 0x0102, opaque: Bytes::from_static(b"meta") }
     }
 
     /// Golden bytes: version 1 must stay readable forever.
@@ -111,7 +111,7 @@ mod tests {
         ];
         let encoded = sample().encode();
         assert_eq!(encoded[..golden.len()], golden);
-        assert_eq!(Marker::decode(&encoded), Ok(sample()));
+        assert_eq!(StateMarker::decode(&encoded), Ok(sample()));
     }
 
     #[test]
@@ -120,7 +120,7 @@ mod tests {
         for bit in 0..encoded.len() * 8 {
             let mut corrupt_bytes = encoded.clone();
             corrupt_bytes[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Marker::decode(&corrupt_bytes), Err(MarkerError::Damaged), "bit {bit}");
+            assert_eq!(StateMarker::decode(&corrupt_bytes), Err(MarkerError::Damaged), "bit {bit}");
         }
     }
 
@@ -128,7 +128,7 @@ mod tests {
     fn every_truncation_is_detected() {
         let encoded = sample().encode();
         for len in 0..encoded.len() {
-            assert_eq!(Marker::decode(&encoded[..len]), Err(MarkerError::Damaged));
+            assert_eq!(StateMarker::decode(&encoded[..len]), Err(MarkerError::Damaged));
         }
     }
 }

@@ -20,9 +20,9 @@ use super::checkpoint::WaitForLog;
 use super::error::StateError;
 use super::files::remove_best_effort;
 use super::frames::Frames;
-use super::marker::Marker;
+use super::marker::StateMarker;
 use super::redo::{RedoFiles, find_chain};
-use super::row_file::{FileHeader, Kind, Reader, Writer, disk_error};
+use super::row_file::{FileHeader, Reader, RowFileKind, Writer, disk_error};
 use super::{Location, State, next_base_bytes};
 use crate::disk::{check_free_space, tmp_path};
 
@@ -48,7 +48,9 @@ impl State {
         let Location { disk, dir } = &self.inner.location;
         let disk = disk.as_ref();
         let peer_rows = match peer_base {
-            Some(path) => Some(Frames::read(Reader::open(disk, path, Kind::Base)?, |_, _| ())?),
+            Some(path) => {
+                Some(Frames::read(Reader::open(disk, path, RowFileKind::Base)?, |_, _| ())?)
+            }
             None => None,
         };
 
@@ -95,10 +97,10 @@ impl State {
 
     /// Writes the rows that changed since the base to `path`, in the format of a redo file. Each
     /// row has its value at `marker`, or a later one.
-    fn copy_changed_rows(&self, path: &Path, marker: &Marker) -> Result<(), StateError> {
+    fn copy_changed_rows(&self, path: &Path, marker: &StateMarker) -> Result<(), StateError> {
         let disk = self.inner.location.disk.as_ref();
         let header = FileHeader { marker: marker.clone(), previous_index: None };
-        let mut writer = Writer::create(disk, path, Kind::Redo, &header)?;
+        let mut writer = Writer::create(disk, path, RowFileKind::Redo, &header)?;
         let rows = Arc::clone(self.layers().rows());
         let last_base_write = rows.last_base_write();
 

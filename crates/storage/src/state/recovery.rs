@@ -18,9 +18,9 @@ use super::error::StateError;
 use super::files::{self, StateFiles, base_path, incoming_path, index_path, remove};
 use super::frames::Frames;
 use super::import::{self, OpenLegacyRows};
-use super::marker::Marker;
+use super::marker::StateMarker;
 use super::redo::{ReplayedChanges, UnreadableRedo};
-use super::row_file::{Kind, Reader, base_rows, disk_error};
+use super::row_file::{Reader, RowFileKind, base_rows, disk_error};
 use super::{Location, base_index, redo};
 use crate::disk::Disk;
 
@@ -29,7 +29,7 @@ use crate::disk::Disk;
 pub struct OpenReport {
     /// The log index and digest of the opened state. `None` means that the state is empty, so the
     /// log must be replayed from its first entry.
-    pub applied: Option<Marker>,
+    pub applied: Option<StateMarker>,
     /// Whether a base file or a sled database was corrupt, so that the state was rebuilt from other
     /// files.
     pub rebuilt: bool,
@@ -37,13 +37,13 @@ pub struct OpenReport {
     /// the rows were not counted.
     pub rows: Option<u64>,
     /// The anomalies that recovery detected, in order of detection.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<RecoveryAnomaly>,
 }
 
 /// An anomaly found in the files during recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Finding {
+pub enum RecoveryAnomaly {
     /// An earlier release was interrupted during a checkpoint. The checkpoint is now finished.
     CheckpointFinished {
         /// The log index of the finished checkpoint.
@@ -144,7 +144,7 @@ impl Recovery<'_> {
             };
 
             let reason = error_chain(&error);
-            self.report.findings.push(Finding::BaseDamaged { index: base, reason });
+            self.report.findings.push(RecoveryAnomaly::BaseDamaged { index: base, reason });
             if error.is_device_error() {
                 self.device_error.get_or_insert(error);
             } else {
@@ -195,7 +195,7 @@ impl Recovery<'_> {
                 // writes.
                 let index = last_marker.index;
                 let reason = error.to_string();
-                self.report.findings.push(Finding::RedoDamaged { index, reason });
+                self.report.findings.push(RecoveryAnomaly::RedoDamaged { index, reason });
                 let changes = ReplayedChanges::default();
                 let loaded_base = LoadedBase::read(self.disk, path.as_deref(), &changes)?;
                 Ok((loaded_base, changes))
@@ -223,7 +223,7 @@ impl Recovery<'_> {
     fn read_redo_chain(
         &mut self,
         mut index: Option<u64>,
-    ) -> Result<(ReplayedChanges, Option<Marker>), StateError> {
+    ) -> Result<(ReplayedChanges, Option<StateMarker>), StateError> {
         // Determine the chain from the file headers alone.
         let mut chain = Vec::new();
         let mut markers = Vec::new();
@@ -262,7 +262,7 @@ impl Recovery<'_> {
     /// Records a finding if `error` reports that the redo file is corrupt or unreadable. Returns
     /// any other error to the caller.
     fn record_damaged_redo(&mut self, index: u64, error: StateError) -> Result<(), StateError> {
-        let finding = Finding::RedoDamaged { index, reason: error_chain(&error) };
+        let finding = RecoveryAnomaly::RedoDamaged { index, reason: error_chain(&error) };
         if error.is_device_error() {
             self.device_error.get_or_insert(error);
         } else if !error.is_corruption() {
@@ -334,7 +334,10 @@ impl Recovery<'_> {
         let opened_base = loaded_base.base.info().map(|info| info.marker.index);
         let base_is_only_copy = opened_base.is_some_and(|base| !self.can_rebuild_without(base));
         self.report.rebuilt = self.report.findings.iter().any(|finding| {
-            matches!(finding, Finding::BaseDamaged { .. } | Finding::RowsDamaged { .. })
+            matches!(
+                finding,
+                RecoveryAnomaly::BaseDamaged { .. } | RecoveryAnomaly::RowsDamaged { .. }
+            )
         });
         self.report.rows = loaded_base.count_and_digest.map(|totals| totals.rows);
         self.report.applied.clone_from(&loaded_base.marker);
@@ -370,7 +373,7 @@ pub(super) struct LoadedBase {
     pub(super) pinned_rows: BTreeMap<Bytes, Bytes>,
     /// The state's log index and digest after applying the redo files. `None` if there is neither a
     /// base file nor a redo file.
-    pub(super) marker: Option<Marker>,
+    pub(super) marker: Option<StateMarker>,
     /// The row count and digest of the state after applying the redo files. `None` unless all rows
     /// of the base file were read.
     count_and_digest: Option<RowCountAndDigest>,
@@ -409,7 +412,7 @@ impl LoadedBase {
             }
         };
         let base = match path {
-            Some(path) => Frames::read(Reader::open(disk, path, Kind::Base)?, visit_row)?,
+            Some(path) => Frames::read(Reader::open(disk, path, RowFileKind::Base)?, visit_row)?,
             None => Frames::default(),
         };
 

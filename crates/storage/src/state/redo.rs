@@ -18,7 +18,9 @@ use super::error::StateError;
 use super::files::{list_state_files, redo_path, remove_best_effort};
 use super::layers::FrozenOverlay;
 use super::packed::{Row, WriteNumber};
-use super::row_file::{FileHeader, Kind, Reader, StoredRow, Writer, put_row, row_bytes, take_row};
+use super::row_file::{
+    FileHeader, Reader, RowFileKind, StoredRow, Writer, put_row, row_bytes, take_row,
+};
 use super::sorted::SortedTable;
 use crate::disk::{Disk, tmp_path};
 
@@ -58,14 +60,14 @@ fn write_to(
     frozen_overlay: &FrozenOverlay,
 ) -> Result<u64, StateError> {
     let file_header = FileHeader { marker: frozen_overlay.marker.clone(), previous_index };
-    let mut writer = Writer::create(disk, path, Kind::Redo, &file_header)?;
+    let mut writer = Writer::create(disk, path, RowFileKind::Redo, &file_header)?;
     frozen_overlay.overlay.sorted_rows().try_for_each(|row| writer.push(row))?;
     writer.finish()
 }
 
 /// Reads the header of the redo file for the log index `index`.
 pub(super) fn read_head(disk: &dyn Disk, dir: &Path, index: u64) -> Result<FileHeader, StateError> {
-    let reader = Reader::open(disk, &redo_path(dir, index), Kind::Redo)?;
+    let reader = Reader::open(disk, &redo_path(dir, index), RowFileKind::Redo)?;
     Ok(reader.file_header().clone())
 }
 
@@ -168,7 +170,7 @@ impl<'d> RedoFiles<'d> {
 
     /// Adds a file before the merge begins. For each key, the file with the highest `index` wins.
     pub(super) fn add_file(&mut self, path: &Path, index: u64) -> Result<(), UnreadableRedo> {
-        let reader = Reader::open(self.disk, path, Kind::Redo);
+        let reader = Reader::open(self.disk, path, RowFileKind::Redo);
         let reader = reader.map_err(|error| UnreadableRedo { index, error })?;
         let mut file =
             RedoFile { index, reader, unread_bytes: Bytes::new(), key_prefix: KeyStart::default() };

@@ -22,7 +22,7 @@ use super::error::StateError;
 use super::files::{base_path, list_state_files, redo_path};
 use super::frames::Frames;
 use super::redo::{RedoFiles, find_chain};
-use super::row_file::{Kind, Reader, disk_error};
+use super::row_file::{Reader, RowFileKind, disk_error};
 use super::{Location, State, base};
 use crate::background;
 use crate::disk::{Disk, check_free_space};
@@ -71,7 +71,7 @@ impl State {
         let _building = self.inner.base_build_lock.lock();
         let base = self.base();
         if let Some(base) = &base
-            && let Err(error) = self.verify_file(&base.path, Kind::Base)
+            && let Err(error) = self.verify_file(&base.path, RowFileKind::Base)
         {
             self.repair_base(error).map_err(UnrepairedDamage::Base)?;
         }
@@ -112,7 +112,7 @@ impl State {
 
     fn are_current_files_intact(&self) -> bool {
         let is_base_intact =
-            self.base().is_none_or(|base| self.verify_file(&base.path, Kind::Base).is_ok());
+            self.base().is_none_or(|base| self.verify_file(&base.path, RowFileKind::Base).is_ok());
         is_base_intact && self.verify_recent_redo_files().is_ok()
     }
 
@@ -146,7 +146,9 @@ impl State {
         } else {
             let fallback = Fallback::find(disk, dir, info.marker.index)?;
             let older_base = match &fallback.base_path {
-                Some(path) => Frames::read(Reader::open(disk, path, Kind::Base)?, |_, _| ())?,
+                Some(path) => {
+                    Frames::read(Reader::open(disk, path, RowFileKind::Base)?, |_, _| ())?
+                }
                 None => Frames::default(),
             };
             write(&older_base, &fallback.redo_indexes)?
@@ -177,19 +179,19 @@ impl State {
         let Location { disk, dir } = &self.inner.location;
         let fallback = Fallback::find(disk.as_ref(), dir, newest_base)?;
         if let Some(path) = &fallback.base_path {
-            self.verify_file(path, Kind::Base)?;
+            self.verify_file(path, RowFileKind::Base)?;
         }
         self.verify_redo_files(&fallback.redo_indexes)
     }
 
     fn verify_redo_files(&self, indexes: &[u64]) -> Result<(), StateError> {
         for &index in indexes {
-            self.verify_file(&redo_path(&self.inner.location.dir, index), Kind::Redo)?;
+            self.verify_file(&redo_path(&self.inner.location.dir, index), RowFileKind::Redo)?;
         }
         Ok(())
     }
 
-    fn verify_file(&self, path: &Path, kind: Kind) -> Result<(), StateError> {
+    fn verify_file(&self, path: &Path, kind: RowFileKind) -> Result<(), StateError> {
         let mut reader = Reader::open(self.inner.location.disk.as_ref(), path, kind)?;
         while self.may_continue() && reader.visit_rows(|_, _, _| ())?.is_some() {}
         Ok(())

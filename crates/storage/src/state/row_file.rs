@@ -31,7 +31,7 @@ use zstd::bulk::{Compressor, Decompressor};
 
 use super::error::{RowsError, StateError};
 use super::files::remove_best_effort;
-use super::marker::Marker;
+use super::marker::StateMarker;
 use super::packed::KEY_BYTES_MAX;
 use crate::disk::{self, Disk, DiskFile, tmp_path};
 
@@ -60,7 +60,7 @@ pub(super) type StoredRow<'r> = (&'r [u8], Option<&'r [u8]>);
 
 /// The kind of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum RowFileKind {
     /// A redo file: the rows that changed between two checkpoints.
     Redo,
     /// A complete state.
@@ -71,7 +71,7 @@ pub(super) enum Kind {
     Index,
 }
 
-impl Kind {
+impl RowFileKind {
     fn frame_bytes(self) -> usize {
         if self == Self::Base { BASE_FRAME_BYTES } else { FRAME_BYTES }
     }
@@ -101,7 +101,7 @@ impl Kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct FileHeader {
     /// The state's log index and digest after this file's rows have been applied.
-    pub(super) marker: Marker,
+    pub(super) marker: StateMarker,
     /// Log index of the state to which the rows apply. `None` means the empty state.
     pub(super) previous_index: Option<u64>,
 }
@@ -118,7 +118,7 @@ impl FileHeader {
         let (has_previous, rest) = bytes.split_first()?;
         let (previous, marker) = rest.split_first_chunk::<8>()?;
         let previous_index = (*has_previous == 1).then_some(u64::from_be_bytes(*previous));
-        Some(Self { marker: Marker::decode(marker).ok()?, previous_index })
+        Some(Self { marker: StateMarker::decode(marker).ok()?, previous_index })
     }
 }
 
@@ -151,7 +151,7 @@ pub(super) struct Writer<'d> {
     path: PathBuf,
     tmp: PathBuf,
     file: Arc<dyn DiskFile>,
-    kind: Kind,
+    kind: RowFileKind,
     offset: u64,
     /// The bytes that have not been written to the file yet. They end at the file offset `offset`.
     /// All bytes before them are written and fsynced.
@@ -169,7 +169,7 @@ impl<'d> Writer<'d> {
     pub(super) fn create(
         disk: &'d dyn Disk,
         path: &Path,
-        kind: Kind,
+        kind: RowFileKind,
         head: &FileHeader,
     ) -> Result<Self, StateError> {
         let tmp = tmp_path(path);
@@ -347,13 +347,17 @@ pub(super) struct Reader {
     location: FrameLocation,
     rows: u64,
     last_key: Option<Bytes>,
-    kind: Kind,
+    kind: RowFileKind,
     is_at_end: bool,
 }
 
 impl Reader {
     /// Opens a file of rows, and verifies its header.
-    pub(super) fn open(disk: &dyn Disk, path: &Path, kind: Kind) -> Result<Self, StateError> {
+    pub(super) fn open(
+        disk: &dyn Disk,
+        path: &Path,
+        kind: RowFileKind,
+    ) -> Result<Self, StateError> {
         let file = disk.open(path).map_err(disk_error("open", path))?;
         Self::from_file(file, path, kind)
     }
@@ -362,12 +366,12 @@ impl Reader {
     pub(super) fn from_file(
         file: Arc<dyn DiskFile>,
         path: &Path,
-        kind: Kind,
+        kind: RowFileKind,
     ) -> Result<Self, StateError> {
         let len = file.len().map_err(disk_error("read", path))?;
         // A placeholder until the real header has been read below.
         let file_header = FileHeader {
-            marker: Marker { index: 0, rows: 0, opaque: Bytes::new() },
+            marker: StateMarker { index: 0, rows: 0, opaque: Bytes::new() },
             previous_index: None,
         };
 
@@ -508,7 +512,7 @@ impl Reader {
             if previous_key.is_some_and(|previous| previous >= key) {
                 return Err(self.corruption_error("its rows are out of order"));
             }
-            if self.kind != Kind::Redo && value.is_none() {
+            if self.kind != RowFileKind::Redo && value.is_none() {
                 return Err(
                     self.corruption_error("it contains a tombstone, but is not a redo file")
                 );

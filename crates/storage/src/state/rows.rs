@@ -53,7 +53,7 @@ pub(super) enum ReadMode {
 }
 
 /// All rows of the state, in memory or in the base file. While reading, the caller must prevent
-/// concurrent writes, by holding the lock around `Layers`.
+/// concurrent writes, by holding the lock around `MemoryLayers`.
 pub(super) struct Rows(RwLock<Inner>);
 
 #[derive(Default)]

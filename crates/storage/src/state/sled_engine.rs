@@ -36,7 +36,7 @@ pub(super) use database::Database;
 use super::error::StateError;
 use super::files::SLED_DIR;
 use super::layers::FrozenOverlay;
-use super::recovery::{Finding, OpenReport};
+use super::recovery::{OpenReport, RecoveryAnomaly};
 use super::row_file::disk_error;
 use super::rows::ReadMode;
 use super::{State, StateEngine};
@@ -145,7 +145,7 @@ impl State {
             Ok(None) => {}
             Err(error) => {
                 let reason = format!("sled: {}: {error}", dir.display());
-                report.findings.push(Finding::RowsDamaged { reason });
+                report.findings.push(RecoveryAnomaly::RowsDamaged { reason });
                 report.rebuilt = true;
             }
         }

@@ -5,8 +5,8 @@ use jeton_core::tables::{ReadTables, TablesError};
 use parking_lot::RwLockReadGuard;
 
 use super::error::RowsError;
-use super::layers::Layers;
-use super::marker::Marker;
+use super::layers::MemoryLayers;
+use super::marker::StateMarker;
 use super::rows::ReadMode;
 use super::written_keys::{TouchedKeys, WriteFilter};
 
@@ -15,14 +15,14 @@ use super::written_keys::{TouchedKeys, WriteFilter};
 /// A view holds a read lock, which blocks the apply thread. So read at most about 64 rows, and then
 /// drop the view. Never hold two views on one thread: if a writer starts waiting for the lock in
 /// between, the second view and the writer deadlock.
-pub struct View<'s> {
-    pub(super) layers: RwLockReadGuard<'s, Layers>,
+pub struct StateView<'s> {
+    pub(super) layers: RwLockReadGuard<'s, MemoryLayers>,
 }
 
-impl View<'_> {
+impl StateView<'_> {
     /// Returns the state's log index and digest, or `None` if no log entry has been applied yet.
     #[must_use]
-    pub fn marker(&self) -> Option<&Marker> {
+    pub fn marker(&self) -> Option<&StateMarker> {
         self.layers.marker()
     }
 
@@ -42,7 +42,7 @@ impl View<'_> {
     }
 }
 
-impl ReadTables for View<'_> {
+impl ReadTables for StateView<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TablesError> {
         self.layers.get(key, ReadMode::Disk).map_err(tables_error)
     }

@@ -11,7 +11,7 @@ const BUFFER_BYTES_MAX: usize = 32 << 20;
 /// to skip the write, or a tag that the reader receives with the key.
 pub type WriteFilter = fn(&[u8], Option<&[u8]>) -> Option<u32>;
 
-/// The keys that were written between two calls of [`super::View::touched`].
+/// The keys that were written between two calls of [`super::StateView::touched`].
 #[derive(Debug, Default)]
 pub struct TouchedKeys {
     /// The encoded keys, each preceded by its length and its tag.

@@ -65,7 +65,7 @@ fn all_operations() -> Vec<Step> {
 #[test]
 pub fn power_cut_at_every_call_keeps_what_was_acknowledged() {
     let losses = [CrashLoss::Nothing, CrashLoss::Unsynced];
-    for loss in losses.into_iter().chain((0..scale_iterations(6)).map(CrashLoss::Some)) {
+    for loss in losses.into_iter().chain((0..scale_iterations(6)).map(CrashLoss::RandomSubset)) {
         let mut calls = 0;
         loop {
             let disk = MemDisk::new();
@@ -105,14 +105,14 @@ pub fn power_cut_while_recovering_from_a_power_cut_loses_nothing_more() {
         // again at each disk call of the recovery.
         disk.stop_after(1);
         assert!(history.step(&log, &Step::Append(5, 400)).is_err());
-        disk.crash(CrashLoss::Some(seed));
+        disk.crash(CrashLoss::RandomSubset(seed));
         drop(log);
 
         for calls in 0..8 {
             disk.stop_after(calls);
             let open_result = open_with(&disk, options.clone());
             torn_tails += u32::from(open_result.is_ok_and(|(_, report)| report.torn.is_some()));
-            disk.crash(CrashLoss::Some(seed + calls));
+            disk.crash(CrashLoss::RandomSubset(seed + calls));
         }
 
         history.check_recovered(&open(&disk).0);
@@ -141,7 +141,7 @@ proptest! {
             let loss = match seed % 8 {
                 0 => CrashLoss::Nothing,
                 1 => CrashLoss::Unsynced,
-                _ => CrashLoss::Some(seed),
+                _ => CrashLoss::RandomSubset(seed),
             };
             run_and_crash(&disk, &mut history, &steps, calls, loss).unwrap();
         }

@@ -110,7 +110,7 @@ fn erasing_a_torn_batch_is_retried_at_the_next_start() {
             |version| (3..7).map(|index| entry(index, version, 600)).collect::<Vec<_>>();
         append(&log, 3, &large_batch(1)).unwrap_err();
         drop(log);
-        disk.crash(CrashLoss::Some(seed));
+        disk.crash(CrashLoss::RandomSubset(seed));
 
         // The fsync of the intact records succeeds, but the fsync of the truncation fails.
         disk.fail_syncs_after(1);

@@ -4,7 +4,9 @@ use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
 use jeton_core::tables::ReadTables as _;
-use jeton_storage::state::{BaseReader, Finding, LostState, State, StateError, UnrepairedDamage};
+use jeton_storage::state::{
+    BaseReader, LostState, RecoveryAnomaly, State, StateError, UnrepairedDamage,
+};
 
 use super::world::{DIR, Log, SimulatedMachine, bit_step, run_encrypted, skip_log_sync};
 
@@ -77,7 +79,7 @@ pub fn every_bit_flip_in_a_base_is_detected_and_repaired() {
 
             let (state, report) = world.open().unwrap();
             assert!(report.rebuilt);
-            assert!(matches!(report.findings[..], [Finding::BaseDamaged { index: 3, .. }]));
+            assert!(matches!(report.findings[..], [RecoveryAnomaly::BaseDamaged { index: 3, .. }]));
             assert_eq!(report.applied, Some(log.marker(4)), "bit {bit}");
             log.assert_matches(&state);
 
@@ -176,7 +178,7 @@ pub fn every_bit_flip_in_a_redo_file_is_detected() {
             let (state, report) = world.open().unwrap();
             assert_eq!(report.applied, Some(log.marker(recovered)), "bit {bit}");
             let is_reported = match report.findings[..] {
-                [Finding::RedoDamaged { index, .. }] => index == damaged,
+                [RecoveryAnomaly::RedoDamaged { index, .. }] => index == damaged,
                 _ => false,
             };
             assert!(is_reported, "bit {bit}: {report:?}");

@@ -12,7 +12,9 @@ use bytes::Bytes;
 use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{ReadTables, Tables};
 use jeton_storage::disk::{Disk, RealDisk};
-use jeton_storage::state::{Checkpointer, Marker, OpenReport, State, StateEngine, StateOptions};
+use jeton_storage::state::{
+    Checkpointer, OpenReport, State, StateEngine, StateMarker, StateOptions,
+};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -77,9 +79,9 @@ impl EntryGenerator {
         entry
     }
 
-    pub fn marker(&self) -> Marker {
+    pub fn marker(&self) -> StateMarker {
         let opaque = Bytes::from(self.index.to_string());
-        Marker { index: self.index, rows: self.digest, opaque }
+        StateMarker { index: self.index, rows: self.digest, opaque }
     }
 
     pub fn apply_next(&mut self, state: &State) {

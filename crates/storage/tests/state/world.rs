@@ -10,7 +10,7 @@ use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{ReadTables, Tables};
 use jeton_storage::disk::{CrashLoss, Disk, MemDisk};
 use jeton_storage::encryption::{EncryptedDisk, Keyring};
-use jeton_storage::state::{Marker, OpenReport, State, StateEngine, StateError, StateOptions};
+use jeton_storage::state::{OpenReport, State, StateEngine, StateError, StateMarker, StateOptions};
 
 pub const DIR: &str = "/state";
 
@@ -51,12 +51,12 @@ impl Log {
         }
     }
 
-    pub fn marker(&self, index: u64) -> Marker {
+    pub fn marker(&self, index: u64) -> StateMarker {
         let add = |sum: u128, (key, value): (&Vec<u8>, &Vec<u8>)| {
             sum.wrapping_add(row_digest(key, value))
         };
         let rows = self.rows(index).iter().fold(0, add);
-        Marker { index, rows, opaque: Bytes::from(format!("entry {index}")) }
+        StateMarker { index, rows, opaque: Bytes::from(format!("entry {index}")) }
     }
 
     /// Applies the entry at `index` to `state`.
@@ -160,7 +160,7 @@ impl SimulatedMachine {
 
     /// Cuts the power. `seed` chooses which unsynced data survives.
     pub fn crash(&self, seed: u64) {
-        self.disk.crash(CrashLoss::Some(seed));
+        self.disk.crash(CrashLoss::RandomSubset(seed));
     }
 
     /// Returns the names of the files in the state's directory.

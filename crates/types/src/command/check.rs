@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use super::{
     Acquire, AttemptLimits, Binding, Consume, CreateFamily, CreateSession, Criteria, DeleteRecord,
-    EndSession, Except, Grace, Losers, Operation, Origin, Precondition, Presented, Proof, Publish,
-    PutRecord, PutWhen, Renew, RequireReauthentication, RevokeFamily, RevokeGrant, RevokeWhere,
-    Rotate, SetRecordKind, SettingsChange, Suspend, TenantSettings, TouchSession, UpdateFamily,
-    UpdateRecord,
+    EndSession, Except, Grace, Losers, Operation, Origin, Precondition, PresentedRefreshToken,
+    Proof, Publish, PutCondition, PutRecord, Renew, RequireReauthentication, RevokeFamily,
+    RevokeGrant, RevokeWhere, Rotate, SetRecordKind, SettingsChange, Suspend, TenantSettings,
+    TouchSession, UpdateFamily, UpdateRecord,
 };
 use crate::ids::{DurationMs, KeyDigest, UnixMs};
 use crate::limits;
@@ -169,7 +169,7 @@ impl SettingsChange {
     pub fn check(&self) -> CheckResult {
         // Fill in the unchanged settings with their defaults. Those are valid, so any violation
         // comes from a changed setting.
-        self.over(&TenantSettings::default()).check()
+        self.applied_to(&TenantSettings::default()).check()
     }
 }
 
@@ -220,7 +220,7 @@ impl Rotate {
     /// The [`Violation`] of the first invalid field.
     pub fn check(&self) -> CheckResult {
         check_bytes("successor.seal", &self.seal, limits::SEAL_BYTES_MAX)?;
-        if self.losers == Losers::Adopt && matches!(self.token, Presented::Native(_)) {
+        if self.losers == Losers::Adopt && matches!(self.token, PresentedRefreshToken::Native(_)) {
             let problem = "is ADOPT, and the token is native: its losers are answered with the \
                            winner's successor";
             return Err(Violation::new("losers", problem));
@@ -253,7 +253,7 @@ impl RevokeWhere {
     /// # Errors
     /// The [`Violation`] of the first invalid field.
     pub fn check(&self) -> CheckResult {
-        if self.all_users && self.matching.names_any() {
+        if self.all_users && self.matching.has_criteria() {
             return Err(Violation::new("all_users", "can't be combined with criteria"));
         }
         check_reason(self.reason.as_ref())?;
@@ -425,7 +425,7 @@ impl PutRecord {
         check_bytes("value", &self.value, limits::RECORD_VALUE_BYTES_MAX)?;
         check_expiry(self.lifetime, self.ends_at)?;
 
-        if self.when == PutWhen::Absent && self.created.is_some() {
+        if self.when == PutCondition::Absent && self.created.is_some() {
             let problem = "names a record, and absent asks for none: send one of them";
             return Err(Violation::new("created_position", problem));
         }

@@ -83,7 +83,7 @@ pub struct PutRecord {
     /// The record's key.
     pub key: KeyDigest,
     /// The condition that the key's current record must meet.
-    pub when: PutWhen,
+    pub when: PutCondition,
     /// The record's value, at most [`crate::limits::RECORD_VALUE_BYTES_MAX`] bytes. The store does
     /// not interpret it, and the caller should encrypt it.
     pub value: Bytes,
@@ -188,7 +188,8 @@ impl UpdateRecord {
 
 /// The condition under which a record is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum PutWhen {
+#[serde(rename = "PutWhen")]
+pub enum PutCondition {
     /// The key must have no record.
     Absent,
     /// The key's record must have this version.

@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use super::level::Level;
 use crate::ids::{DurationMs, Position, SubjectId, UnixMs};
 
-pub use any::{AnyCommand, ChannelMessage, EndWhen};
+pub use any::{ChannelMessage, ExpiryCondition, GenericCommand};
 pub use args::Args;
 pub use args::{float, integer};
 pub use error::RedisError;
@@ -34,11 +34,11 @@ pub use field::FieldCommand;
 pub use hash::HashCommand;
 pub use list::ListCommand;
 pub use owner_rule::{OwnerRule, OwnerRuleError};
-pub use set::{Combination, SetCommand};
+pub use set::{SetCommand, SetOperation};
 pub use sorted_set::{
-    Aggregate, ScoreWhen, SortedCombination, SortedCommand, SortedRange, SortedSpan,
+    Aggregate, ScoreWhen, SortedCombination, SortedRange, SortedSetCommand, SortedSpan,
 };
-pub use string::{EndChange, SetAnswer, SetText, SetWhen, TextCommand};
+pub use string::{ExpiryChange, SetCondition, SetReplyKind, SetText, StringCommand};
 
 /// See [`super::Operation::RunKeys`].
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -88,7 +88,7 @@ impl RunKeys {
     #[must_use]
     pub fn only_deletes(&self) -> bool {
         let is_delete =
-            |step: &RedisCommand| matches!(step, RedisCommand::Any(AnyCommand::Delete { .. }));
+            |step: &RedisCommand| matches!(step, RedisCommand::Any(GenericCommand::Delete { .. }));
         self.steps.iter().all(is_delete)
     }
 }
@@ -106,9 +106,9 @@ pub struct RedisKeyGuard {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum RedisCommand {
     /// A command on keys of any type.
-    Any(AnyCommand),
+    Any(GenericCommand),
     /// A command on strings.
-    Text(TextCommand),
+    Text(StringCommand),
     /// A command on hashes.
     Hash(HashCommand),
     /// A command on lists.
@@ -116,7 +116,7 @@ pub enum RedisCommand {
     /// A command on sets.
     Set(SetCommand),
     /// A command on sorted sets.
-    Sorted(SortedCommand),
+    Sorted(SortedSetCommand),
     /// A command on the lifetimes of a hash's fields.
     Field(FieldCommand),
 }
@@ -146,20 +146,22 @@ impl RedisCommand {
     /// Returns whether the command deletes all keys of a database.
     #[must_use]
     pub fn flushes(&self) -> bool {
-        matches!(self, Self::Any(AnyCommand::Flush { .. }))
+        matches!(self, Self::Any(GenericCommand::Flush { .. }))
     }
 
     /// Returns the keys that the command writes conditionally, as `SETNX` and `HSETNX` do: only if
     /// the key or the hash field doesn't exist yet.
     pub fn created_if_absent(&self) -> Vec<&Bytes> {
         match self {
-            Self::Text(TextCommand::Set(set)) if set.when == SetWhen::Absent => vec![&set.name],
-            Self::Text(TextCommand::SetMany { pairs, only_new: true }) => {
+            Self::Text(StringCommand::Set(set)) if set.when == SetCondition::Absent => {
+                vec![&set.name]
+            }
+            Self::Text(StringCommand::SetMany { pairs, only_new: true }) => {
                 pairs.iter().map(|(name, _)| name).collect()
             }
             Self::Hash(HashCommand::SetNew { name, .. })
-            | Self::Field(FieldCommand::Set { name, when: SetWhen::Absent, .. })
-            | Self::Any(AnyCommand::Rename { to: name, only_new: true, .. }) => vec![name],
+            | Self::Field(FieldCommand::Set { name, when: SetCondition::Absent, .. })
+            | Self::Any(GenericCommand::Rename { to: name, only_new: true, .. }) => vec![name],
             _ => Vec::new(),
         }
     }
@@ -176,13 +178,14 @@ macro_rules! command_from {
     };
 }
 command_from!(
-    Any AnyCommand, Text TextCommand, Hash HashCommand, List ListCommand, Set SetCommand,
-    Sorted SortedCommand, Field FieldCommand
+    Any GenericCommand, Text StringCommand, Hash HashCommand, List ListCommand, Set SetCommand,
+    Sorted SortedSetCommand, Field FieldCommand
 );
 
 /// The new expiry of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum NewEnd {
+#[serde(rename = "NewEnd")]
+pub enum NewExpiry {
     /// Expires this long after the command.
     After(DurationMs),
     /// Expires at an absolute time, by the client's clock.
@@ -190,7 +193,7 @@ pub enum NewEnd {
 }
 
 /// The result of parsing a command.
-pub(crate) type Parsed = Result<RedisCommand, RedisError>;
+pub(crate) type ParseResult = Result<RedisCommand, RedisError>;
 
 /// The metadata and parser of a Redis command.
 pub struct RedisCommandSpec {
@@ -203,7 +206,7 @@ pub struct RedisCommandSpec {
     /// The argument indexes of the first and the last key, and the step between keys, as in Redis'
     /// `COMMAND INFO`. A negative index counts from the end.
     pub keys: [i64; 3],
-    parse: fn(&mut Args<'_>) -> Parsed,
+    parse: fn(&mut Args<'_>) -> ParseResult,
 }
 
 /// Defines a module's `COMMANDS` table. Each line has the command's name, its arity, `reads` or

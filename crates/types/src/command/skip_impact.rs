@@ -1,14 +1,15 @@
 //! Describes what is lost if an operator makes the cluster skip a command in the Raft log, in
 //! particular whether the command would have revoked anything.
 
-use super::{Ending, Operation};
+use super::{InvalidationKind, Operation};
 
 impl Operation {
     /// Returns whether the operation may revoke, delete or consume something.
     #[must_use]
     pub fn may_revoke(&self) -> bool {
-        // `Ending` ranks how an operation can take access away, and `Nothing` is the lowest rank.
-        self.ending() > Ending::Nothing
+        // `InvalidationKind` ranks how an operation can take access away, and `Nothing` is the
+        // lowest rank.
+        self.invalidation_kind() > InvalidationKind::Nothing
     }
 
     /// Returns the target of a revocation as JSON, which may contain personal data. Returns `None`

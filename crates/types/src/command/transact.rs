@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::check::check_count;
 use super::{
     Consume, CreateFamily, CreateSession, DeleteRecord, DeleteRecords, EndSession, Operation,
-    Presented, PutRecord, RevokeFamily, Rotate, SeenOnce, Touch, TouchSession, UpdateFamily,
-    UpdateRecord, Violation,
+    PresentedRefreshToken, PutRecord, RevokeFamily, Rotate, SeenOnce, Touch, TouchSession,
+    UpdateFamily, UpdateRecord, Violation,
 };
 use crate::ids::{FamilyId, Fence, KeyDigest, LockName, Position, RecordKind};
 use crate::limits;
@@ -164,7 +164,7 @@ fn check_branch(branch: &str, parts: &[Part]) -> Result<(), Violation> {
             Part::Rotate(command) => {
                 // Only a native token contains its family id. An opaque token would need a lookup,
                 // so it can't be checked here.
-                if let Presented::Native(token) = &command.token
+                if let PresentedRefreshToken::Native(token) = &command.token
                     && !rotated_families.insert(token.family)
                 {
                     return Err(part.branch_violation(branch, part_index, "token", ROTATED_TWICE));

@@ -9,7 +9,8 @@ use crate::reply::Reply;
 /// The reply to a caller that has acquired a lock. The caller's fencing token is larger than that
 /// of every earlier holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Granted {
+#[serde(rename = "Granted")]
+pub struct LockGrant {
     /// The fencing token: the position at which the lock was granted.
     pub fence: Fence,
     /// The duration of the lease, counted from the moment when the lock was granted.
@@ -45,7 +46,7 @@ pub struct HeldView {
 /// The state of a single flight, in which one caller holds a lock and computes a result while other
 /// callers wait for that result.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Flight {
+pub enum FlightState {
     /// A holder of the lock has published its result.
     Landed {
         /// The fence of the lease under which the result was computed.
@@ -60,7 +61,7 @@ pub enum Flight {
     Grounded,
 }
 
-impl std::fmt::Debug for Flight {
+impl std::fmt::Debug for FlightState {
     /// Omits the result.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -78,7 +79,7 @@ pub enum LeaseNotice {
     /// A queued `Acquire` has stopped waiting, and has its final reply.
     Settled {
         /// The id of the waiting `Acquire` request, which is the position of the
-        /// [`crate::reply::Done::Queued`] reply that the request got.
+        /// [`crate::reply::Success::Queued`] reply that the request got.
         place: Position,
         /// The reply to the waiting caller.
         reply: Reply,

@@ -10,11 +10,11 @@ use crate::command::{ChannelMessage, RedisError};
 /// The result of [`crate::command::Operation::RunKeys`], which executes a batch of Redis commands.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "KeysRan")]
-pub struct KeysRan {
+pub struct RunKeysResult {
     /// One reply for each executed Redis command. Execution stops early when the replies reach
     /// their size limit. `None` if a precondition (guard) of the batch failed, so that nothing was
     /// executed.
-    pub answers: Option<Vec<RedisAnswer>>,
+    pub answers: Option<Vec<RedisReply>>,
     /// The number of written Redis values that may be web sessions, but could not be parsed to find
     /// their user.
     pub unreadable: u32,
@@ -40,7 +40,8 @@ pub enum KeyNotice {
 /// The reply to one Redis command. The node encodes it as RESP 2 or RESP 3, depending on the
 /// client.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum RedisAnswer {
+#[serde(rename = "RedisAnswer")]
+pub enum RedisReply {
     /// `OK`.
     Ok,
     /// A null bulk string.
@@ -67,7 +68,7 @@ pub enum RedisAnswer {
     Error(RedisError),
 }
 
-impl RedisAnswer {
+impl RedisReply {
     /// Creates an integer reply from a count.
     #[inline]
     #[must_use]
@@ -122,7 +123,7 @@ pub fn format_float(number: f64) -> String {
     number.to_string()
 }
 
-impl From<bool> for RedisAnswer {
+impl From<bool> for RedisReply {
     /// Converts `true` to 1 and `false` to 0.
     #[inline]
     fn from(value: bool) -> Self {
@@ -130,7 +131,7 @@ impl From<bool> for RedisAnswer {
     }
 }
 
-impl From<RedisError> for RedisAnswer {
+impl From<RedisError> for RedisReply {
     #[inline]
     fn from(error: RedisError) -> Self {
         Self::Error(error)

@@ -54,7 +54,8 @@ pub struct Replayed {
 /// The reply to a refresh with a token that another caller had already rotated. The family accepts
 /// this caller's successor too, as an alias of the first caller's successor.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Adopted {
+#[serde(rename = "Adopted")]
+pub struct Adoption {
     /// The reply that the token's first rotation received. This caller's successor has the same
     /// generation as the successor in that reply.
     pub rotated: Rotated,

@@ -25,7 +25,7 @@ pub enum TransactionRun {
     Stopped {
         /// Index of the refused operation in its branch.
         operation: u32,
-        /// The reply to the refused operation: a refusal, or [`super::Done::Superseded`].
+        /// The reply to the refused operation: a refusal, or [`super::Success::Superseded`].
         answer: Box<Reply>,
     },
 }

@@ -9,7 +9,7 @@
 use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
 
-use crate::command::{KeyMaterial, PresentedToken};
+use crate::command::{KeyMaterial, PresentedNativeToken};
 use crate::ids::{FamilyId, Generation, Kid, Mac, SecretDigest, TenantId, first_bytes};
 
 /// Domain separator that distinguishes token MACs from other uses of a tenant's key.
@@ -97,7 +97,7 @@ impl TenantKeys {
     /// Verifies the token's `mac` in constant time. Returns `false` if the MAC is wrong, or if the
     /// tenant has no MAC key with the token's `kid`.
     #[must_use]
-    pub fn verify(&self, token: &PresentedToken, mac: &Mac) -> bool {
+    pub fn verify(&self, token: &PresentedNativeToken, mac: &Mac) -> bool {
         self.mac(token.kid, token.family, token.generation, token.digest)
             .is_some_and(|expected| expected == *mac)
     }

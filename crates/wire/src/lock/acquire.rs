@@ -3,24 +3,24 @@
 
 use jeton_types::command::Acquire;
 use jeton_types::ids::Mac;
-use jeton_types::reply::{Done, Granted};
+use jeton_types::reply::{LockGrant, Success};
 
 use crate::answer::WriteOutcome;
 use crate::check::{self, Violation};
-use crate::decode::Write;
-use crate::encode::Header;
-use crate::field::{Wire, decode_field};
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::acquire_response::Outcome;
 use crate::reply::reply_mismatch;
 use crate::{Failure, refusal};
 
 /// The decoded response.
-pub type Answer = WriteOutcome<Granted>;
+pub type DecodedResponse = WriteOutcome<LockGrant>;
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, command: &Acquire) -> v1::AcquireRequest {
+pub fn encode_request(header: WriteHeader<'_>, command: &Acquire) -> v1::AcquireRequest {
     v1::AcquireRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -32,17 +32,17 @@ pub fn encode_request(header: Header<'_>, command: &Acquire) -> v1::AcquireReque
 }
 
 /// Validates and decodes the request on the server.
-pub(crate) fn decode_request(request: v1::AcquireRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(request: v1::AcquireRequest) -> Result<WriteRequest, Violation> {
     let command = Acquire {
         lock: decode_field("lock", request.lock)?,
         holder: decode_field("holder", request.holder)?,
         ttl: decode_field("ttl_ms", request.ttl_ms)?,
         wait: decode_field("wait_ms", request.wait_ms)?,
     };
-    Ok(Write::new(command))
+    Ok(WriteRequest::new(command))
 }
 
-impl Wire<v1::LockGrant> for Granted {
+impl ProtoConvert<v1::LockGrant> for LockGrant {
     fn to_wire(&self) -> v1::LockGrant {
         v1::LockGrant {
             fence: self.fence.to_wire(),
@@ -62,13 +62,13 @@ impl Wire<v1::LockGrant> for Granted {
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 ///
-/// `Done::Queued` needs no encoding, because it is never sent to the caller. The node keeps the
+/// `Success::Queued` needs no encoding, because it is never sent to the caller. The node keeps the
 /// call open, and responds when the wait for the lock is over.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::AcquireResponse, Failure> {
-    let Done::Granted(granted) = done else { return Err(reply_mismatch()) };
+    let Success::Granted(granted) = success else { return Err(reply_mismatch()) };
     let outcome = Outcome::Granted(granted.to_wire());
     Ok(v1::AcquireResponse { outcome: Some(outcome), ..Default::default() })
 }
@@ -77,9 +77,9 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::AcquireResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::AcquireResponse) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
-        Outcome::Granted(pb) => Ok(Granted::from_wire(pb)?),
+        Outcome::Granted(pb) => Ok(LockGrant::from_wire(pb)?),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
     };
     WriteOutcome::new(response.position, outcome)

@@ -1,24 +1,24 @@
 //! `Await`: returns the result that a lock's holder publishes (single flight), and optionally waits
 //! until the result is available.
 //!
-//! A [`Flight`] is `Landed` once the result is published, `Flying` while the holder computes the
-//! result, and `Grounded` if there is neither a result nor a holder.
+//! A [`FlightState`] is `Landed` once the result is published, `Flying` while the holder computes
+//! the result, and `Grounded` if there is neither a result nor a holder.
 
 use jeton_types::ids::{DurationMs, Fence, TenantId};
 use jeton_types::limits;
-use jeton_types::reply::Flight;
+use jeton_types::reply::FlightState;
 
 use crate::answer::ReadOutcome;
 use crate::check::{self, Violation};
 use crate::decode::Consistency;
-use crate::field::{Wire as _, decode_field};
+use crate::field::{ProtoConvert as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::await_response::Outcome;
 use crate::query::{FlightQuery, Query};
 use crate::{encode, refusal};
 
 /// The decoded response.
-pub type Answer = ReadOutcome<Flight>;
+pub type DecodedResponse = ReadOutcome<FlightState>;
 
 /// Builds the request.
 #[must_use]
@@ -53,13 +53,13 @@ pub(crate) fn decode_request(request: v1::AwaitRequest) -> Result<Query, Violati
 
 /// Builds the response. `read` holds the log position and maximum staleness of the data.
 #[must_use]
-pub fn encode_response(read: v1::ReadMark, flight: Flight) -> v1::AwaitResponse {
+pub fn encode_response(read: v1::ReadMark, flight: FlightState) -> v1::AwaitResponse {
     let outcome = match flight {
-        Flight::Landed { fence, sealed } => {
+        FlightState::Landed { fence, sealed } => {
             Outcome::Landed(v1::FlightResult { fence: fence.0, sealed_result: sealed })
         }
-        Flight::Flying(held) => Outcome::Flying(held.to_wire()),
-        Flight::Grounded => Outcome::Grounded(true),
+        FlightState::Flying(held) => Outcome::Flying(held.to_wire()),
+        FlightState::Grounded => Outcome::Grounded(true),
     };
     v1::AwaitResponse { read: Some(read), outcome: Some(outcome) }
 }
@@ -69,13 +69,13 @@ pub fn encode_response(read: v1::ReadMark, flight: Flight) -> v1::AwaitResponse 
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::AwaitResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::AwaitResponse) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
         Outcome::Landed(pb) => {
-            Ok(Flight::Landed { fence: Fence(pb.fence), sealed: pb.sealed_result })
+            Ok(FlightState::Landed { fence: Fence(pb.fence), sealed: pb.sealed_result })
         }
-        Outcome::Flying(pb) => Ok(Flight::Flying(decode_field("flying", pb)?)),
-        Outcome::Grounded(_) => Ok(Flight::Grounded),
+        Outcome::Flying(pb) => Ok(FlightState::Flying(decode_field("flying", pb)?)),
+        Outcome::Grounded(_) => Ok(FlightState::Grounded),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
     };
     ReadOutcome::new(response.read, outcome)

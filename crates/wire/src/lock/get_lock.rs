@@ -8,14 +8,14 @@ use jeton_types::reply::LockView;
 use crate::answer::ReadOutcome;
 use crate::check::{self, Violation};
 use crate::decode::Consistency;
-use crate::field::{Wire, decode_field};
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::get_lock_response::Outcome;
 use crate::query::Query;
 use crate::{encode, refusal};
 
 /// The decoded response.
-pub type Answer = ReadOutcome<LockView>;
+pub type DecodedResponse = ReadOutcome<LockView>;
 
 /// Builds the request.
 #[must_use]
@@ -37,7 +37,7 @@ pub(crate) fn decode_request(request: v1::GetLockRequest) -> Result<Query, Viola
     Ok(Query::Lock(lock))
 }
 
-impl Wire<v1::Lock> for LockView {
+impl ProtoConvert<v1::Lock> for LockView {
     fn to_wire(&self) -> v1::Lock {
         v1::Lock { held: self.held.to_wire(), waiters: self.waiters.to_wire() }
     }
@@ -61,7 +61,7 @@ pub fn encode_response(read: v1::ReadMark, view: impl Borrow<LockView>) -> v1::G
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::GetLockResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::GetLockResponse) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
         Outcome::Lock(pb) => Ok(decode_field("lock", pb)?),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),

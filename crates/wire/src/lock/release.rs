@@ -2,23 +2,23 @@
 
 use jeton_types::command::Release;
 use jeton_types::ids::Mac;
-use jeton_types::reply::Done;
+use jeton_types::reply::Success;
 
 use crate::Failure;
 use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::Violation;
-use crate::decode::Write;
-use crate::encode::Header;
-use crate::field::{Wire as _, decode_field};
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert as _, decode_field};
 use crate::pb::v1;
 use crate::reply::reply_mismatch;
 
 /// The decoded response.
-pub type Answer = WriteOutcome<()>;
+pub type DecodedResponse = WriteOutcome<()>;
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, command: &Release) -> v1::ReleaseRequest {
+pub fn encode_request(header: WriteHeader<'_>, command: &Release) -> v1::ReleaseRequest {
     v1::ReleaseRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -27,17 +27,17 @@ pub fn encode_request(header: Header<'_>, command: &Release) -> v1::ReleaseReque
 }
 
 /// Validates and decodes the request on the server.
-pub(crate) fn decode_request(request: v1::ReleaseRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(request: v1::ReleaseRequest) -> Result<WriteRequest, Violation> {
     let command = Release { lease: decode_field("lease", request.lease)? };
-    Ok(Write::new(command))
+    Ok(WriteRequest::new(command))
 }
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::ReleaseResponse, Failure> {
-    let Done::Released = done else { return Err(reply_mismatch()) };
+    let Success::Released = success else { return Err(reply_mismatch()) };
     Ok(v1::ReleaseResponse::default())
 }
 
@@ -45,6 +45,6 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::ReleaseResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::ReleaseResponse) -> Result<DecodedResponse, Violation> {
     decode_write_outcome(response.position, response.refusal, ())
 }

@@ -2,23 +2,23 @@
 
 use jeton_types::command::Withdraw;
 use jeton_types::ids::Mac;
-use jeton_types::reply::Done;
+use jeton_types::reply::Success;
 
 use crate::Failure;
 use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::Violation;
-use crate::decode::Write;
-use crate::encode::Header;
-use crate::field::{Wire as _, decode_field};
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert as _, decode_field};
 use crate::pb::v1;
 use crate::reply::reply_mismatch;
 
 /// The decoded response.
-pub type Answer = WriteOutcome<()>;
+pub type DecodedResponse = WriteOutcome<()>;
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, command: &Withdraw) -> v1::WithdrawRequest {
+pub fn encode_request(header: WriteHeader<'_>, command: &Withdraw) -> v1::WithdrawRequest {
     v1::WithdrawRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -28,7 +28,7 @@ pub fn encode_request(header: Header<'_>, command: &Withdraw) -> v1::WithdrawReq
 }
 
 /// Validates and decodes the request on the server.
-pub(crate) fn decode_request(request: v1::WithdrawRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(request: v1::WithdrawRequest) -> Result<WriteRequest, Violation> {
     let command = Withdraw {
         lock: decode_field("lock", request.lock)?,
         acquire: decode_field("acquire_id", request.acquire_id)?,
@@ -36,15 +36,15 @@ pub(crate) fn decode_request(request: v1::WithdrawRequest) -> Result<Write, Viol
         // attempt, by giving that attempt's log position, when a caller disconnects.
         asked: None,
     };
-    Ok(Write::new(command))
+    Ok(WriteRequest::new(command))
 }
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::WithdrawResponse, Failure> {
-    let Done::Withdrawn = done else { return Err(reply_mismatch()) };
+    let Success::Withdrawn = success else { return Err(reply_mismatch()) };
     Ok(v1::WithdrawResponse::default())
 }
 
@@ -52,6 +52,6 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::WithdrawResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::WithdrawResponse) -> Result<DecodedResponse, Violation> {
     decode_write_outcome(response.position, response.refusal, ())
 }

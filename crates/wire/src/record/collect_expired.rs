@@ -4,14 +4,14 @@
 use jeton_types::command::{CollectExpired, Operation};
 use jeton_types::ids::Mac;
 use jeton_types::limits;
-use jeton_types::reply::Done;
+use jeton_types::reply::Success;
 
 use crate::Failure;
 use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::Violation;
-use crate::decode::Write;
-use crate::encode::Header;
-use crate::field::{Wire as _, decode_field};
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert as _, decode_field};
 use crate::pb::v1;
 use crate::reply::reply_mismatch;
 
@@ -25,11 +25,14 @@ pub struct Collected {
 }
 
 /// The decoded response.
-pub type Answer = WriteOutcome<Collected>;
+pub type DecodedResponse = WriteOutcome<Collected>;
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, collect: &CollectExpired) -> v1::CollectExpiredRequest {
+pub fn encode_request(
+    header: WriteHeader<'_>,
+    collect: &CollectExpired,
+) -> v1::CollectExpiredRequest {
     v1::CollectExpiredRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -40,7 +43,9 @@ pub fn encode_request(header: Header<'_>, collect: &CollectExpired) -> v1::Colle
 }
 
 /// Validates and decodes the request on the server.
-pub(crate) fn decode_request(request: v1::CollectExpiredRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(
+    request: v1::CollectExpiredRequest,
+) -> Result<WriteRequest, Violation> {
     let max = limits::COLLECT_ROWS_MAX;
     let requested = request.records_max;
     if requested > max {
@@ -53,15 +58,15 @@ pub(crate) fn decode_request(request: v1::CollectExpiredRequest) -> Result<Write
         before: decode_field("before_unix_ms", request.before_unix_ms)?,
         rows_max: if requested == 0 { max } else { requested },
     };
-    Ok(Write::new(Operation::CollectExpired(command)))
+    Ok(WriteRequest::new(Operation::CollectExpired(command)))
 }
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::CollectExpiredResponse, Failure> {
-    let Done::Collected { count, more } = done else { return Err(reply_mismatch()) };
+    let Success::Collected { count, more } = success else { return Err(reply_mismatch()) };
     Ok(v1::CollectExpiredResponse { count, more, ..Default::default() })
 }
 
@@ -69,7 +74,7 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::CollectExpiredResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::CollectExpiredResponse) -> Result<DecodedResponse, Violation> {
     decode_write_outcome(
         response.position,
         response.refusal,

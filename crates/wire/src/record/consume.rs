@@ -3,22 +3,22 @@
 
 use jeton_types::command::Consume;
 use jeton_types::ids::Mac;
-use jeton_types::reply::{ConsumedRecord, Done};
+use jeton_types::reply::{ConsumedRecord, Success};
 
 use crate::answer::WriteOutcome;
 use crate::check::{self, Violation};
-use crate::decode::Write;
-use crate::encode::Header;
-use crate::field::{Wire, decode_field};
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::consume_response::Outcome;
 use crate::reply::reply_mismatch;
 use crate::{Failure, refusal};
 
 /// The decoded response.
-pub type Answer = WriteOutcome<ConsumedRecord>;
+pub type DecodedResponse = WriteOutcome<ConsumedRecord>;
 
-impl Wire<v1::Consumption> for Consume {
+impl ProtoConvert<v1::Consumption> for Consume {
     fn to_wire(&self) -> v1::Consumption {
         v1::Consumption {
             // Identifies the end user for the rate limit on failed lookups.
@@ -47,7 +47,7 @@ impl Wire<v1::Consumption> for Consume {
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, consume: &Consume) -> v1::ConsumeRequest {
+pub fn encode_request(header: WriteHeader<'_>, consume: &Consume) -> v1::ConsumeRequest {
     v1::ConsumeRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -57,13 +57,13 @@ pub fn encode_request(header: Header<'_>, consume: &Consume) -> v1::ConsumeReque
 }
 
 /// Validates and decodes the request on the server.
-pub(crate) fn decode_request(request: v1::ConsumeRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(request: v1::ConsumeRequest) -> Result<WriteRequest, Violation> {
     let mut consume: Consume = decode_field("record", check::required("record", request.record)?)?;
     consume.family = decode_field("family_id", request.family_id)?;
-    Ok(Write::new(consume))
+    Ok(WriteRequest::new(consume))
 }
 
-impl Wire<v1::ConsumedRecord> for ConsumedRecord {
+impl ProtoConvert<v1::ConsumedRecord> for ConsumedRecord {
     fn to_wire(&self) -> v1::ConsumedRecord {
         v1::ConsumedRecord {
             value: self.value.to_wire(),
@@ -90,10 +90,10 @@ impl Wire<v1::ConsumedRecord> for ConsumedRecord {
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::ConsumeResponse, Failure> {
-    let Done::Consumed(record) = done else { return Err(reply_mismatch()) };
+    let Success::Consumed(record) = success else { return Err(reply_mismatch()) };
     // `First` means that this caller was the first to consume the record.
     let outcome = Outcome::First(record.to_wire());
     Ok(v1::ConsumeResponse { outcome: Some(outcome), ..Default::default() })
@@ -103,7 +103,7 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::ConsumeResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::ConsumeResponse) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
         Outcome::First(pb) => Ok(ConsumedRecord::from_wire(pb)?),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),

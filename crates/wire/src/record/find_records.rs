@@ -8,14 +8,14 @@ use super::view;
 use crate::answer::{Page, ReadOutcome, decode_page};
 use crate::check::{self, Violation};
 use crate::decode::{Consistency, page_size};
-use crate::field::{Wire, decode_field};
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::find_records_response::Outcome;
 use crate::query::{Query, RecordPageQuery};
 use crate::{encode, refusal};
 
 /// The decoded response.
-pub type Answer = ReadOutcome<Page<RecordView>>;
+pub type DecodedResponse = ReadOutcome<Page<RecordView>>;
 
 /// Builds the request for a page. `page_token` is empty for the first one.
 #[must_use]
@@ -65,7 +65,7 @@ pub fn encode_page_token(after: &KeyDigest) -> String {
 #[must_use]
 pub fn encode_response(read: v1::ReadMark, page: RecordPage) -> v1::FindRecordsResponse {
     let page = v1::RecordPage {
-        records: page.records.iter().map(Wire::to_wire).collect(),
+        records: page.records.iter().map(ProtoConvert::to_wire).collect(),
         next_page_token: page.next.as_ref().map(encode_page_token).unwrap_or_default(),
     };
     v1::FindRecordsResponse { read: Some(read), outcome: Some(Outcome::Page(page)) }
@@ -75,7 +75,7 @@ pub fn encode_response(read: v1::ReadMark, page: RecordPage) -> v1::FindRecordsR
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::FindRecordsResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::FindRecordsResponse) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
         Outcome::Page(pb) => Ok(decode_page(pb.records, pb.next_page_token, view::decode)?),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),

@@ -10,14 +10,14 @@ use super::view;
 use crate::answer::ReadOutcome;
 use crate::check::{self, Violation};
 use crate::decode::Consistency;
-use crate::field::{Wire as _, decode_field};
+use crate::field::{ProtoConvert as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::get_record_response::Outcome;
 use crate::query::Query;
 use crate::{encode, refusal};
 
 /// The decoded response.
-pub type Answer = ReadOutcome<RecordView>;
+pub type DecodedResponse = ReadOutcome<RecordView>;
 
 /// Builds the request.
 #[must_use]
@@ -69,7 +69,7 @@ pub fn encode_response(read: v1::ReadMark, record: RecordView) -> v1::GetRecordR
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::GetRecordResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::GetRecordResponse) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
         Outcome::Record(record) => Ok(view::decode(*record)?),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),

@@ -3,13 +3,13 @@
 
 use jeton_types::command::{LookUpRecord, RecordName};
 use jeton_types::ids::Mac;
-use jeton_types::reply::{Done, RecordView};
+use jeton_types::reply::{RecordView, Success};
 
 use crate::answer::WriteOutcome;
 use crate::check::{self, Violation};
-use crate::decode::Write;
-use crate::encode::Header;
-use crate::field::{Wire, decode_field};
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::look_up_record_request::By;
 use crate::pb::v1::look_up_record_response::Outcome;
@@ -17,11 +17,11 @@ use crate::reply::reply_mismatch;
 use crate::{Failure, refusal};
 
 /// The decoded response.
-pub type Answer = WriteOutcome<RecordView>;
+pub type DecodedResponse = WriteOutcome<RecordView>;
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, command: &LookUpRecord) -> v1::LookUpRecordRequest {
+pub fn encode_request(header: WriteHeader<'_>, command: &LookUpRecord) -> v1::LookUpRecordRequest {
     v1::LookUpRecordRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -33,16 +33,16 @@ pub fn encode_request(header: Header<'_>, command: &LookUpRecord) -> v1::LookUpR
 }
 
 /// Validates and decodes the request on the server.
-pub(crate) fn decode_request(request: v1::LookUpRecordRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(request: v1::LookUpRecordRequest) -> Result<WriteRequest, Violation> {
     let command = LookUpRecord {
         by: decode_field("by", request.by)?,
         kind: decode_field("kind", request.kind)?,
         guesser: decode_field("guesser", request.guesser)?,
     };
-    Ok(Write::new(command))
+    Ok(WriteRequest::new(command))
 }
 
-impl Wire<Option<By>> for RecordName {
+impl ProtoConvert<Option<By>> for RecordName {
     fn to_wire(&self) -> Option<By> {
         Some(match self {
             Self::Key(key) => By::Key(key.to_wire()),
@@ -63,10 +63,10 @@ impl Wire<Option<By>> for RecordName {
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::LookUpRecordResponse, Failure> {
-    let Done::RecordFound(record) = done else { return Err(reply_mismatch()) };
+    let Success::RecordFound(record) = success else { return Err(reply_mismatch()) };
     let outcome = Outcome::Record(record.to_wire());
     Ok(v1::LookUpRecordResponse { outcome: Some(outcome), ..Default::default() })
 }
@@ -75,7 +75,7 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::LookUpRecordResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::LookUpRecordResponse) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
         Outcome::Record(pb) => Ok(decode_field("record", pb)?),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),

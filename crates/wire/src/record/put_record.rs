@@ -1,26 +1,26 @@
 //! Converts the messages of `PutRecord`, which creates or replaces a record, such as an
 //! authorization code or a web session.
 
-use jeton_types::command::{PutRecord, PutWhen, RecordKey, RecordLogin};
+use jeton_types::command::{PutCondition, PutRecord, RecordKey, RecordLogin};
 use jeton_types::ids::Mac;
-use jeton_types::reply::Done;
+use jeton_types::reply::Success;
 
 use crate::Failure;
 use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::Violation;
-use crate::decode::Write;
-use crate::encode::Header;
-use crate::field::{Wire, decode_field};
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::put_record_request::When;
 use crate::reply::reply_mismatch;
 
 /// The decoded response: the record's new version.
-pub type Answer = WriteOutcome<u64>;
+pub type DecodedResponse = WriteOutcome<u64>;
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, command: &PutRecord) -> v1::PutRecordRequest {
+pub fn encode_request(header: WriteHeader<'_>, command: &PutRecord) -> v1::PutRecordRequest {
     v1::PutRecordRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -44,7 +44,7 @@ pub fn encode_request(header: Header<'_>, command: &PutRecord) -> v1::PutRecordR
 }
 
 /// Validates and decodes the request on the server.
-pub(crate) fn decode_request(request: v1::PutRecordRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(request: v1::PutRecordRequest) -> Result<WriteRequest, Violation> {
     let command = PutRecord {
         when: decode_field("when", request.when)?,
         kind: decode_field("kind", request.kind)?,
@@ -65,11 +65,11 @@ pub(crate) fn decode_request(request: v1::PutRecordRequest) -> Result<Write, Vio
         created: decode_field("created_position", request.created_position)?,
         login: decode_field("login", request.login)?,
     };
-    Ok(Write::new(command))
+    Ok(WriteRequest::new(command))
 }
 
 /// Converts the condition of the write: the record must be absent, or have a given version.
-impl Wire<Option<When>> for PutWhen {
+impl ProtoConvert<Option<When>> for PutCondition {
     fn to_wire(&self) -> Option<When> {
         match self {
             Self::Absent => Some(When::Absent(true)),
@@ -91,7 +91,7 @@ impl Wire<Option<When>> for PutWhen {
     }
 }
 
-impl Wire<v1::RecordLogin> for RecordLogin {
+impl ProtoConvert<v1::RecordLogin> for RecordLogin {
     fn to_wire(&self) -> v1::RecordLogin {
         v1::RecordLogin { ip: self.ip.to_wire(), anonymous: self.anonymous }
     }
@@ -101,7 +101,7 @@ impl Wire<v1::RecordLogin> for RecordLogin {
     }
 }
 
-impl Wire<v1::RecordKey> for RecordKey {
+impl ProtoConvert<v1::RecordKey> for RecordKey {
     fn to_wire(&self) -> v1::RecordKey {
         v1::RecordKey { kind: self.kind.to_wire(), key: self.key.to_wire() }
     }
@@ -113,10 +113,10 @@ impl Wire<v1::RecordKey> for RecordKey {
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::PutRecordResponse, Failure> {
-    let Done::RecordPut { version } = done else { return Err(reply_mismatch()) };
+    let Success::RecordPut { version } = success else { return Err(reply_mismatch()) };
     Ok(v1::PutRecordResponse { version, ..Default::default() })
 }
 
@@ -124,6 +124,6 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::PutRecordResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::PutRecordResponse) -> Result<DecodedResponse, Violation> {
     decode_write_outcome(response.position, response.refusal, response.version)
 }

@@ -2,23 +2,23 @@
 
 use jeton_types::command::SeenOnce;
 use jeton_types::ids::Mac;
-use jeton_types::reply::Done;
+use jeton_types::reply::Success;
 
 use crate::Failure;
 use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::Violation;
-use crate::decode::Write;
-use crate::encode::Header;
-use crate::field::{Wire as _, decode_field};
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert as _, decode_field};
 use crate::pb::v1;
 use crate::reply::reply_mismatch;
 
 /// The decoded response.
-pub type Answer = WriteOutcome<()>;
+pub type DecodedResponse = WriteOutcome<()>;
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, command: &SeenOnce) -> v1::SeenOnceRequest {
+pub fn encode_request(header: WriteHeader<'_>, command: &SeenOnce) -> v1::SeenOnceRequest {
     v1::SeenOnceRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -31,7 +31,7 @@ pub fn encode_request(header: Header<'_>, command: &SeenOnce) -> v1::SeenOnceReq
 }
 
 /// Validates and decodes the request on the server.
-pub(crate) fn decode_request(request: v1::SeenOnceRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(request: v1::SeenOnceRequest) -> Result<WriteRequest, Violation> {
     let command = SeenOnce {
         kind: decode_field("kind", request.kind)?,
         issuer: decode_field("issuer", request.issuer)?,
@@ -39,15 +39,15 @@ pub(crate) fn decode_request(request: v1::SeenOnceRequest) -> Result<Write, Viol
         expires_at: decode_field("expires_at_unix_ms", request.expires_at_unix_ms)?,
         issued_at: decode_field("issued_at_unix_ms", request.issued_at_unix_ms)?,
     };
-    Ok(Write::new(command))
+    Ok(WriteRequest::new(command))
 }
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::SeenOnceResponse, Failure> {
-    let Done::Fresh = done else { return Err(reply_mismatch()) };
+    let Success::Fresh = success else { return Err(reply_mismatch()) };
     Ok(v1::SeenOnceResponse::default())
 }
 
@@ -56,6 +56,6 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::SeenOnceResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::SeenOnceResponse) -> Result<DecodedResponse, Violation> {
     decode_write_outcome(response.position, response.refusal, ())
 }

@@ -2,23 +2,23 @@
 
 use jeton_types::command::UpdateRecord;
 use jeton_types::ids::{KeyDigest, Mac};
-use jeton_types::reply::Done;
+use jeton_types::reply::Success;
 
 use crate::Failure;
 use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::Violation;
-use crate::decode::Write;
-use crate::encode::Header;
-use crate::field::{Wire, decode_field};
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1;
 use crate::reply::reply_mismatch;
 
 /// The decoded response: the record's new version.
-pub type Answer = WriteOutcome<u64>;
+pub type DecodedResponse = WriteOutcome<u64>;
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, command: &UpdateRecord) -> v1::UpdateRecordRequest {
+pub fn encode_request(header: WriteHeader<'_>, command: &UpdateRecord) -> v1::UpdateRecordRequest {
     v1::UpdateRecordRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -34,7 +34,7 @@ pub fn encode_request(header: Header<'_>, command: &UpdateRecord) -> v1::UpdateR
 }
 
 /// Validates and decodes the request on the server.
-pub(crate) fn decode_request(request: v1::UpdateRecordRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(request: v1::UpdateRecordRequest) -> Result<WriteRequest, Violation> {
     let command = UpdateRecord {
         kind: decode_field("kind", request.kind)?,
         key: decode_field("key", request.key)?,
@@ -45,11 +45,11 @@ pub(crate) fn decode_request(request: v1::UpdateRecordRequest) -> Result<Write, 
         index: decode_field("index_keys", request.index_keys)?,
         created: decode_field("created_position", request.created_position)?,
     };
-    Ok(Write::new(command))
+    Ok(WriteRequest::new(command))
 }
 
 /// The wrapper message distinguishes "keep the index keys" (unset) from an empty list.
-impl Wire<v1::IndexKeys> for Vec<KeyDigest> {
+impl ProtoConvert<v1::IndexKeys> for Vec<KeyDigest> {
     fn to_wire(&self) -> v1::IndexKeys {
         v1::IndexKeys { keys: self.to_wire() }
     }
@@ -61,10 +61,10 @@ impl Wire<v1::IndexKeys> for Vec<KeyDigest> {
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::UpdateRecordResponse, Failure> {
-    let Done::RecordPut { version } = done else { return Err(reply_mismatch()) };
+    let Success::RecordPut { version } = success else { return Err(reply_mismatch()) };
     Ok(v1::UpdateRecordResponse { version, ..Default::default() })
 }
 
@@ -72,6 +72,6 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::UpdateRecordResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::UpdateRecordResponse) -> Result<DecodedResponse, Violation> {
     decode_write_outcome(response.position, response.refusal, response.version)
 }

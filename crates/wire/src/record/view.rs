@@ -4,10 +4,10 @@
 use jeton_types::reply::RecordView;
 
 use crate::check::Violation;
-use crate::field::{Wire, decode_field};
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1;
 
-impl Wire<v1::Record> for RecordView {
+impl ProtoConvert<v1::Record> for RecordView {
     fn to_wire(&self) -> v1::Record {
         v1::Record {
             kind: self.kind.to_wire(),

@@ -8,7 +8,7 @@ use jeton_types::limits;
 use crate::answer::ReadOutcome;
 use crate::check::{self, Violation};
 use crate::decode::Consistency;
-use crate::field::{Wire, decode_field, unknown_enum_value};
+use crate::field::{ProtoConvert, decode_field, unknown_enum_value};
 use crate::pb::v1;
 use crate::query::Query;
 use crate::{encode, refusal};
@@ -22,12 +22,12 @@ pub fn encode_request(
 ) -> v1::CheckAccessRequest {
     v1::CheckAccessRequest {
         tenant: tenant.to_wire(),
-        tokens: tokens.iter().map(Wire::to_wire).collect(),
+        tokens: tokens.iter().map(ProtoConvert::to_wire).collect(),
         consistency: encode::consistency(consistency),
     }
 }
 
-impl Wire<v1::AccessClaims> for AccessClaims {
+impl ProtoConvert<v1::AccessClaims> for AccessClaims {
     fn to_wire(&self) -> v1::AccessClaims {
         v1::AccessClaims {
             jti: self.jti.to_wire(),
@@ -56,7 +56,7 @@ impl Wire<v1::AccessClaims> for AccessClaims {
 }
 
 /// Converts which check caused an access token to be denied.
-impl Wire<i32> for Basis {
+impl ProtoConvert<i32> for Basis {
     fn to_wire(&self) -> i32 {
         let variant = match self {
             Self::Jti => v1::access_denied::Basis::Jti,

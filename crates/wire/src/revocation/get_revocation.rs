@@ -8,14 +8,14 @@ use super::{decode_spared, encode_criteria, encode_except};
 use crate::answer::ReadOutcome;
 use crate::check::{self, Violation};
 use crate::decode::Consistency;
-use crate::field::{Wire, decode_field};
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::get_revocation_response::Outcome;
 use crate::query::Query;
 use crate::{encode, refusal};
 
 /// The decoded response.
-pub type Answer = ReadOutcome<RevocationView>;
+pub type DecodedResponse = ReadOutcome<RevocationView>;
 
 /// Builds the request.
 #[must_use]
@@ -37,7 +37,7 @@ pub(crate) fn decode_request(request: v1::GetRevocationRequest) -> Result<Query,
     Ok(Query::Revocation(revocation))
 }
 
-impl Wire<v1::RevocationSweep> for SweepProgress {
+impl ProtoConvert<v1::RevocationSweep> for SweepProgress {
     fn to_wire(&self) -> v1::RevocationSweep {
         v1::RevocationSweep {
             rows_looked_at: self.looked.to_wire(),
@@ -80,7 +80,7 @@ pub fn encode_response(read: v1::ReadMark, view: &RevocationView) -> v1::GetRevo
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::GetRevocationResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::GetRevocationResponse) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
         Outcome::Revocation(pb) => Ok(decode_view(pb)?),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
@@ -92,9 +92,9 @@ fn decode_view(pb: v1::Revocation) -> Result<RevocationView, Violation> {
     Ok(RevocationView {
         revocation: Position(pb.revocation),
         at: UnixMs(pb.at_unix_ms),
-        matching: Wire::from_wire(check::required("criteria", pb.criteria)?)?,
+        matching: ProtoConvert::from_wire(check::required("criteria", pb.criteria)?)?,
         kept: decode_spared(&pb.kept_family_ids, &pb.kept_sessions)?,
         reason: decode_field("reason", pb.reason)?,
-        sweep: Wire::from_wire(pb.sweep)?,
+        sweep: ProtoConvert::from_wire(pb.sweep)?,
     })
 }

@@ -2,24 +2,24 @@
 
 use jeton_types::command::RequireReauthentication;
 use jeton_types::ids::Mac;
-use jeton_types::reply::Done;
+use jeton_types::reply::Success;
 
 use crate::Failure;
 use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::Violation;
-use crate::decode::Write;
-use crate::encode::Header;
-use crate::field::{Wire as _, decode_field};
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert as _, decode_field};
 use crate::pb::v1;
 use crate::reply::reply_mismatch;
 
 /// The decoded response.
-pub type Answer = WriteOutcome<()>;
+pub type DecodedResponse = WriteOutcome<()>;
 
 /// Builds the request.
 #[must_use]
 pub fn encode_request(
-    header: Header<'_>,
+    header: WriteHeader<'_>,
     command: &RequireReauthentication,
 ) -> v1::RequireReauthenticationRequest {
     v1::RequireReauthenticationRequest {
@@ -33,21 +33,21 @@ pub fn encode_request(
 /// Validates and decodes the request on the server.
 pub(crate) fn decode_request(
     request: v1::RequireReauthenticationRequest,
-) -> Result<Write, Violation> {
+) -> Result<WriteRequest, Violation> {
     let command = RequireReauthentication {
         subject: decode_field("subject", request.subject)?,
         reason: decode_field("reason", request.reason)?,
     };
-    Ok(Write::new(command))
+    Ok(WriteRequest::new(command))
 }
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::RequireReauthenticationResponse, Failure> {
     // `Cut` means success: the requirement takes effect at the command's log position.
-    let Done::Cut = done else { return Err(reply_mismatch()) };
+    let Success::Cut = success else { return Err(reply_mismatch()) };
     Ok(v1::RequireReauthenticationResponse::default())
 }
 
@@ -55,6 +55,8 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::RequireReauthenticationResponse) -> Result<Answer, Violation> {
+pub fn decode_response(
+    response: v1::RequireReauthenticationResponse,
+) -> Result<DecodedResponse, Violation> {
     decode_write_outcome(response.position, response.refusal, ())
 }

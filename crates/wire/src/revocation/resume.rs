@@ -3,23 +3,23 @@
 
 use jeton_types::command::Resume;
 use jeton_types::ids::Mac;
-use jeton_types::reply::Done;
+use jeton_types::reply::Success;
 
 use crate::Failure;
 use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::Violation;
-use crate::decode::Write;
-use crate::encode::Header;
-use crate::field::{Wire as _, decode_field};
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert as _, decode_field};
 use crate::pb::v1;
 use crate::reply::reply_mismatch;
 
 /// The decoded response: `true` if the target was not suspended.
-pub type Answer = WriteOutcome<bool>;
+pub type DecodedResponse = WriteOutcome<bool>;
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, command: &Resume) -> v1::ResumeRequest {
+pub fn encode_request(header: WriteHeader<'_>, command: &Resume) -> v1::ResumeRequest {
     v1::ResumeRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -28,17 +28,17 @@ pub fn encode_request(header: Header<'_>, command: &Resume) -> v1::ResumeRequest
 }
 
 /// Validates and decodes the request on the server.
-pub(crate) fn decode_request(request: v1::ResumeRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(request: v1::ResumeRequest) -> Result<WriteRequest, Violation> {
     let command = Resume { what: decode_field("what", request.what)? };
-    Ok(Write::new(command))
+    Ok(WriteRequest::new(command))
 }
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::ResumeResponse, Failure> {
-    let Done::Resumed { already } = done else { return Err(reply_mismatch()) };
+    let Success::Resumed { already } = success else { return Err(reply_mismatch()) };
     Ok(v1::ResumeResponse { already, ..Default::default() })
 }
 
@@ -46,6 +46,6 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::ResumeResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::ResumeResponse) -> Result<DecodedResponse, Violation> {
     decode_write_outcome(response.position, response.refusal, response.already)
 }

@@ -2,24 +2,24 @@
 
 use jeton_types::command::RevokeFamily;
 use jeton_types::ids::Mac;
-use jeton_types::reply::Done;
+use jeton_types::reply::Success;
 
 use super::to_revocation;
 use crate::answer::{Revocation, WriteOutcome};
 use crate::check::{self, Violation};
-use crate::decode::Write;
-use crate::encode::Header;
-use crate::field::{Wire as _, decode_field};
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::revoke_family_response::Outcome;
 use crate::{Failure, refusal};
 
 /// The decoded response.
-pub type Answer = WriteOutcome<Revocation>;
+pub type DecodedResponse = WriteOutcome<Revocation>;
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, command: &RevokeFamily) -> v1::RevokeFamilyRequest {
+pub fn encode_request(header: WriteHeader<'_>, command: &RevokeFamily) -> v1::RevokeFamilyRequest {
     v1::RevokeFamilyRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -31,21 +31,21 @@ pub fn encode_request(header: Header<'_>, command: &RevokeFamily) -> v1::RevokeF
 }
 
 /// Validates and decodes the request on the server.
-pub(crate) fn decode_request(request: v1::RevokeFamilyRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(request: v1::RevokeFamilyRequest) -> Result<WriteRequest, Violation> {
     let command = RevokeFamily {
         family: decode_field("family_id", request.family_id)?,
         reason: decode_field("reason", request.reason)?,
         reused_from: decode_field("reused_from", request.reused_from)?,
     };
-    Ok(Write::new(command))
+    Ok(WriteRequest::new(command))
 }
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::RevokeFamilyResponse, Failure> {
-    let outcome = Outcome::Result(to_revocation(&done)?.to_wire());
+    let outcome = Outcome::Result(to_revocation(&success)?.to_wire());
     Ok(v1::RevokeFamilyResponse { outcome: Some(outcome), ..Default::default() })
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::RevokeFamilyResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::RevokeFamilyResponse) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
         Outcome::Result(pb) => Ok(decode_field("result", pb)?),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),

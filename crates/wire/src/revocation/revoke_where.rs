@@ -6,21 +6,21 @@
 
 use jeton_types::command::{Criteria, Operation, RevokeGrant, RevokeWhere};
 use jeton_types::ids::{GrantId, Mac, TenantId};
-use jeton_types::reply::{Done, MatchCount, RevokedWhere};
+use jeton_types::reply::{MatchCount, RevokedWhere, Success};
 
 use super::{decode_except, decode_spared, encode_criteria, encode_except};
 use crate::Failure;
 use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::{self, Violation};
-use crate::decode::{self, CheckedRequest, Consistency, Read, Write};
-use crate::encode::Header;
-use crate::field::{Wire, decode_field};
+use crate::decode::{self, CheckedRequest, Consistency, ReadRequest, WriteRequest};
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1;
 use crate::query::Query;
 use crate::reply::reply_mismatch;
 
 /// The decoded response.
-pub type Answer = WriteOutcome<RevokeWhereResult>;
+pub type DecodedResponse = WriteOutcome<RevokeWhereResult>;
 
 /// The result of a revocation or a dry run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub struct RevokeWhereResult {
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, revoke: &RevokeWhere) -> v1::RevokeWhereRequest {
+pub fn encode_request(header: WriteHeader<'_>, revoke: &RevokeWhere) -> v1::RevokeWhereRequest {
     v1::RevokeWhereRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -51,7 +51,7 @@ fn encode_selection(revoke: &RevokeWhere) -> v1::RevokeWhereRequest {
     let (except_family_ids, except_sessions) = encode_except(&revoke.except);
     v1::RevokeWhereRequest {
         all_users: revoke.all_users,
-        whole_tenant: !revoke.all_users && !revoke.matching.names_any(),
+        whole_tenant: !revoke.all_users && !revoke.matching.has_criteria(),
         except_family_ids,
         except_sessions,
         ..encode_criteria(&revoke.matching)
@@ -60,7 +60,7 @@ fn encode_selection(revoke: &RevokeWhere) -> v1::RevokeWhereRequest {
 
 /// Builds the request that revokes a grant.
 #[must_use]
-pub fn encode_grant(header: Header<'_>, revoke: &RevokeGrant) -> v1::RevokeWhereRequest {
+pub fn encode_grant(header: WriteHeader<'_>, revoke: &RevokeGrant) -> v1::RevokeWhereRequest {
     v1::RevokeWhereRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -93,7 +93,7 @@ pub(crate) fn decode_request(pb: v1::RevokeWhereRequest) -> Result<CheckedReques
         if let Some(id_and_age) = id_and_age
             && selects_only_grant(&pb)
         {
-            let write = Write::new(Operation::RevokeGrant(RevokeGrant { grant, reason }));
+            let write = WriteRequest::new(Operation::RevokeGrant(RevokeGrant { grant, reason }));
             return Ok(CheckedRequest::Write(write.with_header(tenant, id_and_age)));
         }
         let problem = "can't be combined with other criteria, exceptions or a dry run";
@@ -105,7 +105,7 @@ pub(crate) fn decode_request(pb: v1::RevokeWhereRequest) -> Result<CheckedReques
     let revoke = Box::new(RevokeWhere { matching, except, reason, all_users });
 
     if let Some(id_and_age) = id_and_age {
-        let write = Write::new(Operation::RevokeWhere(revoke));
+        let write = WriteRequest::new(Operation::RevokeWhere(revoke));
         return Ok(CheckedRequest::Write(write.with_header(tenant, id_and_age)));
     }
 
@@ -113,7 +113,7 @@ pub(crate) fn decode_request(pb: v1::RevokeWhereRequest) -> Result<CheckedReques
     revoke.matching.check()?;
     revoke.except.check()?;
     let query = Query::Matching(revoke);
-    Ok(CheckedRequest::Read(Read { tenant, query, consistency: Consistency::default() }))
+    Ok(CheckedRequest::Read(ReadRequest { tenant, query, consistency: Consistency::default() }))
 }
 
 /// Returns whether the request has no criteria, exceptions or options other than `grant`.
@@ -130,7 +130,7 @@ fn selects_only_grant(pb: &v1::RevokeWhereRequest) -> bool {
 
 /// Checks that the request has exactly one of these: criteria, `whole_tenant` or `all_users`.
 fn check_scope(matching: &Criteria, whole_tenant: bool, all_users: bool) -> Result<(), Violation> {
-    let has_criteria = matching.names_any();
+    let has_criteria = matching.has_criteria();
     if all_users && (has_criteria || whole_tenant) {
         let problem = "can't be combined with criteria or with whole_tenant";
         return Err(Violation::new("all_users", problem));
@@ -151,10 +151,10 @@ fn check_scope(matching: &Criteria, whole_tenant: bool, all_users: bool) -> Resu
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::RevokeWhereResponse, Failure> {
-    let Done::RevokedWhere(revoked) = done else { return Err(reply_mismatch()) };
+    let Success::RevokedWhere(revoked) = success else { return Err(reply_mismatch()) };
     // The position 0 is a placeholder, which `operation::reply` overwrites.
     Ok(encode_counted_response(0, &revoked, None))
 }
@@ -185,7 +185,7 @@ pub fn encode_dry_run_response(read: v1::ReadMark, matched: MatchCount) -> v1::R
     v1::RevokeWhereResponse { position, matched, ..v1::RevokeWhereResponse::default() }
 }
 
-impl Wire<v1::MatchCount> for MatchCount {
+impl ProtoConvert<v1::MatchCount> for MatchCount {
     fn to_wire(&self) -> v1::MatchCount {
         v1::MatchCount {
             families: self.families.to_wire(),
@@ -213,7 +213,7 @@ impl Wire<v1::MatchCount> for MatchCount {
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::RevokeWhereResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::RevokeWhereResponse) -> Result<DecodedResponse, Violation> {
     let kept = decode_spared(&response.kept_family_ids, &response.kept_sessions)?;
     let revoked = RevokedWhere { predicate: response.predicate, kept };
     decode_write_outcome(

@@ -3,23 +3,23 @@
 
 use jeton_types::command::Suspend;
 use jeton_types::ids::Mac;
-use jeton_types::reply::Done;
+use jeton_types::reply::Success;
 
 use crate::Failure;
 use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::Violation;
-use crate::decode::Write;
-use crate::encode::Header;
-use crate::field::{Wire as _, decode_field};
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert as _, decode_field};
 use crate::pb::v1;
 use crate::reply::reply_mismatch;
 
 /// The decoded response: `true` if the target was already suspended.
-pub type Answer = WriteOutcome<bool>;
+pub type DecodedResponse = WriteOutcome<bool>;
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, command: &Suspend) -> v1::SuspendRequest {
+pub fn encode_request(header: WriteHeader<'_>, command: &Suspend) -> v1::SuspendRequest {
     v1::SuspendRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -29,20 +29,20 @@ pub fn encode_request(header: Header<'_>, command: &Suspend) -> v1::SuspendReque
 }
 
 /// Validates and decodes the request on the server.
-pub(crate) fn decode_request(request: v1::SuspendRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(request: v1::SuspendRequest) -> Result<WriteRequest, Violation> {
     let command = Suspend {
         what: decode_field("what", request.what)?,
         reason: decode_field("reason", request.reason)?,
     };
-    Ok(Write::new(command))
+    Ok(WriteRequest::new(command))
 }
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::SuspendResponse, Failure> {
-    let Done::Suspended { already } = done else { return Err(reply_mismatch()) };
+    let Success::Suspended { already } = success else { return Err(reply_mismatch()) };
     Ok(v1::SuspendResponse { already, ..Default::default() })
 }
 
@@ -50,6 +50,6 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::SuspendResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::SuspendResponse) -> Result<DecodedResponse, Violation> {
     decode_write_outcome(response.position, response.refusal, response.already)
 }

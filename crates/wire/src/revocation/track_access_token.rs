@@ -4,24 +4,27 @@
 use jeton_types::access::{AccessClaims, StatusPlace};
 use jeton_types::command::{Operation, TrackAccessToken};
 use jeton_types::ids::Mac;
-use jeton_types::reply::Done;
+use jeton_types::reply::Success;
 
 use crate::answer::WriteOutcome;
 use crate::check::{self, Violation};
-use crate::decode::Write;
-use crate::encode::Header;
-use crate::field::{Wire, decode_field};
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::track_access_token_response::Outcome;
 use crate::reply::reply_mismatch;
 use crate::{Failure, refusal};
 
 /// The decoded response.
-pub type Answer = WriteOutcome<StatusPlace>;
+pub type DecodedResponse = WriteOutcome<StatusPlace>;
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, track: &TrackAccessToken) -> v1::TrackAccessTokenRequest {
+pub fn encode_request(
+    header: WriteHeader<'_>,
+    track: &TrackAccessToken,
+) -> v1::TrackAccessTokenRequest {
     v1::TrackAccessTokenRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -31,7 +34,9 @@ pub fn encode_request(header: Header<'_>, track: &TrackAccessToken) -> v1::Track
 }
 
 /// Validates and decodes the request on the server.
-pub(crate) fn decode_request(request: v1::TrackAccessTokenRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(
+    request: v1::TrackAccessTokenRequest,
+) -> Result<WriteRequest, Violation> {
     let claims: AccessClaims = decode_field("claims", check::required("claims", request.claims)?)?;
     if claims.jti.is_some() && claims.client.is_none() && claims.family.is_none() {
         let problem = "is empty: send the client that the jti was issued to, or the token's family";
@@ -55,10 +60,10 @@ pub(crate) fn decode_request(request: v1::TrackAccessTokenRequest) -> Result<Wri
 
     let expires_at = decode_field("expires_at_unix_ms", request.expires_at_unix_ms)?;
     let track = Operation::TrackAccessToken(Box::new(TrackAccessToken { claims, expires_at }));
-    Ok(Write::new(track))
+    Ok(WriteRequest::new(track))
 }
 
-impl Wire<v1::StatusPlace> for StatusPlace {
+impl ProtoConvert<v1::StatusPlace> for StatusPlace {
     fn to_wire(&self) -> v1::StatusPlace {
         v1::StatusPlace { uri: self.uri.to_wire(), idx: self.index.to_wire() }
     }
@@ -70,10 +75,10 @@ impl Wire<v1::StatusPlace> for StatusPlace {
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::TrackAccessTokenResponse, Failure> {
-    let Done::AccessTokenTracked(entry) = done else { return Err(reply_mismatch()) };
+    let Success::AccessTokenTracked(entry) = success else { return Err(reply_mismatch()) };
     let outcome = Outcome::Place(entry.to_wire());
     Ok(v1::TrackAccessTokenResponse { outcome: Some(outcome), ..Default::default() })
 }
@@ -82,7 +87,9 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::TrackAccessTokenResponse) -> Result<Answer, Violation> {
+pub fn decode_response(
+    response: v1::TrackAccessTokenResponse,
+) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
         Outcome::Place(pb) => Ok(StatusPlace::from_wire(pb)?),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),

@@ -2,24 +2,27 @@
 
 use jeton_types::command::CreateSession;
 use jeton_types::ids::Mac;
-use jeton_types::reply::{Done, SessionCreated};
+use jeton_types::reply::{SessionCreated, Success};
 
 use crate::answer::WriteOutcome;
 use crate::check::{self, Violation};
-use crate::decode::Write;
-use crate::encode::Header;
-use crate::field::{Wire, decode_field};
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::create_session_response::Outcome;
 use crate::reply::reply_mismatch;
 use crate::{Failure, refusal};
 
 /// The decoded response.
-pub type Answer = WriteOutcome<SessionCreated>;
+pub type DecodedResponse = WriteOutcome<SessionCreated>;
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, command: &CreateSession) -> v1::CreateSessionRequest {
+pub fn encode_request(
+    header: WriteHeader<'_>,
+    command: &CreateSession,
+) -> v1::CreateSessionRequest {
     v1::CreateSessionRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -37,7 +40,7 @@ pub fn encode_request(header: Header<'_>, command: &CreateSession) -> v1::Create
 }
 
 /// Validates and decodes the request on the server.
-pub(crate) fn decode_request(request: v1::CreateSessionRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(request: v1::CreateSessionRequest) -> Result<WriteRequest, Violation> {
     let command = CreateSession {
         session: decode_field("session", request.session)?,
         subject: decode_field("subject", request.subject)?,
@@ -52,10 +55,10 @@ pub(crate) fn decode_request(request: v1::CreateSessionRequest) -> Result<Write,
         )?,
         proof: decode_field("proof", request.proof)?,
     };
-    Ok(Write::new(command))
+    Ok(WriteRequest::new(command))
 }
 
-impl Wire<v1::CreatedSession> for SessionCreated {
+impl ProtoConvert<v1::CreatedSession> for SessionCreated {
     fn to_wire(&self) -> v1::CreatedSession {
         v1::CreatedSession {
             expires_at_unix_ms: self.expires_at.to_wire(),
@@ -73,10 +76,10 @@ impl Wire<v1::CreatedSession> for SessionCreated {
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::CreateSessionResponse, Failure> {
-    let Done::SessionCreated(created) = done else { return Err(reply_mismatch()) };
+    let Success::SessionCreated(created) = success else { return Err(reply_mismatch()) };
     let outcome = Outcome::Created(created.to_wire());
     Ok(v1::CreateSessionResponse { outcome: Some(outcome), ..Default::default() })
 }
@@ -85,7 +88,7 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::CreateSessionResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::CreateSessionResponse) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
         Outcome::Created(pb) => Ok(SessionCreated::from_wire(pb)?),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),

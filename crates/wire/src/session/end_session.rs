@@ -3,21 +3,21 @@
 
 use jeton_types::command::EndSession;
 use jeton_types::ids::{ClientId, Mac};
-use jeton_types::reply::Done;
+use jeton_types::reply::Success;
 
 use super::{decode_clients, encode_page_token};
 use crate::answer::{Revocation, WriteOutcome, decode_page_token};
 use crate::check::{self, Violation};
-use crate::decode::Write;
-use crate::encode::Header;
-use crate::field::{Wire as _, decode_field};
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::end_session_response::Outcome;
 use crate::reply::reply_mismatch;
 use crate::{Failure, refusal};
 
 /// The decoded response.
-pub type Answer = WriteOutcome<SessionEnded>;
+pub type DecodedResponse = WriteOutcome<SessionEnded>;
 
 /// The result of ending a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub struct SessionEnded {
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, command: &EndSession) -> v1::EndSessionRequest {
+pub fn encode_request(header: WriteHeader<'_>, command: &EndSession) -> v1::EndSessionRequest {
     v1::EndSessionRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -42,21 +42,21 @@ pub fn encode_request(header: Header<'_>, command: &EndSession) -> v1::EndSessio
 }
 
 /// Validates and decodes the request on the server.
-pub(crate) fn decode_request(request: v1::EndSessionRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(request: v1::EndSessionRequest) -> Result<WriteRequest, Violation> {
     let command = EndSession {
         session: decode_field("session", request.session)?,
         reason: decode_field("reason", request.reason)?,
     };
-    Ok(Write::new(command))
+    Ok(WriteRequest::new(command))
 }
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::EndSessionResponse, Failure> {
-    let ended = match done {
-        Done::SessionEnded(session) => {
+    let ended = match success {
+        Success::SessionEnded(session) => {
             let result = if session.already { Revocation::Already } else { Revocation::Revoked };
             // If the list of clients is truncated, add a page token for `ListSessionClients`.
             let next_page_token = match session.clients.last() {
@@ -66,7 +66,7 @@ pub(crate) fn encode_response(
             let clients = session.clients.iter().map(|client| client.to_wire()).collect();
             v1::EndedSession { result: result.to_wire(), clients, next_page_token }
         }
-        Done::NothingToRevoke => {
+        Success::NothingToRevoke => {
             v1::EndedSession { result: Revocation::Unknown.to_wire(), ..Default::default() }
         }
         _ => return Err(reply_mismatch()),
@@ -79,7 +79,7 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::EndSessionResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::EndSessionResponse) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
         Outcome::Ended(session) => Ok(SessionEnded {
             revocation: decode_field("result", session.result)?,

@@ -7,14 +7,14 @@ use super::view;
 use crate::answer::ReadOutcome;
 use crate::check::{self, Violation};
 use crate::decode::Consistency;
-use crate::field::{Wire as _, decode_field};
+use crate::field::{ProtoConvert as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::get_session_response::Outcome;
 use crate::query::Query;
 use crate::{Failure, encode, refusal};
 
 /// The decoded response.
-pub type Answer = ReadOutcome<SessionView>;
+pub type DecodedResponse = ReadOutcome<SessionView>;
 
 /// Builds the request.
 #[must_use]
@@ -53,7 +53,7 @@ pub fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::GetSessionResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::GetSessionResponse) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
         Outcome::Session(session) => Ok(view::decode(*session)?),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),

@@ -8,14 +8,14 @@ use super::{decode_client, encode_page_token, parse_page_token};
 use crate::answer::{Page, ReadOutcome, decode_page};
 use crate::check::{self, Violation};
 use crate::decode::{Consistency, page_size};
-use crate::field::{Wire as _, decode_field};
+use crate::field::{ProtoConvert as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::list_session_clients_response::Outcome;
 use crate::query::{ClientPageQuery, Query};
 use crate::{encode, refusal};
 
 /// The decoded response.
-pub type Answer = ReadOutcome<Page<ClientId>>;
+pub type DecodedResponse = ReadOutcome<Page<ClientId>>;
 
 /// Builds the request for a page. `page_token` is empty for the first one.
 #[must_use]
@@ -61,7 +61,9 @@ pub fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::ListSessionClientsResponse) -> Result<Answer, Violation> {
+pub fn decode_response(
+    response: v1::ListSessionClientsResponse,
+) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
         Outcome::Page(pb) => Ok(decode_page(pb.clients, pb.next_page_token, decode_client)?),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),

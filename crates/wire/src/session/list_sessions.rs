@@ -7,14 +7,14 @@ use super::{encode_page_token, parse_page_token, view};
 use crate::answer::{Page, ReadOutcome, decode_page};
 use crate::check::{self, Violation};
 use crate::decode::{Consistency, page_size};
-use crate::field::{Wire as _, decode_field};
+use crate::field::{ProtoConvert as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::list_sessions_response::Outcome;
 use crate::query::{Query, SessionPageQuery};
 use crate::{Failure, encode, refusal};
 
 /// The decoded response.
-pub type Answer = ReadOutcome<Page<SessionView>>;
+pub type DecodedResponse = ReadOutcome<Page<SessionView>>;
 
 /// Builds the request for a page. `page_token` is empty for the first one.
 #[must_use]
@@ -66,7 +66,7 @@ pub fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::ListSessionsResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::ListSessionsResponse) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
         Outcome::Page(pb) => Ok(decode_page(pb.sessions, pb.next_page_token, view::decode)?),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),

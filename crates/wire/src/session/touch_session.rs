@@ -3,24 +3,24 @@
 
 use jeton_types::command::TouchSession;
 use jeton_types::ids::Mac;
-use jeton_types::reply::{Done, SessionTouched};
+use jeton_types::reply::{SessionTouched, Success};
 
 use crate::answer::WriteOutcome;
 use crate::check::{self, Violation};
-use crate::decode::Write;
-use crate::encode::Header;
-use crate::field::{Wire, decode_field};
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::touch_session_response::Outcome;
 use crate::reply::reply_mismatch;
 use crate::{Failure, refusal};
 
 /// The decoded response.
-pub type Answer = WriteOutcome<SessionTouched>;
+pub type DecodedResponse = WriteOutcome<SessionTouched>;
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, command: &TouchSession) -> v1::TouchSessionRequest {
+pub fn encode_request(header: WriteHeader<'_>, command: &TouchSession) -> v1::TouchSessionRequest {
     v1::TouchSessionRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -35,7 +35,7 @@ pub fn encode_request(header: Header<'_>, command: &TouchSession) -> v1::TouchSe
 }
 
 /// Validates and decodes the request on the server.
-pub(crate) fn decode_request(request: v1::TouchSessionRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(request: v1::TouchSessionRequest) -> Result<WriteRequest, Violation> {
     let command = TouchSession {
         session: decode_field("session", request.session)?,
         version: decode_field("version", request.version)?,
@@ -44,10 +44,10 @@ pub(crate) fn decode_request(request: v1::TouchSessionRequest) -> Result<Write, 
         client: decode_field("client", request.client)?,
         proof: decode_field("proof", request.proof)?,
     };
-    Ok(Write::new(command))
+    Ok(WriteRequest::new(command))
 }
 
-impl Wire<v1::TouchedSession> for SessionTouched {
+impl ProtoConvert<v1::TouchedSession> for SessionTouched {
     fn to_wire(&self) -> v1::TouchedSession {
         v1::TouchedSession {
             version: self.version.to_wire(),
@@ -65,10 +65,10 @@ impl Wire<v1::TouchedSession> for SessionTouched {
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::TouchSessionResponse, Failure> {
-    let Done::SessionTouched(touched) = done else { return Err(reply_mismatch()) };
+    let Success::SessionTouched(touched) = success else { return Err(reply_mismatch()) };
     let outcome = Outcome::Touched(touched.to_wire());
     Ok(v1::TouchSessionResponse { outcome: Some(outcome), ..Default::default() })
 }
@@ -77,7 +77,7 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::TouchSessionResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::TouchSessionResponse) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
         Outcome::Touched(pb) => Ok(SessionTouched::from_wire(pb)?),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),

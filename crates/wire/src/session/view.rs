@@ -6,13 +6,13 @@ use std::mem::take;
 use jeton_types::reply::SessionView;
 
 use crate::check::Violation;
-use crate::field::{Wire, decode_field, stored_attributes};
+use crate::field::{ProtoConvert, decode_field, stored_attributes};
 use crate::pb::v1;
 use crate::{Failure, refusal};
 
 // The field `dead`, which holds the refusal of an inactive session, stays `None` here. It is
 // converted separately below, because encoding a refusal can fail.
-impl Wire<v1::Session> for SessionView {
+impl ProtoConvert<v1::Session> for SessionView {
     fn to_wire(&self) -> v1::Session {
         v1::Session {
             session: self.session.to_wire(),

@@ -9,14 +9,14 @@ use jeton_types::read::FamilyQuery;
 use crate::answer::ReadOutcome;
 use crate::check::{self, Violation};
 use crate::decode::Consistency;
-use crate::field::{Wire, decode_field};
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::count_families_response::Outcome;
 use crate::query::Query;
 use crate::{encode, refusal};
 
 /// The decoded response.
-pub type Answer = ReadOutcome<Count>;
+pub type DecodedResponse = ReadOutcome<Count>;
 
 /// The number of families.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub struct Count {
     pub at_least: bool,
 }
 
-impl Wire<v1::FamilyCount> for Count {
+impl ProtoConvert<v1::FamilyCount> for Count {
     fn to_wire(&self) -> v1::FamilyCount {
         v1::FamilyCount { families: self.families.to_wire(), at_least: self.at_least.to_wire() }
     }
@@ -71,7 +71,7 @@ pub fn encode_response(read: v1::ReadMark, count: impl Borrow<Count>) -> v1::Cou
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::CountFamiliesResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::CountFamiliesResponse) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
         Outcome::Count(pb) => Ok(Count::from_wire(pb)?),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),

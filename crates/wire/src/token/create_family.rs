@@ -3,20 +3,20 @@
 
 use jeton_types::command::CreateFamily;
 use jeton_types::ids::{FamilyId, Mac};
-use jeton_types::reply::Done;
+use jeton_types::reply::Success;
 
 use crate::answer::{IssuedTokenParts, WriteOutcome, decode_issued};
 use crate::check::{self, Violation};
-use crate::decode::Write;
-use crate::encode::Header;
-use crate::field::{Wire as _, decode_field};
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::create_family_response::Outcome;
 use crate::reply::{self, reply_mismatch};
 use crate::{Failure, refusal};
 
 /// The decoded response.
-pub type Answer = WriteOutcome<CreatedFamily>;
+pub type DecodedResponse = WriteOutcome<CreatedFamily>;
 
 /// A created family.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub struct CreatedFamily {
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, command: &CreateFamily) -> v1::CreateFamilyRequest {
+pub fn encode_request(header: WriteHeader<'_>, command: &CreateFamily) -> v1::CreateFamilyRequest {
     let (grace_ms, grace_until_used) = command.grace.to_wire();
     v1::CreateFamilyRequest {
         tenant: header.tenant(),
@@ -66,7 +66,7 @@ pub fn encode_request(header: Header<'_>, command: &CreateFamily) -> v1::CreateF
 }
 
 /// Validates and decodes the request on the server.
-pub(crate) fn decode_request(request: v1::CreateFamilyRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(request: v1::CreateFamilyRequest) -> Result<WriteRequest, Violation> {
     check_request(&request)?;
 
     let command = CreateFamily {
@@ -94,7 +94,7 @@ pub(crate) fn decode_request(request: v1::CreateFamilyRequest) -> Result<Write, 
         parent: decode_field("parent_family_id", request.parent_family_id)?,
         issued_at: decode_field("issued_at_unix_ms", request.issued_at_unix_ms)?,
     };
-    Ok(Write::new(command))
+    Ok(WriteRequest::new(command))
 }
 
 /// Rejects a request with `mint` set, or with an all-zero family id.
@@ -117,10 +117,10 @@ fn check_request(request: &v1::CreateFamilyRequest) -> Result<(), Violation> {
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     mac: Option<&Mac>,
 ) -> Result<v1::CreateFamilyResponse, Failure> {
-    let Done::FamilyCreated(created) = done else { return Err(reply_mismatch()) };
+    let Success::FamilyCreated(created) = success else { return Err(reply_mismatch()) };
     Ok(v1::CreateFamilyResponse {
         outcome: Some(Outcome::Created(reply::encode_issued(&created.first, mac)?)),
         evicted_family_ids: created.evicted.iter().map(|family| family.to_wire()).collect(),
@@ -133,7 +133,7 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::CreateFamilyResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::CreateFamilyResponse) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
         Outcome::Created(token) => {
             let evicted_ids = response.evicted_family_ids.iter();

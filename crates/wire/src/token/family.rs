@@ -7,12 +7,12 @@ use jeton_types::command::{CapPolicy, CapScope, FamilyCap};
 use jeton_types::read::FamilyView;
 
 use crate::check::Violation;
-use crate::field::{Wire, decode_field, stored_attributes, stored_text};
+use crate::field::{ProtoConvert, decode_field, stored_attributes, stored_text};
 use crate::pb::v1;
 use crate::{Failure, refusal};
 
 /// Converts the limit on a subject's active families.
-impl Wire<v1::FamilyCap> for FamilyCap {
+impl ProtoConvert<v1::FamilyCap> for FamilyCap {
     fn to_wire(&self) -> v1::FamilyCap {
         v1::FamilyCap {
             max: self.max.to_wire(),
@@ -30,7 +30,7 @@ impl Wire<v1::FamilyCap> for FamilyCap {
     }
 }
 
-impl Wire<i32> for CapScope {
+impl ProtoConvert<i32> for CapScope {
     fn to_wire(&self) -> i32 {
         let variant = match self {
             Self::Subject => v1::family_cap::Scope::Subject,
@@ -48,7 +48,7 @@ impl Wire<i32> for CapScope {
     }
 }
 
-impl Wire<i32> for CapPolicy {
+impl ProtoConvert<i32> for CapPolicy {
     fn to_wire(&self) -> i32 {
         let variant = match self {
             Self::EvictOldest => v1::family_cap::Policy::EvictOldest,
@@ -68,7 +68,7 @@ impl Wire<i32> for CapPolicy {
 
 // The field `dead`, which holds the refusal of an inactive family, stays `None` here. It is
 // converted separately below, because encoding a refusal can fail.
-impl Wire<v1::Family> for FamilyView {
+impl ProtoConvert<v1::Family> for FamilyView {
     fn to_wire(&self) -> v1::Family {
         v1::Family {
             family_id: self.family.to_wire(),

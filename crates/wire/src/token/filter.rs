@@ -4,10 +4,10 @@ use jeton_types::command;
 use jeton_types::read::FamilyQuery;
 
 use crate::check::{self, Violation};
-use crate::field::{Wire, decode_field};
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1;
 
-impl Wire<v1::FamilyFilter> for FamilyQuery {
+impl ProtoConvert<v1::FamilyFilter> for FamilyQuery {
     fn to_wire(&self) -> v1::FamilyFilter {
         v1::FamilyFilter {
             subject: self.subject.to_wire(),
@@ -34,13 +34,13 @@ impl Wire<v1::FamilyFilter> for FamilyQuery {
 }
 
 /// Converts and validates the required `filter` field. `decode_field` fills in the empty paths.
-impl Wire<Option<v1::FamilyFilter>> for FamilyQuery {
+impl ProtoConvert<Option<v1::FamilyFilter>> for FamilyQuery {
     fn to_wire(&self) -> Option<v1::FamilyFilter> {
-        Some(Wire::to_wire(self))
+        Some(ProtoConvert::to_wire(self))
     }
 
     fn from_wire(filter: Option<v1::FamilyFilter>) -> Result<Self, Violation> {
-        let query: Self = Wire::from_wire(check::required("", filter)?)?;
+        let query: Self = ProtoConvert::from_wire(check::required("", filter)?)?;
         // Validate the number and sizes of the attributes.
         command::attributes("attributes", &query.attributes)?;
 

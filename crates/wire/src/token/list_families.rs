@@ -12,14 +12,14 @@ use super::family;
 use crate::answer::{Page, ReadOutcome, decode_page};
 use crate::check::{self, Violation};
 use crate::decode::{Consistency, page_size};
-use crate::field::{Wire as _, decode_field};
+use crate::field::{ProtoConvert as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::list_families_response::Outcome;
 use crate::query::{FamilyPageQuery, Query};
 use crate::{Failure, encode, refusal};
 
 /// The decoded response.
-pub type Answer = ReadOutcome<Page<FamilyView>>;
+pub type DecodedResponse = ReadOutcome<Page<FamilyView>>;
 
 /// Builds the request for a page. `page_token` is empty for the first one.
 #[must_use]
@@ -101,7 +101,7 @@ pub fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::ListFamiliesResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::ListFamiliesResponse) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
         Outcome::Page(pb) => Ok(decode_page(pb.families, pb.next_page_token, family::decode)?),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),

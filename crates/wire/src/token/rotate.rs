@@ -5,20 +5,20 @@
 use bytes::Bytes;
 use jeton_types::command::{Losers, Operation, Rotate};
 use jeton_types::ids::{Generation, Mac};
-use jeton_types::reply::Done;
+use jeton_types::reply::Success;
 
 use crate::answer::{IssuedTokenParts, WriteOutcome, decode_issued};
 use crate::check::{self, Violation};
-use crate::decode::{Write, presented};
-use crate::encode::Header;
-use crate::field::{Wire, decode_field};
+use crate::decode::{WriteRequest, presented};
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::rotate_response::Outcome;
 use crate::reply::{self, reply_mismatch};
 use crate::{Failure, refusal};
 
 /// The decoded response.
-pub type Answer = WriteOutcome<Rotated>;
+pub type DecodedResponse = WriteOutcome<Rotated>;
 
 /// The result of a rotation.
 #[derive(Clone, PartialEq)]
@@ -59,7 +59,7 @@ impl std::fmt::Debug for Rotated {
 
 /// Converts the policy for callers that lose a race to rotate the same token. They either get the
 /// winner's successor (`Replay`), or their own successor is accepted too (`Adopt`).
-impl Wire<i32> for Losers {
+impl ProtoConvert<i32> for Losers {
     fn to_wire(&self) -> i32 {
         let variant = match self {
             Self::Replay => v1::Losers::Unspecified,
@@ -79,7 +79,7 @@ impl Wire<i32> for Losers {
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, rotate: &Rotate) -> v1::RotateRequest {
+pub fn encode_request(header: WriteHeader<'_>, rotate: &Rotate) -> v1::RotateRequest {
     let secret_digest = rotate.successor.to_wire();
     let seal = rotate.seal.clone();
     v1::RotateRequest {
@@ -95,7 +95,7 @@ pub fn encode_request(header: Header<'_>, rotate: &Rotate) -> v1::RotateRequest 
 }
 
 /// Validates and decodes the request on the server.
-pub(crate) fn decode_request(request: v1::RotateRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(request: v1::RotateRequest) -> Result<WriteRequest, Violation> {
     let (token, mac) = presented(request.token)?;
     let successor = request.successor.ok_or_else(|| {
         let problem = "is missing: send it, or send the token's text in a call of its own, and the \
@@ -121,22 +121,22 @@ pub(crate) fn decode_request(request: v1::RotateRequest) -> Result<Write, Violat
         binding: decode_field("binding", request.binding)?,
         origin: decode_field("origin", request.origin)?,
     };
-    Ok(Write::new(Operation::Rotate(Box::new(rotate))).with_mac(mac))
+    Ok(WriteRequest::new(Operation::Rotate(Box::new(rotate))).with_mac(mac))
 }
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     mac: Option<&Mac>,
 ) -> Result<v1::RotateResponse, Failure> {
-    let outcome = match done {
-        Done::Rotated(rotated) => Outcome::Rotated(reply::encode_issued(&rotated, mac)?),
-        Done::Replayed(replayed) => {
+    let outcome = match success {
+        Success::Rotated(rotated) => Outcome::Rotated(reply::encode_issued(&rotated, mac)?),
+        Success::Replayed(replayed) => {
             let token = Some(reply::encode_issued(&replayed.rotated, mac)?);
             Outcome::Replayed(v1::ReplayedToken { token, seal: replayed.seal })
         }
-        Done::Adopted(adopted) => Outcome::Adopted(reply::encode_issued(&adopted.rotated, mac)?),
-        Done::Superseded { head } => {
+        Success::Adopted(adopted) => Outcome::Adopted(reply::encode_issued(&adopted.rotated, mac)?),
+        Success::Superseded { head } => {
             Outcome::Superseded(v1::Superseded { head_generation: head.0 })
         }
         _ => return Err(reply_mismatch()),
@@ -149,7 +149,7 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::RotateResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::RotateResponse) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
         Outcome::Rotated(token) => Ok(Rotated::Rotated(decode_issued("rotated", &token)?)),
         Outcome::Adopted(token) => Ok(Rotated::Adopted(decode_issued("adopted", &token)?)),

@@ -3,23 +3,23 @@
 
 use jeton_types::command::UpdateFamily;
 use jeton_types::ids::Mac;
-use jeton_types::reply::Done;
+use jeton_types::reply::Success;
 
 use crate::Failure;
 use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::Violation;
-use crate::decode::Write;
-use crate::encode::Header;
-use crate::field::{Wire as _, decode_field};
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert as _, decode_field};
 use crate::pb::v1;
 use crate::reply::reply_mismatch;
 
 /// The decoded response: the family's new version.
-pub type Answer = WriteOutcome<u64>;
+pub type DecodedResponse = WriteOutcome<u64>;
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, command: &UpdateFamily) -> v1::UpdateFamilyRequest {
+pub fn encode_request(header: WriteHeader<'_>, command: &UpdateFamily) -> v1::UpdateFamilyRequest {
     let (grace_ms, grace_until_used) = command.grace.to_wire();
     v1::UpdateFamilyRequest {
         tenant: header.tenant(),
@@ -34,7 +34,7 @@ pub fn encode_request(header: Header<'_>, command: &UpdateFamily) -> v1::UpdateF
 }
 
 /// Validates and decodes the request on the server.
-pub(crate) fn decode_request(request: v1::UpdateFamilyRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(request: v1::UpdateFamilyRequest) -> Result<WriteRequest, Violation> {
     check_has_changes(&request)?;
 
     let command = UpdateFamily {
@@ -44,7 +44,7 @@ pub(crate) fn decode_request(request: v1::UpdateFamilyRequest) -> Result<Write, 
         payload: decode_field("payload", request.payload)?,
         grace: decode_field("grace_ms", (request.grace_ms, request.grace_until_used))?,
     };
-    Ok(Write::new(command))
+    Ok(WriteRequest::new(command))
 }
 
 fn check_has_changes(request: &v1::UpdateFamilyRequest) -> Result<(), Violation> {
@@ -61,10 +61,10 @@ fn check_has_changes(request: &v1::UpdateFamilyRequest) -> Result<(), Violation>
 
 /// Builds the response to a successful command. `operation::reply` fills in the log position.
 pub(crate) fn encode_response(
-    done: Done,
+    success: Success,
     _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::UpdateFamilyResponse, Failure> {
-    let Done::FamilyUpdated { version } = done else { return Err(reply_mismatch()) };
+    let Success::FamilyUpdated { version } = success else { return Err(reply_mismatch()) };
     Ok(v1::UpdateFamilyResponse { version, ..Default::default() })
 }
 
@@ -72,6 +72,6 @@ pub(crate) fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::UpdateFamilyResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::UpdateFamilyResponse) -> Result<DecodedResponse, Violation> {
     decode_write_outcome(response.position, response.refusal, response.version)
 }

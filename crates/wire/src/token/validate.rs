@@ -9,14 +9,14 @@ use super::family;
 use crate::answer::ReadOutcome;
 use crate::check::{self, Violation};
 use crate::decode::{Consistency, presented};
-use crate::field::{Wire as _, decode_field};
+use crate::field::{ProtoConvert as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::validate_response::Outcome;
 use crate::query::Query;
 use crate::{Failure, encode, refusal};
 
 /// The decoded response.
-pub type Answer = ReadOutcome<FamilyView>;
+pub type DecodedResponse = ReadOutcome<FamilyView>;
 
 /// Builds the request for a token. See [`encode::presented`].
 #[must_use]
@@ -63,7 +63,7 @@ pub fn encode_response(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::ValidateResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::ValidateResponse) -> Result<DecodedResponse, Violation> {
     let outcome = match check::required("outcome", response.outcome)? {
         Outcome::Active(pb) => Ok(family::decode(*pb)?),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use jeton_types::ids::{Mac, Position, UnixMs};
-use jeton_types::reply::{Done, Reply};
-use jeton_wire::operation::{self, Kind};
+use jeton_types::reply::{Reply, Success};
+use jeton_wire::operation::{self, OperationKind};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::{Failure, codec};
@@ -15,8 +15,8 @@ pub fn round_trip<M: Message + prost::Name + Default>(message: &M) -> M {
 
 /// Builds the response to a successful mutation at position 99.
 pub fn encode_success(
-    kind: Kind,
-    encode_success: Done,
+    kind: OperationKind,
+    encode_success: Success,
     mac: Option<&Mac>,
 ) -> Result<Response, Failure> {
     let reply = Reply { position: Position(99), at: UnixMs(1), outcome: Ok(encode_success) };
@@ -31,12 +31,12 @@ pub fn pipeline_round_trip(response: Response) -> Response {
 
 /// Encodes a reply as a server does, and decodes it as a client does.
 macro_rules! received {
-    ($name:ident by $folder:ident::$label:ident: $done:expr) => {
-        received!($name by $folder::$label: $done, None)
+    ($name:ident by $folder:ident::$label:ident: $success:expr) => {
+        received!($name by $folder::$label: $success, None)
     };
-    ($name:ident by $folder:ident::$label:ident: $done:expr, $mac:expr) => {{
-        let kind = jeton_wire::operation::Kind::$name;
-        let response = crate::arrival::encode_success(kind, $done, $mac).expect("should encode");
+    ($name:ident by $folder:ident::$label:ident: $success:expr, $mac:expr) => {{
+        let kind = jeton_wire::operation::OperationKind::$name;
+        let response = crate::arrival::encode_success(kind, $success, $mac).expect("should encode");
         match crate::arrival::pipeline_round_trip(response) {
             jeton_wire::pb::v1::operation_result::Response::$name(response) => {
                 jeton_wire::$folder::$label::decode_response(response).expect("well formed")

@@ -8,12 +8,12 @@ use jeton_types::command::{
 };
 use jeton_types::ids::{DurationMs, Fence, HolderId, LockName, Position, RequestId};
 use jeton_types::limits;
-use jeton_types::reply::{Done, Flight, Granted, HeldView, LockView};
+use jeton_types::reply::{FlightState, HeldView, LockGrant, LockView, Success};
 use jeton_wire::answer::WriteOutcome;
 use jeton_wire::check::Violation;
-use jeton_wire::decode::{CheckedRequest, Consistency, Read, Write};
+use jeton_wire::decode::{CheckedRequest, Consistency, ReadRequest, WriteRequest};
 use jeton_wire::lock::{r#await, get_lock};
-use jeton_wire::operation::{self, Kind, read_mark};
+use jeton_wire::operation::{self, OperationKind, read_mark};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::query::{FlightQuery, Query};
@@ -41,11 +41,11 @@ fn write_request(operation: Operation) -> CheckedRequest {
         operation,
         caller: None,
     };
-    CheckedRequest::Write(Write { command, mac: None, part_macs: Vec::new() })
+    CheckedRequest::Write(WriteRequest { command, mac: None, part_macs: Vec::new() })
 }
 
 fn read_request(query: Query) -> CheckedRequest {
-    CheckedRequest::Read(Read {
+    CheckedRequest::Read(ReadRequest {
         tenant: samples::tenant(),
         query,
         consistency: Consistency::Linearizable,
@@ -169,24 +169,24 @@ fn lock_request_exactly_at_its_limits_is_accepted() {
 
 #[test]
 fn lock_write_responses_round_trip() {
-    let granted = Granted { fence: Fence(1 << 60), ttl: DurationMs(15_000), waited: true };
+    let granted = LockGrant { fence: Fence(1 << 60), ttl: DurationMs(15_000), waited: true };
     let position = Position(99);
-    let received = received!(Acquire by lock::acquire: Done::Granted(granted));
+    let received = received!(Acquire by lock::acquire: Success::Granted(granted));
     assert_eq!(received, WriteOutcome { position, outcome: Ok(granted) });
 
-    let received = received!(Renew by lock::renew: Done::Renewed { lost: vec![0, 2] });
+    let received = received!(Renew by lock::renew: Success::Renewed { lost: vec![0, 2] });
     assert_eq!(received, WriteOutcome { position, outcome: Ok(vec![0, 2]) });
 
     let empty_outcome = WriteOutcome { position, outcome: Ok(()) };
-    assert_eq!(received!(Release by lock::release: Done::Released), empty_outcome);
-    assert_eq!(received!(Withdraw by lock::withdraw: Done::Withdrawn), empty_outcome);
-    assert_eq!(received!(Publish by lock::publish: Done::Published), empty_outcome);
+    assert_eq!(received!(Release by lock::release: Success::Released), empty_outcome);
+    assert_eq!(received!(Withdraw by lock::withdraw: Success::Withdrawn), empty_outcome);
+    assert_eq!(received!(Publish by lock::publish: Success::Published), empty_outcome);
 }
 
 #[test]
 fn encoding_a_queued_lock_request_as_success_fails() {
-    let queued_reply = Done::Queued { asked: Position(3) };
-    let failure = arrival::encode_success(Kind::Acquire, queued_reply, None)
+    let queued_reply = Success::Queued { asked: Position(3) };
+    let failure = arrival::encode_success(OperationKind::Acquire, queued_reply, None)
         .expect_err("a queued request has no response yet");
     assert_eq!(failure.reason, "INTERNAL");
 }
@@ -200,10 +200,10 @@ fn lock_read_responses_round_trip() {
         remaining: DurationMs(900),
     };
     let published_result =
-        Flight::Landed { fence: Fence(5), sealed: Bytes::from_static(b"the result") };
+        FlightState::Landed { fence: Fence(5), sealed: Bytes::from_static(b"the result") };
     let read = read_mark(Position(12), Some(DurationMs(15)));
 
-    for flight in [published_result, Flight::Flying(held.clone()), Flight::Grounded] {
+    for flight in [published_result, FlightState::Flying(held.clone()), FlightState::Grounded] {
         let response = r#await::encode_response(read, flight.clone());
         assert!(!format!("{response:?}").contains("the result"));
         let decoded =

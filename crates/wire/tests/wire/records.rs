@@ -4,8 +4,8 @@ use bytes::Bytes;
 use jeton_types::command::*;
 use jeton_types::ids::*;
 use jeton_types::limits;
-use jeton_types::reply::{ConsumedRecord, Done, RecordPage, RecordView};
-use jeton_wire::decode::{CheckedRequest, Consistency, Read, Write};
+use jeton_types::reply::{ConsumedRecord, RecordPage, RecordView, Success};
+use jeton_wire::decode::{CheckedRequest, Consistency, ReadRequest, WriteRequest};
 use jeton_wire::operation::{self, read_mark};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation::Request;
@@ -41,7 +41,7 @@ fn put() -> PutRecord {
     PutRecord {
         kind: kind(),
         key: KeyDigest([1; 16]),
-        when: PutWhen::Version(4),
+        when: PutCondition::Version(4),
         value: Bytes::from_static(b"value"),
         lifetime: Some(DurationMs(60_000)),
         index: vec![KeyDigest([8; 16]), KeyDigest([9; 16])],
@@ -99,7 +99,7 @@ fn write_request(operation: Operation) -> CheckedRequest {
         operation,
         caller: None,
     };
-    CheckedRequest::Write(Write { command, mac: None, part_macs: Vec::new() })
+    CheckedRequest::Write(WriteRequest { command, mac: None, part_macs: Vec::new() })
 }
 
 /// Returns sample requests for all record operations.
@@ -108,7 +108,11 @@ pub fn all() -> Vec<CheckedRequest> {
     let guesser = KeyDigest([2; 16]);
     let read = |query| {
         let tenant = samples::tenant();
-        CheckedRequest::Read(Read { tenant, query, consistency: Consistency::AtLeast(Position(9)) })
+        CheckedRequest::Read(ReadRequest {
+            tenant,
+            query,
+            consistency: Consistency::AtLeast(Position(9)),
+        })
     };
     let look_up = |by| LookUpRecord { kind: kind(), by, guesser };
     let issuer = IssuerId::new("issuer").expect("a good id");
@@ -116,8 +120,14 @@ pub fn all() -> Vec<CheckedRequest> {
 
     vec![
         write_request(Operation::PutRecord(Box::new(put()))),
-        write_request(Operation::PutRecord(Box::new(PutRecord { when: PutWhen::Absent, ..put() }))),
-        write_request(Operation::PutRecord(Box::new(PutRecord { when: PutWhen::Always, ..put() }))),
+        write_request(Operation::PutRecord(Box::new(PutRecord {
+            when: PutCondition::Absent,
+            ..put()
+        }))),
+        write_request(Operation::PutRecord(Box::new(PutRecord {
+            when: PutCondition::Always,
+            ..put()
+        }))),
         write_request(put_with_idle_lifetime().into()),
         write_request(Operation::UpdateRecord(Box::new(update()))),
         write_request(Operation::UpdateRecord(Box::new(UpdateRecord {
@@ -202,31 +212,32 @@ fn record_write_responses_round_trip() {
         expires_at: None,
     };
 
-    let put_response = received!(PutRecord by record::put_record: Done::RecordPut { version: 4 });
+    let put_response =
+        received!(PutRecord by record::put_record: Success::RecordPut { version: 4 });
     assert_eq!(put_response.outcome, Ok(4));
 
     let update_response =
-        received!(UpdateRecord by record::update_record: Done::RecordPut { version: 5 });
+        received!(UpdateRecord by record::update_record: Success::RecordPut { version: 5 });
     assert_eq!(update_response.outcome, Ok(5));
 
-    let found_reply = Done::RecordFound(Box::new(sample_record()));
+    let found_reply = Success::RecordFound(Box::new(sample_record()));
     let lookup_response = received!(LookUpRecord by record::look_up_record: found_reply);
     assert_eq!(lookup_response.outcome, Ok(sample_record()));
 
-    let deleted_reply = Done::RecordDeleted { existed: true };
+    let deleted_reply = Success::RecordDeleted { existed: true };
     let delete_response = received!(DeleteRecord by record::delete_record: deleted_reply);
     assert_eq!(delete_response.outcome, Ok(true));
 
-    let deleted_by_index = received!(DeleteRecords by record::delete_records: Done::Cut);
+    let deleted_by_index = received!(DeleteRecords by record::delete_records: Success::Cut);
     assert_eq!(deleted_by_index.outcome, Ok(()));
 
-    let collected_reply = Done::Collected { count: 3, more: true };
+    let collected_reply = Success::Collected { count: 3, more: true };
     let collect_response = received!(CollectExpired by record::collect_expired: collected_reply);
     assert_eq!(collect_response.outcome, Ok(Collected { count: 3, more: true }));
 
-    let done = Done::Consumed(Box::new(consumed.clone()));
-    assert_eq!(received!(Consume by record::consume: done).outcome, Ok(consumed));
-    assert_eq!(received!(SeenOnce by record::seen_once: Done::Fresh).outcome, Ok(()));
+    let success = Success::Consumed(Box::new(consumed.clone()));
+    assert_eq!(received!(Consume by record::consume: success).outcome, Ok(consumed));
+    assert_eq!(received!(SeenOnce by record::seen_once: Success::Fresh).outcome, Ok(()));
 }
 
 #[test]

@@ -12,12 +12,12 @@ use jeton_types::ids::{
 };
 use jeton_types::read::FamilyView;
 use jeton_types::reply::{
-    ActiveLogins, Adopted, CodeRefusal, Done, FamilyCreated, MatchCount, OriginMatch, Refusal,
-    Replayed, Reuse, ReuseClass, RevocationCause, RevocationView, RevokedBy, RevokedWhere, Rotated,
+    ActiveLogins, Adoption, CodeRefusal, FamilyCreated, MatchCount, OriginMatch, Refusal, Replayed,
+    Reuse, ReuseClass, RevocationCause, RevocationView, RevokedBy, RevokedWhere, Rotated, Success,
     SweepProgress, TenantView,
 };
 use jeton_wire::answer::{IssuedTokenParts, MacWithKeyId, Revocation};
-use jeton_wire::operation::{self, Kind, read_mark};
+use jeton_wire::operation::{self, OperationKind, read_mark};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::revocation::revoke_where::{self, RevokeWhereResult};
@@ -139,7 +139,7 @@ fn refusals() -> Vec<Refusal> {
 #[test]
 fn every_refusal_round_trips_for_every_operation() {
     for refusal in refusals() {
-        for kind in Kind::ALL {
+        for kind in OperationKind::ALL {
             let read_metadata = read_mark(Position(99), Some(DurationMs(3)));
             let response = operation::refuse(*kind, read_metadata, refusal.clone())
                 .expect("the refusal should encode");
@@ -158,20 +158,24 @@ fn response_with_a_refusal_contains_the_position_of_the_write_or_read() {
         operation::refuse(kind, read_metadata, Refusal::NotFound)
             .expect("the refusal should encode")
     };
-    let Response::Touch(touch) = refuse(Kind::Touch) else { panic!("unexpected response") };
+    let Response::Touch(touch) = refuse(OperationKind::Touch) else {
+        panic!("unexpected response")
+    };
     assert_eq!(touch.position, 99);
-    let Response::GetLock(lock) = refuse(Kind::GetLock) else { panic!("unexpected response") };
+    let Response::GetLock(lock) = refuse(OperationKind::GetLock) else {
+        panic!("unexpected response")
+    };
     assert_eq!(lock.read, Some(read_metadata));
 }
 
 #[test]
 fn operation_labels_and_paths_are_unique() {
-    assert_eq!(Kind::ListSessionClients.label(), "list_session_clients");
-    assert_eq!(Kind::Await.label(), "await");
-    assert_eq!(Kind::Await.path(), "/jeton.v1.LockService/Await");
-    let labels: BTreeSet<_> = Kind::ALL.iter().map(|kind| kind.label()).collect();
-    let paths: BTreeSet<_> = Kind::ALL.iter().map(|kind| kind.path()).collect();
-    assert_eq!((labels.len(), paths.len()), (Kind::ALL.len(), Kind::ALL.len()));
+    assert_eq!(OperationKind::ListSessionClients.label(), "list_session_clients");
+    assert_eq!(OperationKind::Await.label(), "await");
+    assert_eq!(OperationKind::Await.path(), "/jeton.v1.LockService/Await");
+    let labels: BTreeSet<_> = OperationKind::ALL.iter().map(|kind| kind.label()).collect();
+    let paths: BTreeSet<_> = OperationKind::ALL.iter().map(|kind| kind.path()).collect();
+    assert_eq!((labels.len(), paths.len()), (OperationKind::ALL.len(), OperationKind::ALL.len()));
 }
 
 #[test]
@@ -193,8 +197,8 @@ fn rotation_responses_round_trip_with_mac_and_seal() {
         idle_expires_at: UnixMs(900),
     };
 
-    let rotate = |done, mac| received!(Rotate by token::rotate: done, mac).outcome;
-    let first_rotation = rotate(Done::Rotated(rotated.clone()), Some(&mac));
+    let rotate = |success, mac| received!(Rotate by token::rotate: success, mac).outcome;
+    let first_rotation = rotate(Success::Rotated(rotated.clone()), Some(&mac));
     assert_eq!(first_rotation, Ok(RotateOutcome::Rotated(token)));
 
     let seal = Bytes::from_static(b"sealed");
@@ -202,18 +206,21 @@ fn rotation_responses_round_trip_with_mac_and_seal() {
     let origin_match = OriginMatch::default();
     let replayed =
         Replayed { rotated: rotated.clone(), successor, seal: seal.clone(), origin_match };
-    let replay_outcome = rotate(Done::Replayed(replayed), Some(&mac));
+    let replay_outcome = rotate(Success::Replayed(replayed), Some(&mac));
     assert_eq!(replay_outcome, Ok(RotateOutcome::Replayed { token, seal }));
     assert!(!format!("{replay_outcome:?}").contains("sealed"), "seals are never printed");
 
     // An opaque token has no MAC. Encoding it with a MAC is an error.
     let opaque_rotation = Rotated { kid: None, ..rotated };
-    let adopted = Adopted { rotated: opaque_rotation.clone(), origin_match };
-    let adopt_outcome = rotate(Done::Adopted(adopted), None);
+    let adopted = Adoption { rotated: opaque_rotation.clone(), origin_match };
+    let adopt_outcome = rotate(Success::Adopted(adopted), None);
     assert_eq!(adopt_outcome, Ok(RotateOutcome::Adopted(IssuedTokenParts { key: None, ..token })));
-    assert!(encode_success(Kind::Rotate, Done::Rotated(opaque_rotation), Some(&mac)).is_err());
+    assert!(
+        encode_success(OperationKind::Rotate, Success::Rotated(opaque_rotation), Some(&mac))
+            .is_err()
+    );
 
-    let superseded = rotate(Done::Superseded { head: Generation(50) }, None);
+    let superseded = rotate(Success::Superseded { head: Generation(50) }, None);
     assert_eq!(superseded, Ok(RotateOutcome::Superseded { head: Generation(50) }));
 }
 
@@ -232,8 +239,8 @@ fn family_and_revocation_responses_round_trip() {
     };
 
     let mac = Mac([6; 16]);
-    let result =
-        received!(CreateFamily by token::create_family: Done::FamilyCreated(created), Some(&mac));
+    let success = Success::FamilyCreated(created);
+    let result = received!(CreateFamily by token::create_family: success, Some(&mac));
     let created = result.outcome.expect("created");
     assert_eq!(created.evicted, [FamilyId([3; 16]), FamilyId([2; 16])]);
     assert!(created.over_soft_quota);
@@ -243,36 +250,36 @@ fn family_and_revocation_responses_round_trip() {
     let family = FamilyId([9; 16]);
     assert_eq!((token.family, token.generation, token.key), (family, Generation(0), key));
 
-    assert_eq!(received!(Touch by token::touch: Done::Touched).outcome, Ok(()));
+    assert_eq!(received!(Touch by token::touch: Success::Touched).outcome, Ok(()));
     let updated =
-        received!(UpdateFamily by token::update_family: Done::FamilyUpdated { version: 4 });
+        received!(UpdateFamily by token::update_family: Success::FamilyUpdated { version: 4 });
     assert_eq!(updated.outcome, Ok(4));
 
     let kept = Except { families: vec![FamilyId([7; 16])], sessions: vec![samples::session()] };
     let revoked = RevokedWhere { predicate: true, kept };
-    let done = Done::RevokedWhere(Box::new(revoked.clone()));
-    let decoded = received!(RevokeWhere by revocation::revoke_where: done);
+    let success = Success::RevokedWhere(Box::new(revoked.clone()));
+    let decoded = received!(RevokeWhere by revocation::revoke_where: success);
     assert_eq!(decoded.outcome, Ok(RevokeWhereResult { revoked, matched: None }));
 
-    for (done, expected) in [
-        (Done::Revoked { already: false }, Revocation::Revoked),
-        (Done::Revoked { already: true }, Revocation::Already),
-        (Done::NothingToRevoke, Revocation::Unknown),
+    for (success, expected) in [
+        (Success::Revoked { already: false }, Revocation::Revoked),
+        (Success::Revoked { already: true }, Revocation::Already),
+        (Success::NothingToRevoke, Revocation::Unknown),
     ] {
-        let by_token = received!(RevokeToken by revocation::revoke_token: done.clone());
+        let by_token = received!(RevokeToken by revocation::revoke_token: success.clone());
         assert_eq!(by_token.outcome, Ok(expected));
-        let by_id = received!(RevokeFamily by revocation::revoke_family: done.clone());
+        let by_id = received!(RevokeFamily by revocation::revoke_family: success.clone());
         assert_eq!(by_id.outcome, Ok(expected));
-        let by_jti = received!(RevokeAccessToken by revocation::revoke_access_token: done);
+        let by_jti = received!(RevokeAccessToken by revocation::revoke_access_token: success);
         assert_eq!(by_jti.outcome, Ok(expected));
     }
 
     let status_entry = StatusPlace { uri: "https://j/t/acme/status-lists/3".into(), index: 9 };
-    let done = Done::AccessTokenTracked(Box::new(status_entry.clone()));
-    let track_response = received!(TrackAccessToken by revocation::track_access_token: done);
+    let success = Success::AccessTokenTracked(Box::new(status_entry.clone()));
+    let track_response = received!(TrackAccessToken by revocation::track_access_token: success);
     assert_eq!(track_response.outcome, Ok(status_entry));
 
-    let signal_response = received!(SendSignal by revocation::send_signal: Done::SignalSent);
+    let signal_response = received!(SendSignal by revocation::send_signal: Success::SignalSent);
     assert_eq!(signal_response.outcome, Ok(()));
 }
 
@@ -285,7 +292,7 @@ fn encoding_a_native_token_without_its_mac_is_an_internal_error() {
         expires_at: UnixMs(1),
         idle_expires_at: UnixMs(1),
     };
-    let failure = encode_success(Kind::Rotate, Done::Rotated(rotated), None)
+    let failure = encode_success(OperationKind::Rotate, Success::Rotated(rotated), None)
         .expect_err("a native token requires a MAC");
     assert_eq!(failure.reason, "INTERNAL");
 }
@@ -414,6 +421,7 @@ fn tenant_round_trips_and_partial_update_keeps_other_settings() {
 
     let changes =
         jeton_wire::pb::admin_v1::TenantSettings { rotations_per_s: Some(0), ..Default::default() };
-    let updated_settings = admin::settings_change(&changes).expect("valid").over(&view.settings);
+    let updated_settings =
+        admin::settings_change(&changes).expect("valid").applied_to(&view.settings);
     assert_eq!(updated_settings, TenantSettings { rotations_per_s: 0, ..view.settings });
 }

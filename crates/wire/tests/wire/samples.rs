@@ -7,10 +7,10 @@ use bytes::Bytes;
 use jeton_types::access::AccessClaims;
 use jeton_types::command::{
     Binding, CapPolicy, CapScope, Command, Consume, CreateFamily, CreateSession, Criteria,
-    EndSession, Except, FamilyCap, Grace, Losers, Operation, Origin, Presented, PresentedToken,
-    Proof, RequestName, RequireReauthentication, Resume, RevokeAccessToken, RevokeFamily,
-    RevokeGrant, RevokeToken, RevokeWhere, Rotate, Signal, Suspend, Suspendable, Touch,
-    TouchSession, TrackAccessToken, UpdateFamily,
+    EndSession, Except, FamilyCap, Grace, Losers, Operation, Origin, PresentedNativeToken,
+    PresentedRefreshToken, Proof, RequestName, RequireReauthentication, Resume, RevokeAccessToken,
+    RevokeFamily, RevokeGrant, RevokeToken, RevokeWhere, Rotate, Signal, Suspend, Suspendable,
+    Touch, TouchSession, TrackAccessToken, UpdateFamily,
 };
 use jeton_types::ids::{
     ClientId, DeviceId, DurationMs, FamilyId, Generation, GrantId, Jti, KeyDigest, Kid, Mac,
@@ -20,8 +20,8 @@ use jeton_types::read::{FamilyCursor, FamilyQuery};
 use jeton_types::reply::Refusal;
 use jeton_types::signal;
 use jeton_wire::check::Violation;
-use jeton_wire::decode::{CheckedRequest, Consistency, Read, Write};
-use jeton_wire::encode::{self, Header};
+use jeton_wire::decode::{CheckedRequest, Consistency, ReadRequest, WriteRequest};
+use jeton_wire::encode::{self, WriteHeader};
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::query::{
@@ -49,8 +49,8 @@ pub fn session() -> SessionId {
     SessionId::new("08a5019c-17e1-4977-8f42-65a12843ea02").expect("the id should be valid")
 }
 
-pub fn token() -> PresentedToken {
-    PresentedToken {
+pub fn token() -> PresentedNativeToken {
+    PresentedNativeToken {
         kid: Kid(3),
         family: FamilyId([7; 16]),
         generation: Generation(41),
@@ -66,7 +66,7 @@ fn write_request(operation: Operation, mac: Option<Mac>) -> CheckedRequest {
     let request = RequestName { id: RequestId([1; 16]), age: DurationMs(250) };
     let command =
         Command { tenant: Some(tenant()), request: Some(request), operation, caller: None };
-    CheckedRequest::Write(Write { command, mac, part_macs: Vec::new() })
+    CheckedRequest::Write(WriteRequest { command, mac, part_macs: Vec::new() })
 }
 
 pub fn rotate() -> CheckedRequest {
@@ -134,7 +134,7 @@ pub fn validate() -> CheckedRequest {
         client: Some(client()),
         binding: binding(),
     };
-    CheckedRequest::Read(Read {
+    CheckedRequest::Read(ReadRequest {
         tenant: tenant(),
         query,
         consistency: Consistency::AtLeast(Position(8)),
@@ -144,7 +144,7 @@ pub fn validate() -> CheckedRequest {
 pub fn get_family() -> CheckedRequest {
     let query = Query::Family(FamilyId([7; 16]));
     let consistency = Consistency::Bounded(Duration::from_millis(500));
-    CheckedRequest::Read(Read { tenant: tenant(), query, consistency })
+    CheckedRequest::Read(ReadRequest { tenant: tenant(), query, consistency })
 }
 
 pub fn revoke_where(whole_tenant: bool) -> CheckedRequest {
@@ -195,16 +195,24 @@ pub fn dry_run() -> CheckedRequest {
         ..RevokeWhere::default()
     };
     let query = Query::Matching(Box::new(revoke));
-    CheckedRequest::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
+    CheckedRequest::Read(ReadRequest {
+        tenant: tenant(),
+        query,
+        consistency: Consistency::Linearizable,
+    })
 }
 
 pub fn get_revocation() -> CheckedRequest {
     let query = Query::Revocation(Position(77));
-    CheckedRequest::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
+    CheckedRequest::Read(ReadRequest {
+        tenant: tenant(),
+        query,
+        consistency: Consistency::Linearizable,
+    })
 }
 
-pub fn opaque_token() -> Presented {
-    Presented::Opaque(SecretDigest([21; 16]))
+pub fn opaque_token() -> PresentedRefreshToken {
+    PresentedRefreshToken::Opaque(SecretDigest([21; 16]))
 }
 
 /// Returns a request that rotates an opaque token without a sealed successor. With `Losers::Adopt`,
@@ -222,9 +230,13 @@ pub fn adopt() -> CheckedRequest {
     write_request(Operation::Rotate(Box::new(rotate)), None)
 }
 
-fn get_family_by_token(token: Presented, mac: Option<Mac>) -> CheckedRequest {
+fn get_family_by_token(token: PresentedRefreshToken, mac: Option<Mac>) -> CheckedRequest {
     let query = Query::FamilyByToken { token, mac };
-    CheckedRequest::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
+    CheckedRequest::Read(ReadRequest {
+        tenant: tenant(),
+        query,
+        consistency: Consistency::Linearizable,
+    })
 }
 
 pub fn family_query() -> FamilyQuery {
@@ -243,7 +255,7 @@ pub fn list_families() -> CheckedRequest {
     let after = FamilyCursor { created: Position(u64::MAX - 1), family: FamilyId([7; 16]) };
     let page = FamilyPageQuery { query: family_query(), after: Some(after), families_max: 1_000 };
     let query = Query::Families(page);
-    CheckedRequest::Read(Read {
+    CheckedRequest::Read(ReadRequest {
         tenant: tenant(),
         query,
         consistency: Consistency::AtLeast(Position(8)),
@@ -252,7 +264,11 @@ pub fn list_families() -> CheckedRequest {
 
 pub fn count_families() -> CheckedRequest {
     let query = Query::FamilyCount(family_query());
-    CheckedRequest::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
+    CheckedRequest::Read(ReadRequest {
+        tenant: tenant(),
+        query,
+        consistency: Consistency::Linearizable,
+    })
 }
 
 pub fn revoke_access_token() -> CheckedRequest {
@@ -297,7 +313,11 @@ pub fn check_access() -> CheckedRequest {
         issued_at: Some(UnixMs(5)),
     };
     let query = Query::Access(vec![all_claims, AccessClaims::default()]);
-    CheckedRequest::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
+    CheckedRequest::Read(ReadRequest {
+        tenant: tenant(),
+        query,
+        consistency: Consistency::Linearizable,
+    })
 }
 
 pub fn create_session() -> CheckedRequest {
@@ -347,7 +367,11 @@ pub fn reauthenticate() -> CheckedRequest {
 }
 
 fn linearizable_read(query: Query) -> CheckedRequest {
-    CheckedRequest::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
+    CheckedRequest::Read(ReadRequest {
+        tenant: tenant(),
+        query,
+        consistency: Consistency::Linearizable,
+    })
 }
 
 pub fn get_session() -> CheckedRequest {
@@ -439,7 +463,7 @@ macro_rules! table {
         writes { $($write:ident $write_of:ident::$write_label:ident $write_place:ident;)* }
         reads { $($read:ident $read_of:ident::$read_label:ident $read_place:ident;)* }
     ) => {
-        fn mutation(header: Header<'_>, operation: &Operation) -> Request {
+        fn mutation(header: WriteHeader<'_>, operation: &Operation) -> Request {
             match operation {
                 $(Operation::$part(op) => {
                     Request::$part(jeton_wire::$part_of::$part_label::encode_request(header, op))
@@ -476,17 +500,17 @@ jeton_wire::operations!(table);
 /// Encodes a sample request as a client does.
 pub fn request(sample: &CheckedRequest) -> Request {
     match sample {
-        CheckedRequest::Write(Write { command, mac, part_macs }) => {
+        CheckedRequest::Write(WriteRequest { command, mac, part_macs }) => {
             let tenant = command.tenant.as_ref().expect("the sample has a tenant");
             let name = command.request;
-            let header = Header::new(tenant, name.expect("the sample has a request id"));
+            let header = WriteHeader::new(tenant, name.expect("the sample has a request id"));
             mutation(header.mac(mac.as_ref()).part_macs(part_macs), &command.operation)
         }
         CheckedRequest::Read(read) => encode_read(read),
     }
 }
 
-fn encode_read(Read { tenant, query, consistency }: &Read) -> Request {
+fn encode_read(ReadRequest { tenant, query, consistency }: &ReadRequest) -> Request {
     let level = *consistency;
     let encode_token = |token, mac: &Option<Mac>| encode::presented(token, mac.as_ref());
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use jeton_types::ids::{DurationMs, Position, UnixMs};
 use jeton_types::reply::{
-    Done, Page as Rows, Refusal, RevocationCause, RevokedBy, SessionCreated, SessionEnded,
-    SessionTouched, SessionView,
+    Page as Rows, Refusal, RevocationCause, RevokedBy, SessionCreated, SessionEnded,
+    SessionTouched, SessionView, Success,
 };
 use jeton_wire::answer::{Page, Revocation};
 use jeton_wire::operation::read_mark;
@@ -25,18 +25,18 @@ fn session_ended_refusal() -> Refusal {
 #[test]
 fn session_write_responses_round_trip() {
     let created = SessionCreated { expires_at: UnixMs(9), idle_expires_at: UnixMs(8) };
-    let done = Done::SessionCreated(created.clone());
-    let decoded = received!(CreateSession by session::create_session: done);
+    let success = Success::SessionCreated(created.clone());
+    let decoded = received!(CreateSession by session::create_session: success);
     assert_eq!((decoded.position, decoded.outcome), (Position(99), Ok(created)));
 
     let touched = SessionTouched { version: 3, idle_expires_at: UnixMs(8) };
-    let done = Done::SessionTouched(touched.clone());
-    assert_eq!(received!(TouchSession by session::touch_session: done).outcome, Ok(touched));
+    let success = Success::SessionTouched(touched.clone());
+    assert_eq!(received!(TouchSession by session::touch_session: success).outcome, Ok(touched));
 
     for (already, revocation) in [(false, Revocation::Revoked), (true, Revocation::Already)] {
         for more in [false, true] {
             let clients = vec![samples::client()];
-            let ended = Done::SessionEnded(SessionEnded { already, clients, more });
+            let ended = Success::SessionEnded(SessionEnded { already, clients, more });
             let decoded = received!(EndSession by session::end_session: ended);
             let next = more.then(|| session::encode_page_token(samples::client().as_str()));
             let clients = vec![samples::client()];
@@ -44,21 +44,21 @@ fn session_write_responses_round_trip() {
         }
     }
 
-    let decoded = received!(EndSession by session::end_session: Done::NothingToRevoke);
+    let decoded = received!(EndSession by session::end_session: Success::NothingToRevoke);
     assert_eq!(decoded.outcome.map(|ended| ended.revocation), Ok(Revocation::Unknown));
 }
 
 #[test]
 fn suspension_responses_round_trip() {
     for already in [false, true] {
-        let decoded = received!(Suspend by revocation::suspend: Done::Suspended { already });
+        let decoded = received!(Suspend by revocation::suspend: Success::Suspended { already });
         assert_eq!(decoded.outcome, Ok(already));
-        let decoded = received!(Resume by revocation::resume: Done::Resumed { already });
+        let decoded = received!(Resume by revocation::resume: Success::Resumed { already });
         assert_eq!(decoded.outcome, Ok(already));
     }
 
     let decoded =
-        received!(RequireReauthentication by revocation::require_reauthentication: Done::Cut);
+        received!(RequireReauthentication by revocation::require_reauthentication: Success::Cut);
     assert_eq!(decoded.outcome, Ok(()));
 }
 

@@ -4,16 +4,16 @@ use bytes::Bytes;
 use jeton_types::command::*;
 use jeton_types::ids::*;
 use jeton_types::limits;
-use jeton_types::reply::{self, Done, Refusal, Reply, Rotated};
+use jeton_types::reply::{self, Refusal, Reply, Rotated, Success};
 use jeton_wire::Violation;
 use jeton_wire::answer::WriteOutcome;
-use jeton_wire::decode::{CheckedRequest, Write};
-use jeton_wire::operation::{self, Kind};
+use jeton_wire::decode::{CheckedRequest, WriteRequest};
+use jeton_wire::operation::{self, OperationKind};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::token::rotate::Rotated as RotateOutcome;
-use jeton_wire::transaction::part::PartAnswer;
+use jeton_wire::transaction::part::DecodedPartResponse;
 use jeton_wire::transaction::transact::{self, BranchResult, Transacted};
 
 use crate::arrival::round_trip;
@@ -61,7 +61,7 @@ pub fn sample_transaction() -> CheckedRequest {
         operation,
         caller: None,
     };
-    CheckedRequest::Write(Write { command, mac: None, part_macs })
+    CheckedRequest::Write(WriteRequest { command, mac: None, part_macs })
 }
 
 fn request() -> v1::TransactRequest {
@@ -93,7 +93,8 @@ fn transaction_lists_only_its_native_tokens_as_presented() {
         "a rotation, a touch, and the rotation of the other branch"
     );
     assert!(presented_tokens.iter().all(|(token, mac)| {
-        matches!(token, Presented::Native(_)) && **mac.as_ref().expect("a mac") == Mac([13; 16])
+        matches!(token, PresentedRefreshToken::Native(_))
+            && **mac.as_ref().expect("a mac") == Mac([13; 16])
     }));
 }
 
@@ -202,17 +203,17 @@ fn transaction_exactly_at_its_limits_is_accepted() {
     );
 }
 
-fn reply(position: u64, outcome: Result<Done, Refusal>) -> Reply {
+fn reply(position: u64, outcome: Result<Success, Refusal>) -> Reply {
     Reply { position: Position(position), at: UnixMs(1), outcome }
 }
 
 fn round_trip_response(
-    done: reply::Transacted,
-    kinds: &[Kind],
+    transacted: reply::Transacted,
+    kinds: &[OperationKind],
     macs: &[Option<Mac>],
 ) -> WriteOutcome<Transacted> {
-    let response =
-        transact::encode_response_with_parts(Position(99), done, kinds, macs).expect("a response");
+    let response = transact::encode_response_with_parts(Position(99), transacted, kinds, macs)
+        .expect("a response");
     transact::decode_response(round_trip(&response)).expect("well formed")
 }
 
@@ -225,27 +226,27 @@ fn committed_transaction_response_round_trips() {
         expires_at: UnixMs(9),
         idle_expires_at: UnixMs(8),
     };
-    let done = reply::Transacted {
+    let transacted = reply::Transacted {
         unmet: Some(4),
         ran: reply::TransactionRun::Completed(vec![
-            reply(99, Ok(Done::RecordPut { version: 5 })),
-            reply(77, Ok(Done::Rotated(rotated))),
+            reply(99, Ok(Success::RecordPut { version: 5 })),
+            reply(77, Ok(Success::Rotated(rotated))),
         ]),
     };
 
-    let kinds = [Kind::PutRecord, Kind::Rotate];
+    let kinds = [OperationKind::PutRecord, OperationKind::Rotate];
     let WriteOutcome { position, outcome } =
-        round_trip_response(done, &kinds, &[None, Some(Mac([5; 16]))]);
+        round_trip_response(transacted, &kinds, &[None, Some(Mac([5; 16]))]);
     assert_eq!(position, Position(99));
-    let done = outcome.expect("the transaction should not be refused");
-    assert_eq!(done.unmet, Some(4));
+    let transacted = outcome.expect("the transaction should not be refused");
+    assert_eq!(transacted.unmet, Some(4));
 
-    let BranchResult::Committed(answers) = done.ran else {
+    let BranchResult::Committed(answers) = transacted.ran else {
         panic!("the transaction should commit")
     };
-    assert!(matches!(&answers[0], PartAnswer::PutRecord(put) if put.outcome == Ok(5)));
+    assert!(matches!(&answers[0], DecodedPartResponse::PutRecord(put) if put.outcome == Ok(5)));
 
-    let PartAnswer::Rotate(WriteOutcome { position, outcome }) = &answers[1] else {
+    let DecodedPartResponse::Rotate(WriteOutcome { position, outcome }) = &answers[1] else {
         panic!("not a rotation")
     };
     assert_eq!(*position, Position(77), "a replayed reply should keep its original position");
@@ -259,19 +260,19 @@ fn aborted_transaction_reports_the_failed_operation() {
         unmet: None,
         ran: reply::TransactionRun::Stopped { operation: 1, answer: Box::new(answer) },
     };
-    let kinds = [Kind::PutRecord, Kind::Rotate];
+    let kinds = [OperationKind::PutRecord, OperationKind::Rotate];
 
-    for outcome in [Err(Refusal::ClientMismatch), Ok(Done::Superseded { head: Generation(4) })] {
-        let done =
+    for outcome in [Err(Refusal::ClientMismatch), Ok(Success::Superseded { head: Generation(4) })] {
+        let transacted =
             round_trip_response(aborted_reply(reply(99, outcome.clone())), &kinds, &[]).outcome;
         let BranchResult::Aborted { operation, answer } =
-            done.expect("the transaction should be evaluated").ran
+            transacted.expect("the transaction should be evaluated").ran
         else {
             panic!("the transaction should be aborted")
         };
         assert_eq!(operation, 1);
 
-        let PartAnswer::Rotate(rotate) = *answer else { panic!("not a rotation") };
+        let DecodedPartResponse::Rotate(rotate) = *answer else { panic!("not a rotation") };
         let expected = match outcome {
             Err(refusal) => Err(refusal),
             Ok(_) => Ok(RotateOutcome::Superseded { head: Generation(4) }),
@@ -283,7 +284,7 @@ fn aborted_transaction_reports_the_failed_operation() {
 #[test]
 fn transaction_refusal_round_trips() {
     let reply = reply(99, Err(Refusal::NameReused));
-    let response = operation::reply(Kind::Transact, reply, None).expect("a response");
+    let response = operation::reply(OperationKind::Transact, reply, None).expect("a response");
     let Response::Transact(response) = response else { panic!("expected a Transact response") };
     let decoded = transact::decode_response(response).expect("well formed");
     assert_eq!(decoded.outcome, Err(Refusal::NameReused));

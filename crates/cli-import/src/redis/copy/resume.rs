@@ -6,7 +6,7 @@
 
 use anyhow::Result;
 use bytes::Bytes;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 
 use super::super::journal::{CopyRecord, KeyImportStage, hash};
 use super::super::keys::{Key, command};
@@ -136,7 +136,7 @@ impl Copier<'_> {
         for ((journal_entry, subject), reply) in
             updates.into_iter().zip(self.target.pipeline(&commands).await?)
         {
-            if reply == RedisAnswer::Ok {
+            if reply == RedisReply::Ok {
                 journal_entry.subject_hash = subject;
             }
         }

@@ -13,7 +13,7 @@ use super::report::LoadReport;
 use super::{LoadArgs, OperationTarget};
 use crate::bench::nodes::{self, CLIENT, STEP_TIMEOUT};
 use crate::bench::order::spread;
-use jeton_cli_base::output::Format;
+use jeton_cli_base::output::OutputFormat;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::runtime::parallel;
 use jeton_cli_base::runtime::progress::UNLIMITED_PARTS;
@@ -25,7 +25,7 @@ const RECORD_LIFETIME: Duration = Duration::from_secs(3_600);
 const SURPLUS_FACTOR: f64 = 1.5;
 
 /// Runs `jeton bench consume`.
-pub async fn run(load: LoadArgs, format: Format) -> Result<Exit> {
+pub async fn run(load: LoadArgs, format: OutputFormat) -> Result<Exit> {
     let plot = load.validate(UNLIMITED_PARTS, "records")?;
     let load_steps = load.load_steps()?;
     let step_count = u32::try_from(load_steps.len())?;

@@ -7,7 +7,7 @@ use jeton_client::{Acquisition, NewLease, Tenant};
 use super::report::LoadReport;
 use super::{LoadArgs, OperationTarget};
 use crate::bench::nodes::{self, STEP_TIMEOUT};
-use jeton_cli_base::output::Format;
+use jeton_cli_base::output::OutputFormat;
 use jeton_cli_base::output::exit::Exit;
 
 /// The arguments of `jeton bench lock`.
@@ -23,7 +23,7 @@ pub struct LockArgs {
 }
 
 /// Runs `jeton bench lock`.
-pub async fn run(LockArgs { load, locks }: LockArgs, format: Format) -> Result<Exit> {
+pub async fn run(LockArgs { load, locks }: LockArgs, format: OutputFormat) -> Result<Exit> {
     let plot = load.validate(locks, "locks")?;
     let mut cluster = load.nodes.start().await?;
     let tenants = load.connect_tenants(&cluster).await?;

@@ -10,11 +10,11 @@ use jeton_client::{FamilyId, NewFamily, Tenant};
 use super::rotate::Family;
 use super::{FamiliesArgs, OperationTarget, consume, validate};
 use crate::bench::nodes::{CLIENT, STEP_TIMEOUT};
-use jeton_cli_base::output::Format;
+use jeton_cli_base::output::OutputFormat;
 use jeton_cli_base::output::exit::Exit;
 
 /// Runs `jeton bench mixed`.
-pub async fn run(args: FamiliesArgs, format: Format) -> Result<Exit> {
+pub async fn run(args: FamiliesArgs, format: OutputFormat) -> Result<Exit> {
     super::run_on_families(args, format, "operations", MixedItem, |item| item.0).await
 }
 

@@ -7,7 +7,7 @@ use crate::bench::footprint::Footprint;
 use crate::bench::plot::{Panel, Plot, PlotFile, Series};
 use crate::bench::report::{LoadSummary, as_f64};
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, Json, Printout, or_dash};
+use jeton_cli_base::output::{CliOutput, Json, OutputFormat, or_dash};
 
 /// The result of one step of a benchmark, during which the number of callers and the rate are
 /// fixed.
@@ -21,9 +21,9 @@ pub struct LoadStepResult {
 }
 
 impl LoadStepResult {
-    fn printout(&self, operation_name: &str) -> Printout {
-        let printout = Printout::default().json("in_flight", self.in_flight);
-        printout.json_if("rate", self.rate).and(self.figures.printout(operation_name))
+    fn output(&self, operation_name: &str) -> CliOutput {
+        let output = CliOutput::default().json("in_flight", self.in_flight);
+        output.json_if("rate", self.rate).and(self.figures.output(operation_name))
     }
 }
 
@@ -44,30 +44,30 @@ pub struct LoadReport {
 
 impl LoadReport {
     /// Prints the results, and draws them if requested.
-    pub fn print(self, format: Format, plot: Option<PlotFile>) -> Result<Exit> {
-        let footprint = self.footprint.as_ref().map(Footprint::printout).unwrap_or_default();
+    pub fn print(self, format: OutputFormat, plot: Option<PlotFile>) -> Result<Exit> {
+        let footprint = self.footprint.as_ref().map(Footprint::output).unwrap_or_default();
         let (item_kind, item_count) = self.item_count;
         let metadata =
-            Printout::default().json("durability", &*self.durability).json(item_kind, item_count);
-        let printout = match &self.steps[..] {
+            CliOutput::default().json("durability", &*self.durability).json(item_kind, item_count);
+        let output = match &self.steps[..] {
             [step] => {
-                let printout = step.printout(self.operation_name).and(metadata).and(footprint);
-                printout.row("durability", &*self.durability)
+                let output = step.output(self.operation_name).and(metadata).and(footprint);
+                output.row("durability", &*self.durability)
             }
-            _ => self.steps_printout().and(metadata).and(footprint.json_only()),
+            _ => self.steps_output().and(metadata).and(footprint.json_only()),
         };
 
-        format.print(&printout)?;
+        format.print(&output)?;
         if let Some(file) = plot {
             file.write(&self.plot())?;
         }
         Ok(Exit::Ok)
     }
 
-    fn steps_printout(&self) -> Printout {
+    fn steps_output(&self) -> CliOutput {
         let headings = ["IN FLIGHT", "ASKED/S", "DONE/S", "P50", "P99", "P99.9", "CPU/1,000"];
         let format_latency = |micros: u64| format!("{:.1} ms", as_f64(micros) / 1_000.0);
-        let mut table = Printout::with_headings(headings);
+        let mut table = CliOutput::with_headings(headings);
         for LoadStepResult { in_flight, rate, figures } in &self.steps {
             table = table.cells([
                 in_flight.to_string(),
@@ -80,8 +80,7 @@ impl LoadReport {
             ]);
         }
 
-        let steps: Json =
-            self.steps.iter().map(|step| step.printout(self.operation_name)).collect();
+        let steps: Json = self.steps.iter().map(|step| step.output(self.operation_name)).collect();
         table
             .json("steps", steps)
             .note(format!("{}; durability: {}", self.operation_name, self.durability))

@@ -13,11 +13,11 @@ use crate::bench::fill::FillResult;
 use crate::bench::nodes::{CLIENT, STEP_TIMEOUT};
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::numbers::format_number;
-use jeton_cli_base::output::{Format, print_stderr};
+use jeton_cli_base::output::{OutputFormat, print_stderr};
 use jeton_cli_base::runtime::parallel;
 
 /// Runs `jeton bench rotate`.
-pub async fn run(args: FamiliesArgs, format: Format) -> Result<Exit> {
+pub async fn run(args: FamiliesArgs, format: OutputFormat) -> Result<Exit> {
     super::run_on_families(args, format, "rotations", identity, identity).await
 }
 

@@ -6,11 +6,11 @@ use jeton_client::{Check, Tenant, Validation};
 use super::rotate::Family;
 use super::{FamiliesArgs, OperationTarget};
 use crate::bench::nodes::{CLIENT, STEP_TIMEOUT};
-use jeton_cli_base::output::Format;
+use jeton_cli_base::output::OutputFormat;
 use jeton_cli_base::output::exit::Exit;
 
 /// Runs `jeton bench validate`.
-pub async fn run(args: FamiliesArgs, format: Format) -> Result<Exit> {
+pub async fn run(args: FamiliesArgs, format: OutputFormat) -> Result<Exit> {
     super::run_on_families(args, format, "validations", ValidationItem, |item| item.0).await
 }
 

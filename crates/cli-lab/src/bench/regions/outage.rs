@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use futures::future::{BoxFuture, FutureExt as _, join_all};
 use jeton_client::NewFamily;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use jeton_harness::cluster::Cluster;
 use jeton_harness::distances::RoundTrips;
 use tokio::time::{Instant, sleep};
@@ -17,7 +17,7 @@ use super::{WARMUP, make_leader, percentile};
 use crate::bench::nodes::{CLIENT, STEP_TIMEOUT};
 use crate::bench::report::micros;
 use crate::demo::random_seed;
-use jeton_cli_base::output::Printout;
+use jeton_cli_base::output::CliOutput;
 
 /// The client libraries' default timeout per call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -64,7 +64,7 @@ pub async fn measure(
             for command in [vec!["SET", "waits", "1"], vec!["GET", "waits"]] {
                 let mut redis = region.redis().await?;
                 let request = async move { redis.ask(&[command]).await };
-                let is_success = |replies: Vec<_>| !matches!(replies[..], [RedisAnswer::Error(_)]);
+                let is_success = |replies: Vec<_>| !matches!(replies[..], [RedisReply::Error(_)]);
                 calls.push(request.map(move |result| result.is_ok_and(is_success)).boxed());
             }
         }
@@ -95,14 +95,14 @@ pub async fn measure(
 }
 
 impl OutageResults {
-    /// Adds the outage measurements to the benchmark's printout.
-    pub fn add_to(&self, printout: Printout) -> Printout {
+    /// Adds the outage measurements to the benchmark's output.
+    pub fn add_to(&self, output: CliOutput) -> CliOutput {
         let median = percentile(&self.latencies, 50);
         let max_latency = self.latencies.last().copied().unwrap_or_default();
         let failed_count = self.failed_count;
         let call_count = self.failed_count + self.latencies.len();
 
-        printout
+        output
             .json("outage_calls", call_count)
             .json("outage_calls_failed", failed_count)
             .json("outage_p50_us", micros(median))

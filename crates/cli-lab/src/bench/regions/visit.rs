@@ -9,7 +9,7 @@ use jeton_client::{
     Tenant, Validation,
 };
 use jeton_core::ids::TenantId;
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use jeton_harness::cluster::Cluster;
 use tokio::time::Instant;
 
@@ -110,7 +110,7 @@ impl RegionClients {
         ];
         for command in commands {
             let replies = redis.ask(std::slice::from_ref(&command)).await?;
-            let has_failed = matches!(replies[..], [RedisAnswer::Error(_) | RedisAnswer::Nil]);
+            let has_failed = matches!(replies[..], [RedisReply::Error(_) | RedisReply::Nil]);
             ensure!(!has_failed, "{} returned {replies:?}", command[0]);
             record_latency();
         }

@@ -8,7 +8,7 @@ use hdrhistogram::Histogram;
 use super::RunResult;
 use super::load::Sample;
 use crate::bench::report::{as_f64, rounded, rounded_ratio};
-use jeton_cli_base::output::Printout;
+use jeton_cli_base::output::CliOutput;
 use jeton_cli_base::output::numbers::format_latency;
 
 /// The maximum number of errors to print.
@@ -122,8 +122,8 @@ impl WindowStats {
         })
     }
 
-    fn printout(&self, name: &str) -> Printout {
-        Printout::default()
+    fn output(&self, name: &str) -> CliOutput {
+        CliOutput::default()
             .cells([
                 name.to_owned(),
                 format!("{:.1}", self.seconds),
@@ -143,11 +143,11 @@ impl WindowStats {
 }
 
 /// Formats the results of a run.
-pub fn printout(
+pub fn output(
     result: &RunResult,
     findings: &VerificationResults,
     durability: String,
-) -> Result<Printout> {
+) -> Result<CliOutput> {
     let mut samples = result.samples.clone();
     samples.sort_unstable_by_key(|sample| sample.completed_at);
 
@@ -174,12 +174,12 @@ pub fn printout(
 
     let VerificationResults { refused, moved_in, wrongly_active, wrongly_revoked, .. } = findings;
     let headings = ["", "SECONDS", "ROTATIONS/S", "P50", "P99", "LONGEST", "GAP"];
-    Ok(Printout::with_headings(headings)
+    Ok(CliOutput::with_headings(headings)
         .json("families", families)
         .json("revoked", revoked_count)
-        .part("before", stats_before_revocation.printout("before"))
-        .part("during", stats_during_sweep.printout("during"))
-        .part("after", stats_after_sweep.printout("after"))
+        .part("before", stats_before_revocation.output("before"))
+        .part("during", stats_during_sweep.output("during"))
+        .part("after", stats_after_sweep.output("after"))
         .json("during_per_before", throughput_ratio_during)
         .json("after_per_before", throughput_ratio_after)
         .note(format!(
@@ -228,7 +228,7 @@ mod tests {
             WindowStats::new(&samples, Duration::from_millis(10), Duration::from_millis(100))
                 .unwrap();
         assert_eq!(
-            serde_json::to_string(&window.printout("before")).unwrap(),
+            serde_json::to_string(&window.output("before")).unwrap(),
             "{\"seconds\":0.09,\"rotations_per_s\":33.3333,\"p50_us\":2,\"p99_us\":3,\
              \"max_us\":3,\"longest_gap_ms\":40.0}"
         );

@@ -6,7 +6,7 @@ use crate::bench::footprint::Footprint;
 use crate::bench::plot::{Panel, Plot, Series};
 use crate::bench::report::{LoadSummary, as_f64, rounded_ratio};
 use jeton_cli_base::output::numbers::format_number;
-use jeton_cli_base::output::{Json, Printout, or_dash};
+use jeton_cli_base::output::{CliOutput, Json, or_dash};
 
 /// The results of `jeton bench sizes`. A size is the number of token families in the cluster.
 #[derive(Debug)]
@@ -87,10 +87,10 @@ impl SizeReport {
         median(&self.rounds, |round| round.ops_per_s)
     }
 
-    fn printout(&self) -> Printout {
-        let steady_printouts = self.steady_rounds.iter().map(|round| round.printout("rotations"));
+    fn output(&self) -> CliOutput {
+        let steady_outputs = self.steady_rounds.iter().map(|round| round.output("rotations"));
         let rates = || self.rounds.iter().map(|round| round.ops_per_s);
-        Printout::default()
+        CliOutput::default()
             .json("families", self.families)
             .json("created_per_s", self.created.ops_per_s)
             .json("created_last_tenth_per_s", self.created_last_tenth_per_s)
@@ -103,8 +103,8 @@ impl SizeReport {
             .json("server_cpu_s_per_1k", median(&self.rounds, |round| round.server_cpu_s_per_1k))
             .json("checkpoints", self.min_file_count(|round| &round.checkpoints))
             .json("bases", self.min_file_count(|round| &round.bases))
-            .json("steady", steady_printouts.collect::<Json>())
-            .and(self.footprint.printout())
+            .json("steady", steady_outputs.collect::<Json>())
+            .and(self.footprint.output())
             .json("restart_s", self.restart_s)
             .json("join_s", self.join_s)
             .json("join_peak_bytes", self.join_peak_bytes)
@@ -113,7 +113,7 @@ impl SizeReport {
 
 impl SizesReport {
     /// Formats the results.
-    pub fn printout(&self) -> Printout {
+    pub fn output(&self) -> CliOutput {
         let headings = [
             "FAMILIES",
             "CREATED/S",
@@ -132,7 +132,7 @@ impl SizesReport {
             |bytes: Option<u64>| or_dash(bytes.map(|bytes| format!("{:.0} MiB", mebibytes(bytes))));
         let format_seconds = |time: Option<f64>| or_dash(time.map(|time| format!("{time:.1} s")));
 
-        let mut table = Printout::with_headings(headings);
+        let mut table = CliOutput::with_headings(headings);
         for size in &self.sizes {
             let memory = size.footprint.memory_bytes_per_family;
             table = table.cells([
@@ -164,7 +164,7 @@ impl SizesReport {
             .notes(comparison)
             .notes(self.sizes.iter().filter_map(SizeReport::steady_note))
             .note(format!("Durability: {}.", self.durability))
-            .json("sizes", self.sizes.iter().map(SizeReport::printout).collect::<Json>())
+            .json("sizes", self.sizes.iter().map(SizeReport::output).collect::<Json>())
             .json("durability", &*self.durability)
     }
 

@@ -15,7 +15,7 @@ use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::Connection;
+use jeton_cli_base::input::flags::ConnectionFlags;
 use jeton_cli_base::output::exit::UsageError;
 
 /// The text that precedes a line's MAC.
@@ -45,7 +45,7 @@ impl fmt::Display for LogSource {
 
 /// Returns `files` as log sources, or all members if `files` is empty.
 pub async fn resolve(
-    connection: &Connection,
+    connection: &ConnectionFlags,
     admin: &Admin,
     files: Vec<PathBuf>,
 ) -> anyhow::Result<Vec<LogSource>> {
@@ -66,7 +66,7 @@ impl LogSource {
     /// line ending.
     pub async fn for_each_line(
         &self,
-        connection: &Connection,
+        connection: &ConnectionFlags,
         mut on_line: impl FnMut(u64, &[u8]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let mut line_number = 0;
@@ -112,7 +112,7 @@ fn read_file(
 
 /// Downloads a node's audit log, and passes each line to `handle_line`, without its line feed.
 async fn read_from_member(
-    connection: &Connection,
+    connection: &ConnectionFlags,
     address: &str,
     mut handle_line: impl FnMut(&[u8]) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {

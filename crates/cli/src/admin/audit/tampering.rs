@@ -59,7 +59,7 @@ pub type Location = (usize, u64);
 
 /// Evidence of tampering with an audit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub enum Tampering {
     /// The line with this sequence number was modified.
     Changed { location: Location, sequence: u64 },
     /// No node wrote the line at this location.
@@ -76,7 +76,7 @@ pub enum Fault {
     CutOff { node: u64, first: u64, last: u64 },
 }
 
-impl Fault {
+impl Tampering {
     pub fn name(&self) -> &'static str {
         match self {
             Self::Changed { .. } => "CHANGED",
@@ -113,7 +113,7 @@ impl Fault {
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for Tampering {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let describe_lines = |first: &u64, last: &u64| {
             if first == last {
@@ -191,7 +191,7 @@ pub fn find_faults(
     lines: &[LogLine],
     chains: &[AuditChain],
     allow_missing_prefix: bool,
-) -> Vec<Fault> {
+) -> Vec<Tampering> {
     let mut faults = Vec::new();
     let mut runs_by_chain = group_by_chain(lines, &mut faults);
 
@@ -207,7 +207,7 @@ pub fn find_faults(
     // The remaining lines claim to belong to audit logs that the cluster has never recorded, so
     // report them as inserted.
     for line in runs_by_chain.into_values().flatten().flat_map(|run| run.lines) {
-        faults.push(Fault::Inserted { location: line.location() });
+        faults.push(Tampering::Inserted { location: line.location() });
     }
 
     faults
@@ -217,7 +217,7 @@ pub fn find_faults(
 /// line can't be trusted, so such a line joins the chain of the preceding genuine line.
 fn group_by_chain<'a>(
     lines: &'a [LogLine],
-    faults: &mut Vec<Fault>,
+    faults: &mut Vec<Tampering>,
 ) -> BTreeMap<ChainId, Vec<LineRun<'a>>> {
     let mut runs_by_chain: BTreeMap<ChainId, Vec<LineRun<'_>>> = BTreeMap::new();
     for file in lines.chunk_by(|one, other| one.file == other.file) {
@@ -231,7 +231,7 @@ fn group_by_chain<'a>(
             }
             match current_chain {
                 Some(chain) => lines_by_chain.entry(chain).or_default().push(line),
-                None => faults.push(Fault::Inserted { location: line.location() }),
+                None => faults.push(Tampering::Inserted { location: line.location() }),
             }
         }
 
@@ -248,7 +248,7 @@ fn check_chain(
     chain: &AuditChain,
     mut runs: Vec<LineRun<'_>>,
     allow_missing_prefix: bool,
-    faults: &mut Vec<Fault>,
+    faults: &mut Vec<Tampering>,
 ) {
     runs.sort_by_key(|run| run.first_sequence);
     let first_sequence = runs.first().map_or(1, |run| run.first_sequence);
@@ -293,7 +293,7 @@ struct ChainCheck<'f> {
     /// The forged lines seen since the last genuine line. It is not yet decided whether they were
     /// changed or inserted.
     forged_lines: VecDeque<LogLine>,
-    faults: &'f mut Vec<Fault>,
+    faults: &'f mut Vec<Tampering>,
 }
 
 impl ChainCheck<'_> {
@@ -303,7 +303,7 @@ impl ChainCheck<'_> {
             return;
         };
         if sequence < self.next_sequence {
-            self.faults.push(Fault::Repeated { location: line.location(), sequence });
+            self.faults.push(Tampering::Repeated { location: line.location(), sequence });
             return;
         }
 
@@ -331,7 +331,7 @@ impl ChainCheck<'_> {
     fn report_rewritten(&mut self, line: &LogLine) {
         let location = line.location();
         let sequence = line.sequence.unwrap_or_default();
-        self.faults.push(Fault::Rewritten { location, sequence });
+        self.faults.push(Tampering::Rewritten { location, sequence });
     }
 
     /// Reports a fault for each sequence number in `next_sequence..end`, for which the log has no
@@ -343,7 +343,7 @@ impl ChainCheck<'_> {
             let sequence = self.next_sequence;
             if let Some(line) = self.take_changed_line(sequence..end) {
                 self.report_missing(first_unreported..sequence, gap_kind);
-                self.faults.push(Fault::Changed { location: line.location(), sequence });
+                self.faults.push(Tampering::Changed { location: line.location(), sequence });
                 first_unreported = sequence + 1;
             }
             self.next_sequence += 1;
@@ -354,7 +354,7 @@ impl ChainCheck<'_> {
         self.next_sequence = self.next_sequence.max(end);
 
         for line in self.forged_lines.drain(..) {
-            self.faults.push(Fault::Inserted { location: line.location() });
+            self.faults.push(Tampering::Inserted { location: line.location() });
         }
     }
 
@@ -380,8 +380,8 @@ impl ChainCheck<'_> {
         let first = gap.start;
         let last = gap.end - 1;
         self.faults.push(match gap_kind {
-            GapKind::BeforeGenuineLine => Fault::Missing { node, first, last },
-            GapKind::AtEnd => Fault::CutOff { node, first, last },
+            GapKind::BeforeGenuineLine => Tampering::Missing { node, first, last },
+            GapKind::AtEnd => Tampering::CutOff { node, first, last },
         });
     }
 }
@@ -456,9 +456,10 @@ mod tests {
         let faults =
             find_faults(&lines, &[chain_ending_at(last_known_sequence)], allow_missing_prefix);
         let location =
-            |fault: &Fault| fault.location().map(|(file, line)| format!(" {file}:{line}"));
-        let format_range = |fault: &Fault| fault.sequence_range().map(|(a, b)| format!(" {a}-{b}"));
-        let describe = |fault: &Fault| {
+            |fault: &Tampering| fault.location().map(|(file, line)| format!(" {file}:{line}"));
+        let format_range =
+            |fault: &Tampering| fault.sequence_range().map(|(a, b)| format!(" {a}-{b}"));
+        let describe = |fault: &Tampering| {
             let location = location(fault);
             let range_text = format_range(fault);
             fault.name().to_owned()

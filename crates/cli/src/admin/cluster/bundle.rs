@@ -14,16 +14,16 @@ use jeton_client::admin::{ClusterStatus, Diagnostics};
 
 use super::{check, status};
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::Connection;
+use jeton_cli_base::input::flags::ConnectionFlags;
 use jeton_cli_base::output::errors::full_message;
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, Printout};
+use jeton_cli_base::output::{CliOutput, OutputFormat};
 
 /// Writes the status and diagnostics of every node to the new directory `bundle_dir`.
 pub async fn run(
-    connection: &Connection,
+    connection: &ConnectionFlags,
     bundle_dir: &Path,
-    format: Format,
+    format: OutputFormat,
 ) -> anyhow::Result<Exit> {
     let (_, check_report) = check::check_endpoints(connection).await;
 
@@ -34,7 +34,7 @@ pub async fn run(
     .await;
 
     create_private_dir(bundle_dir)?;
-    write_private_file(bundle_dir, "check.json", &Format::Json.text(&check_report)?)?;
+    write_private_file(bundle_dir, "check.json", &OutputFormat::Json.text(&check_report)?)?;
 
     // Write one folder per node, named after the node's id or, if it has none, its address.
     let mut reachable_nodes = Vec::new();
@@ -58,7 +58,7 @@ pub async fn run(
                 write_private_file(
                     &node_dir,
                     "status.json",
-                    &Format::Json.text(&status::printout(status))?,
+                    &OutputFormat::Json.text(&status::output(status))?,
                 )?;
                 reachable_nodes.push(endpoint.clone());
             }
@@ -88,18 +88,18 @@ pub async fn run(
     }
 
     let note = format!("To send it as one file: tar czf {0}.tar.gz {0}", bundle_dir.display());
-    let printout = Printout::result("COLLECTED")
+    let output = CliOutput::result("COLLECTED")
         .field("directory", bundle_dir.display().to_string())
         .field("nodes", reachable_nodes)
         .field("unreachable", unreachable_nodes)
         .note(note);
-    format.print(&printout)?;
+    format.print(&output)?;
     Ok(Exit::Ok)
 }
 
 /// Returns the configured endpoints and the members' addresses, without duplicates. The first
 /// endpoint that responds supplies the list of members.
-async fn discover_endpoints(connection: &Connection) -> Vec<String> {
+async fn discover_endpoints(connection: &ConnectionFlags) -> Vec<String> {
     let mut endpoints = connection.endpoints.clone();
     for endpoint in &connection.endpoints {
         let Ok(status) = connect::status(&connection.with_endpoint(endpoint)).await else {
@@ -117,7 +117,7 @@ async fn discover_endpoints(connection: &Connection) -> Vec<String> {
 
 /// Fetches the status and diagnostics of one node.
 async fn fetch_status_and_diagnostics(
-    connection: &Connection,
+    connection: &ConnectionFlags,
     endpoint: &str,
 ) -> (anyhow::Result<ClusterStatus>, anyhow::Result<Diagnostics>) {
     let node_connection = connection.with_endpoint(endpoint);

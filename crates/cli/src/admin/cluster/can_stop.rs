@@ -14,9 +14,9 @@ use jeton_core::level::Level;
 use super::check::{self, EndpointStatus, STATUS_TIMEOUT_MAX};
 use super::status::ProblemReport;
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::Connection;
+use jeton_cli_base::input::flags::ConnectionFlags;
 use jeton_cli_base::output::exit::{CheckStatus, Exit};
-use jeton_cli_base::output::{Format, Printout};
+use jeton_cli_base::output::{CliOutput, OutputFormat};
 
 /// The kinds of problems that would keep a stopped node from starting or rejoining its cluster.
 const RESTART_BLOCKERS: [&str; 3] = ["restart_fails", "certificate_refused", "certificate_ended"];
@@ -31,18 +31,22 @@ struct StopDecision {
 }
 
 /// Checks whether `node` can be stopped, and prints the result.
-pub async fn run(connection: &Connection, node: u64, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(
+    connection: &ConnectionFlags,
+    node: u64,
+    format: OutputFormat,
+) -> anyhow::Result<Exit> {
     let StopDecision { result, summary } = decide(connection, node).await;
-    let printout = Printout::default()
+    let output = CliOutput::default()
         .json("result", result.name())
         .json("exit_code", result as u8)
         .note(format!("{}: {summary}", result.name()))
         .json("summary", summary);
-    format.print(&printout)?;
+    format.print(&output)?;
     Ok(Exit::Monitoring(result))
 }
 
-async fn decide(connection: &Connection, node: u64) -> StopDecision {
+async fn decide(connection: &ConnectionFlags, node: u64) -> StopDecision {
     let unknown = |summary| StopDecision { result: CheckStatus::Unknown, summary };
     let responses = check::fetch_statuses(connection).await;
     let mut blocker = find_restart_blocker(&responses, node);
@@ -116,16 +120,16 @@ fn refusal(result: CheckStatus, node: u64, reason: &str) -> StopDecision {
 }
 
 /// Makes the node at `endpoint` ask all members whether they are ready.
-async fn fetch_overview(connection: &Connection, endpoint: &str) -> anyhow::Result<Overview> {
+async fn fetch_overview(connection: &ConnectionFlags, endpoint: &str) -> anyhow::Result<Overview> {
     let timeout = connection.timeout.min(STATUS_TIMEOUT_MAX);
-    let connection = Connection { timeout, ..connection.with_endpoint(endpoint) };
+    let connection = ConnectionFlags { timeout, ..connection.with_endpoint(endpoint) };
     Ok(connect::client(&connection).await?.admin().overview(timeout).await?)
 }
 
 /// Returns the status of `node` after it has verified its log and repeated its restart checks, or
 /// `None` if its release has no such checks. Fails unless the node confirms that they finished.
 async fn fetch_rechecked_status(
-    connection: &Connection,
+    connection: &ConnectionFlags,
     endpoint: &str,
     node: u64,
 ) -> anyhow::Result<Option<Vec<EndpointStatus>>> {

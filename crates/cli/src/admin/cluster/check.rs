@@ -15,10 +15,10 @@ use jeton_core::level::Level;
 
 use super::status::{ProblemReport, describe_tolerance};
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::Connection;
+use jeton_cli_base::input::flags::ConnectionFlags;
 use jeton_cli_base::output::exit::{CheckStatus, Exit};
 use jeton_cli_base::output::numbers::format_count;
-use jeton_cli_base::output::{Format, Json, Printout};
+use jeton_cli_base::output::{CliOutput, Json, OutputFormat};
 
 /// Timeout for each node's status. Most monitoring systems give up after ten seconds.
 pub const STATUS_TIMEOUT_MAX: Duration = Duration::from_secs(5);
@@ -32,14 +32,14 @@ pub fn is_check_command(args: impl IntoIterator<Item = OsString>) -> bool {
 }
 
 /// Checks all endpoints and prints the result.
-pub async fn run(connection: &Connection, format: Format) -> anyhow::Result<Exit> {
-    let (check_status, printout) = check_endpoints(connection).await;
-    format.print(&printout)?;
+pub async fn run(connection: &ConnectionFlags, format: OutputFormat) -> anyhow::Result<Exit> {
+    let (check_status, output) = check_endpoints(connection).await;
+    format.print(&output)?;
     Ok(Exit::Monitoring(check_status))
 }
 
 /// Queries all endpoints concurrently, and returns the overall status with its report.
-pub async fn check_endpoints(connection: &Connection) -> (CheckStatus, Printout) {
+pub async fn check_endpoints(connection: &ConnectionFlags) -> (CheckStatus, CliOutput) {
     let statuses = fetch_statuses(connection).await;
 
     // Warnings about missing protections, such as TLS, are printed but don't affect the exit code,
@@ -52,7 +52,7 @@ pub async fn check_endpoints(connection: &Connection) -> (CheckStatus, Printout)
     let summary = evaluation.summary();
     let Evaluation { result: check_status, problems, source } = evaluation;
 
-    let printout = Printout::default()
+    let output = CliOutput::default()
         .json("result", check_status.name())
         .json("exit_code", check_status as u8)
         .note(format!("{}: {summary}", check_status.name()))
@@ -60,8 +60,8 @@ pub async fn check_endpoints(connection: &Connection) -> (CheckStatus, Printout)
         .json("summary", summary)
         .json("failure_tolerance", source.and_then(|(_, status)| status.failure_tolerance))
         .json("unprotected", Vec::from_iter(unprotected))
-        .json("problems", problems.into_iter().map(ProblemReport::printout).collect::<Json>());
-    (check_status, printout)
+        .json("problems", problems.into_iter().map(ProblemReport::output).collect::<Json>());
+    (check_status, output)
 }
 
 /// The combined result of all endpoints.
@@ -102,13 +102,13 @@ pub struct StatusError {
 }
 
 /// Queries all endpoints concurrently.
-pub async fn fetch_statuses(connection: &Connection) -> Vec<EndpointStatus> {
+pub async fn fetch_statuses(connection: &ConnectionFlags) -> Vec<EndpointStatus> {
     join_all(connection.endpoints.iter().map(|endpoint| fetch_status(connection, endpoint))).await
 }
 
-async fn fetch_status(connection: &Connection, endpoint: &str) -> EndpointStatus {
+async fn fetch_status(connection: &ConnectionFlags, endpoint: &str) -> EndpointStatus {
     let timeout = connection.timeout.min(STATUS_TIMEOUT_MAX);
-    let node_connection = Connection { timeout, ..connection.with_endpoint(endpoint) };
+    let node_connection = ConnectionFlags { timeout, ..connection.with_endpoint(endpoint) };
     let result = match tokio::time::timeout(timeout, connect::status(&node_connection)).await {
         Ok(result) => result.map_err(|error| {
             let is_access_denied =

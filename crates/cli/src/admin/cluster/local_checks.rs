@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use jeton_client::admin::{Admin, ClusterStatus, Member};
 
-use jeton_cli_base::output::Printout;
+use jeton_cli_base::output::CliOutput;
 
 /// Changes the cluster's setting.
 #[derive(Debug, Subcommand)]
@@ -32,10 +32,10 @@ pub async fn set(
     admin: &Admin,
     command: LocalChecksCommand,
     timeout: Duration,
-) -> anyhow::Result<Printout> {
+) -> anyhow::Result<CliOutput> {
     let LocalChecksCommand::On { kinds, except } = command else {
         admin.disable_local_checks(timeout).await?;
-        return Ok(Printout::result("OFF").note("Every check asks a majority again."));
+        return Ok(CliOutput::result("OFF").note("Every check asks a majority again."));
     };
 
     let trim_all =
@@ -44,8 +44,8 @@ pub async fn set(
 
     let note = "Each node checks access tokens, sessions and these records by itself. Revocations \
                 wait for all members, and for 1.1 s while one is away.";
-    let printout = Printout::result("ON").row("kinds of records", kinds.join(", "));
-    Ok(printout.json("record_kinds", kinds).note(note))
+    let output = CliOutput::result("ON").row("kinds of records", kinds.join(", "));
+    Ok(output.json("record_kinds", kinds).note(note))
 }
 
 /// Returns notes on the share of checks served locally, and on members that delay revocations.

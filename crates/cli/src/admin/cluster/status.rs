@@ -12,7 +12,7 @@ use jeton_core::text::rounded_duration;
 use super::local_checks;
 use super::manual::page;
 use jeton_cli_base::output::numbers::format_count;
-use jeton_cli_base::output::{Json, Printout, or_dash};
+use jeton_cli_base::output::{CliOutput, Json, or_dash};
 
 /// A problem of the cluster or a node.
 pub struct ProblemReport {
@@ -51,8 +51,8 @@ impl ProblemReport {
     }
 
     /// Formats the problem as JSON.
-    pub fn printout(self) -> Printout {
-        Printout::default()
+    pub fn output(self) -> CliOutput {
+        CliOutput::default()
             .json("severity", self.severity)
             .json("page", page(&self.kind))
             .json("kind", self.kind)
@@ -63,25 +63,24 @@ impl ProblemReport {
 }
 
 /// Formats the cluster's status.
-pub fn printout(status: ClusterStatus) -> Printout {
+pub fn output(status: ClusterStatus) -> CliOutput {
     let why_not_ready = status.not_ready.clone();
-    let (state, printout) = match status.state {
+    let (state, output) = match status.state {
         NodeState::Starting | NodeState::Waiting => {
             let state = if status.state == NodeState::Starting { "STARTING" } else { "WAITING" };
             let reason = why_not_ready.clone().unwrap_or_default();
-            (state, Printout::default().row("state", state).row("why", reason))
+            (state, CliOutput::default().row("state", state).row("why", reason))
         }
         _ => ("RUNNING", member_table(&status)),
     };
 
-    let problems =
-        status.problems.into_iter().map(|problem| ProblemReport::from(problem).printout());
+    let problems = status.problems.into_iter().map(|problem| ProblemReport::from(problem).output());
     let members = status.members.iter().map(member_json);
     let digests = status.digests.into_iter().map(|(position, digest)| {
-        Printout::default().json("position", position.to_string()).json("digest", digest)
+        CliOutput::default().json("position", position.to_string()).json("digest", digest)
     });
 
-    printout
+    output
         .json("cluster", status.cluster.map(|cluster| cluster.to_string()))
         .json("node_id", status.node_id)
         .json("leader_id", status.leader_id)
@@ -113,11 +112,11 @@ pub fn printout(status: ClusterStatus) -> Printout {
         .json("digests", digests.collect::<Json>())
 }
 
-fn member_json(member: &Member) -> Printout {
+fn member_json(member: &Member) -> CliOutput {
     let round_trips = member.round_trips.iter().map(|(node, round_trip)| {
-        Printout::default().json("node_id", *node).json("micros", round_trip.as_micros() as u64)
+        CliOutput::default().json("node_id", *node).json("micros", round_trip.as_micros() as u64)
     });
-    Printout::default()
+    CliOutput::default()
         .json("node_id", member.node_id)
         .json("role", role(member))
         .json("peer_address", &*member.peer_address)
@@ -305,7 +304,7 @@ pub fn capitalized(text: &str) -> String {
 }
 
 /// Formats the status of a running cluster as a table of members, followed by notes.
-fn member_table(status: &ClusterStatus) -> Printout {
+fn member_table(status: &ClusterStatus) -> CliOutput {
     let headings = [
         "NODE",
         "ROLE",
@@ -319,10 +318,10 @@ fn member_table(status: &ClusterStatus) -> Printout {
         "UP",
         "ENCRYPTED",
     ];
-    let mut printout = Printout::with_headings(headings);
+    let mut output = CliOutput::with_headings(headings);
     for member in &status.members {
         let marker = if member.node_id == status.node_id { "*" } else { "" };
-        printout = printout.cells([
+        output = output.cells([
             format!("{}{marker}", member.node_id),
             role(member).to_owned(),
             member_state(status, member),
@@ -349,7 +348,7 @@ fn member_table(status: &ClusterStatus) -> Printout {
         .map(|problem| describe_problem(problem))
         .or_else(|| status.not_ready.clone());
 
-    printout
+    output
         .legend(&[
             ("BEHIND", "counts the log entries that a node lacks"),
             ("CLOCK", "is its distance from the other nodes' time"),

@@ -26,7 +26,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::process_tree;
-use jeton_cli_base::output::Format;
+use jeton_cli_base::output::OutputFormat;
 use jeton_cli_base::output::errors::print_error;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::runtime::unix_signals::UnixSignals;
@@ -71,7 +71,7 @@ impl GuardedCommand {
         variables: [(&str, String); 2],
         kill_after: Duration,
         ttl: Duration,
-        format: Format,
+        format: OutputFormat,
     ) -> Result<Self> {
         set_subreaper();
         // The order of these arguments matters, because `run_guard` and `exec_command` read them by
@@ -81,7 +81,7 @@ impl GuardedCommand {
             .arg(std::process::id().to_string())
             .arg(kill_after.as_millis().to_string())
             .arg(shutdown_timeout(kill_after, ttl).as_millis().to_string())
-            .arg(if format == Format::Json { "json" } else { "table" })
+            .arg(if format == OutputFormat::Json { "json" } else { "table" })
             .args(command)
             .envs(variables)
             .kill_on_drop(true)
@@ -185,7 +185,7 @@ fn exec_command(args: &[OsString]) -> ExitCode {
 
     let error = std::process::Command::new(program).args(arguments).exec();
     let error = anyhow::Error::new(error);
-    let format = if format == "json" { Format::Json } else { Format::Table };
+    let format = if format == "json" { OutputFormat::Json } else { OutputFormat::Table };
     print_error(&error.context(format!("can't run {}", program.to_string_lossy())), format)
 }
 
@@ -210,7 +210,7 @@ fn run_guard(args: &[OsString]) -> ExitCode {
 
     match result {
         Ok(code) => u8::try_from(code).map_or(ExitCode::FAILURE, ExitCode::from),
-        Err(error) => print_error(&error, Format::Table),
+        Err(error) => print_error(&error, OutputFormat::Table),
     }
 }
 

@@ -1,13 +1,13 @@
 //! `jeton lock list`: lists the locks that have a holder or waiting callers.
 
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::{Connection, TenantFlag};
-use jeton_cli_base::output::{Printout, duration};
+use jeton_cli_base::input::flags::{ConnectionFlags, TenantFlag};
+use jeton_cli_base::output::{CliOutput, duration};
 
 pub(super) async fn list(
-    connection: &Connection,
+    connection: &ConnectionFlags,
     tenant_flag: &TenantFlag,
-) -> anyhow::Result<Printout> {
+) -> anyhow::Result<CliOutput> {
     let admin = connect::client(connection).await?.admin();
     let mut locks = Vec::new();
     let mut page_token = String::new();
@@ -15,7 +15,7 @@ pub(super) async fn list(
     loop {
         let page = admin.list_locks(&tenant_flag.tenant, &page_token, connection.timeout).await?;
         locks.extend(page.locks.into_iter().map(|lock| {
-            Printout::default()
+            CliOutput::default()
                 .field("lock", lock.lock)
                 .field("holder", if lock.holder.is_empty() { None } else { Some(lock.holder) })
                 .field("fence", lock.fence.to_string())
@@ -31,6 +31,6 @@ pub(super) async fn list(
     }
 
     let headings = ["LOCK", "HOLDER", "ENDS IN", "WAITERS", "FENCE"];
-    Ok(Printout::listing("locks", headings, locks)
+    Ok(CliOutput::listing("locks", headings, locks)
         .legend(&[("FENCE", "is a number that grows with each new holder")]))
 }

@@ -7,7 +7,7 @@ use jeton_client::admin::Admin;
 use jeton_client::{AttemptLimits, OnExpiry, RecordKind, RecordKindSettings};
 
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, Printout, duration};
+use jeton_cli_base::output::{CliOutput, OutputFormat, duration};
 
 /// Works with kinds of records.
 #[derive(Debug, Subcommand)]
@@ -48,7 +48,7 @@ pub async fn run(
     tenant: &str,
     command: KindCommand,
     timeout: Duration,
-    format: Format,
+    format: OutputFormat,
 ) -> anyhow::Result<Exit> {
     if let KindCommand::Set(set_args) = command {
         let window = jeton_core::ids::millis(set_args.window);
@@ -72,12 +72,12 @@ pub async fn run(
 
     let kinds = admin.record_kinds_with_logins(tenant, timeout).await?;
     let headings = ["KIND", "EXPIRED", "MISSES", "PER TENANT", "WINDOW", "LOGINS"];
-    let kinds = kinds.iter().map(|(kind, settings, logins)| printout(kind, settings, *logins));
-    format.print(&Printout::listing("kinds", headings, kinds))?;
+    let kinds = kinds.iter().map(|(kind, settings, logins)| output(kind, settings, *logins));
+    format.print(&CliOutput::listing("kinds", headings, kinds))?;
     Ok(Exit::Ok)
 }
 
-fn printout(kind: &RecordKind, settings: &RecordKindSettings, logins: Option<bool>) -> Printout {
+fn output(kind: &RecordKind, settings: &RecordKindSettings, logins: Option<bool>) -> CliOutput {
     let keep_expired = settings.on_expiry == OnExpiry::Keep;
     let attempt_limits = settings.attempts.as_ref();
     let logins_label = match logins {
@@ -86,7 +86,7 @@ fn printout(kind: &RecordKind, settings: &RecordKindSettings, logins: Option<boo
         None => "default",
     };
 
-    Printout::default()
+    CliOutput::default()
         .field("kind", kind.as_str())
         .json("keep_expired", keep_expired)
         .row("expired", if keep_expired { "kept" } else { "hidden" })

@@ -3,7 +3,7 @@
 use jeton_client::{RecordPage, RecordView};
 use jeton_core::text::hex;
 
-use jeton_cli_base::output::Printout;
+use jeton_cli_base::output::CliOutput;
 
 /// Formats bytes as text, or as hexadecimal digits if they aren't text.
 pub fn format_value(value: &[u8]) -> String {
@@ -14,7 +14,7 @@ pub fn format_value(value: &[u8]) -> String {
 }
 
 /// Formats a record, with its digests as hexadecimal digits.
-pub fn format_record(view: RecordView) -> Printout {
+pub fn format_record(view: RecordView) -> CliOutput {
     let state = if view.consumed_at.is_some() {
         "consumed"
     } else if view.expired {
@@ -23,7 +23,7 @@ pub fn format_record(view: RecordView) -> Printout {
         "live"
     };
 
-    Printout::default()
+    CliOutput::default()
         .field("kind", view.kind.as_str())
         .field("key_digest", hex::encode(&view.key.0))
         .row("state", state)
@@ -40,9 +40,9 @@ pub fn format_record(view: RecordView) -> Printout {
 }
 
 /// Formats a page of records, with the token of the next page.
-pub fn page(page: RecordPage) -> Printout {
+pub fn page(page: RecordPage) -> CliOutput {
     let headings = ["KEY DIGEST", "STATE", "VERSION", "VALUE"];
-    Printout::listing("records", headings, page.records.into_iter().map(format_record))
+    CliOutput::listing("records", headings, page.records.into_iter().map(format_record))
         .notes(page.next.as_ref().map(|next| format!("More: --page {next}")))
         .json("next_page", page.next)
 }

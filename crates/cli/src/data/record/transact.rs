@@ -21,7 +21,7 @@ use jeton_cli_base::input::parse::family_id;
 use jeton_cli_base::input::secret_args::KeyArg;
 use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::refusal::refused;
-use jeton_cli_base::output::{Format, Printout};
+use jeton_cli_base::output::{CliOutput, OutputFormat};
 use jeton_cli_base::with;
 
 /// The part of `--help` that describes the JSON format of a transaction.
@@ -462,12 +462,12 @@ fn build_transaction(tenant: &Tenant, document: Document) -> anyhow::Result<Tran
 
 /// Formats a transaction's outcome: either the result of each operation, or the operation that
 /// aborted the transaction.
-fn printout(response: Transacted) -> anyhow::Result<Printout> {
+fn output(response: Transacted) -> anyhow::Result<CliOutput> {
     let position = response.position.to_string();
-    let mut table = Printout::with_headings(["OPERATION", "RESULT", "MORE"])
+    let mut table = CliOutput::with_headings(["OPERATION", "RESULT", "MORE"])
         .notes(response.unmet.map(|unmet| format!("Condition {unmet} was not met.")));
-    let with_result = |printout: Printout, result: &str| {
-        printout.json("result", result).json("position", &*position).json("unmet", response.unmet)
+    let with_result = |output: CliOutput, result: &str| {
+        output.json("result", result).json("position", &*position).json("unmet", response.unmet)
     };
 
     Ok(match response.outcome {
@@ -580,7 +580,7 @@ pub async fn run(
     tenant: &Tenant,
     args: TransactArgs,
     timeout: Duration,
-    format: Format,
+    format: OutputFormat,
 ) -> anyhow::Result<Exit> {
     let text = jeton_cli_base::input::secret_args::read_file(&args.file)?;
     let document: Document = serde_json::from_str(&text)
@@ -590,7 +590,7 @@ pub async fn run(
     let response = build_transaction(tenant, document)?.send(timeout).await?;
     let has_failed = response.outcome.is_err() || (response.unmet.is_some() && has_no_fallback);
 
-    format.print(&printout(response)?)?;
+    format.print(&output(response)?)?;
     Ok(if has_failed { Exit::Refused } else { Exit::Ok })
 }
 

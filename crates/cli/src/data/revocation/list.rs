@@ -8,8 +8,8 @@ use jeton_client::admin::{Admin, EventKind, EventSummary};
 use tokio::time::Instant;
 
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::{Connection, TenantFlag};
-use jeton_cli_base::output::{Printout, or_dash};
+use jeton_cli_base::input::flags::{ConnectionFlags, TenantFlag};
+use jeton_cli_base::output::{CliOutput, or_dash};
 
 /// The arguments of `jeton revocation list`.
 #[derive(Debug, Args)]
@@ -28,9 +28,9 @@ pub struct ListArgs {
 
 pub(super) async fn list(
     args: &ListArgs,
-    connection: &Connection,
+    connection: &ConnectionFlags,
     TenantFlag { tenant }: &TenantFlag,
-) -> anyhow::Result<Printout> {
+) -> anyhow::Result<CliOutput> {
     let kind = if args.thefts {
         EventKind::Theft
     } else if args.suspensions {
@@ -69,8 +69,8 @@ pub(super) async fn list(
         notes.push("There are more: raise --limit.");
     }
 
-    let events = events.into_iter().take(limit).map(printout);
-    Ok(Printout::listing("events", ["TIME", "SUBJECT", "POSITION", "WHAT"], events)
+    let events = events.into_iter().take(limit).map(output);
+    Ok(CliOutput::listing("events", ["TIME", "SUBJECT", "POSITION", "WHAT"], events)
         .legend(&[("POSITION", "is its place in the order of all writes")])
         .json("more", has_more)
         .json("gap", incomplete_note.clone())
@@ -84,7 +84,7 @@ pub(super) async fn find(
     tenant: &str,
     position: Position,
     timeout: Duration,
-) -> anyhow::Result<Option<Printout>> {
+) -> anyhow::Result<Option<CliOutput>> {
     // The lists can be long, so all pages share one deadline.
     let deadline = Instant::now() + timeout;
     for kind in [EventKind::Revocation, EventKind::Suspension, EventKind::Theft] {
@@ -97,7 +97,7 @@ pub(super) async fn find(
                 && page.events.iter().any(|event| event.position < position.0);
             if let Some(event) = page.events.into_iter().find(|event| event.position == position.0)
             {
-                return Ok(Some(printout(event).ordered(["position"])));
+                return Ok(Some(output(event).ordered(["position"])));
             }
 
             if has_older_event {
@@ -113,7 +113,7 @@ fn non_empty(text: String) -> Option<String> {
     if text.is_empty() { None } else { Some(text) }
 }
 
-fn printout(event: EventSummary) -> Printout {
+fn output(event: EventSummary) -> CliOutput {
     let fields = [
         ("client", event.client),
         ("device", event.device),
@@ -127,7 +127,7 @@ fn printout(event: EventSummary) -> Printout {
         .map(|(name, value)| format!("{name}: {value}"));
     let details = non_empty(details.collect::<Vec<_>>().join(", ")).map(|all| format!(" ({all})"));
 
-    let mut printout = Printout::default()
+    let mut output = CliOutput::default()
         .time("at_unix_ms", "time", event.at_unix_ms)
         .field("position", event.position.to_string())
         .row("subject", or_dash(non_empty(event.subject.clone())))
@@ -137,7 +137,7 @@ fn printout(event: EventSummary) -> Printout {
         .json("family", non_empty(event.family))
         .json("details", serde_json::json!(event.details));
     for (name, value) in fields {
-        printout = printout.json(name, non_empty(value));
+        output = output.json(name, non_empty(value));
     }
-    printout
+    output
 }

@@ -3,12 +3,12 @@
 use anyhow::{Context as _, bail};
 use clap::Args;
 use jeton_client::{RedisConnection, TenantId};
-use jeton_core::reply::RedisAnswer;
+use jeton_core::reply::RedisReply;
 use tokio::time::timeout;
 
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::Connection;
-use jeton_cli_base::output::Printout;
+use jeton_cli_base::input::flags::ConnectionFlags;
+use jeton_cli_base::output::CliOutput;
 
 /// The known values of the field `state` in a reply to `JETON.OWNER`.
 const OWNERSHIP_STATES: [&str; 5] = ["OWNED", "SUSPENDED", "NO_OWNER", "ENDED", "ABSENT"];
@@ -28,7 +28,10 @@ pub struct KeyArgs {
 }
 
 /// Asks a node for the key's owner over the Redis protocol, with the custom command `JETON.OWNER`.
-pub(super) async fn fetch_owner(connection: &Connection, key: KeyArgs) -> anyhow::Result<Printout> {
+pub(super) async fn fetch_owner(
+    connection: &ConnectionFlags,
+    key: KeyArgs,
+) -> anyhow::Result<CliOutput> {
     let config = connect::config(connection)?;
     let tenant = TenantId::new(&key.tenant)?;
 
@@ -38,15 +41,15 @@ pub(super) async fn fetch_owner(connection: &Connection, key: KeyArgs) -> anyhow
     let replies = timeout(connection.timeout, request).await.context("no answer in time")??;
     // There is one reply per command: first to `SELECT`, then to `JETON.OWNER`.
     let fields = match &replies[..] {
-        [RedisAnswer::Error(error), _] | [_, RedisAnswer::Error(error)] => bail!("{error}"),
-        [_, RedisAnswer::List(fields)] => fields,
+        [RedisReply::Error(error), _] | [_, RedisReply::Error(error)] => bail!("{error}"),
+        [_, RedisReply::List(fields)] => fields,
         other => bail!("the node answered {other:?}"),
     };
 
     // The reply is a flat list of alternating field names and values.
     let field_value = |name: &str| {
         fields.chunks_exact(2).find_map(|pair| match pair {
-            [RedisAnswer::Text(field), RedisAnswer::Text(value)] if field == name => {
+            [RedisReply::Text(field), RedisReply::Text(value)] if field == name => {
                 Some(String::from_utf8_lossy(value).into_owned())
             }
             _ => None,
@@ -55,8 +58,6 @@ pub(super) async fn fetch_owner(connection: &Connection, key: KeyArgs) -> anyhow
 
     let state =
         OWNERSHIP_STATES.into_iter().find(|state| field_value("state").as_deref() == Some(*state));
-    let printout = Printout::result(state.unwrap_or("UNKNOWN"));
-    Ok(printout
-        .field_if("subject", field_value("subject"))
-        .field_if("reason", field_value("reason")))
+    let output = CliOutput::result(state.unwrap_or("UNKNOWN"));
+    Ok(output.field_if("subject", field_value("subject")).field_if("reason", field_value("reason")))
 }

@@ -2,15 +2,15 @@
 
 use jeton_client::{Generation, Issued, Position};
 
-use jeton_cli_base::output::Printout;
+use jeton_cli_base::output::CliOutput;
 
 /// Formats an issued token. This deliberately prints the token in plain text.
-pub fn issued<T>(result: &'static str, token: &str, issued: &Issued<T>) -> Printout {
+pub fn issued<T>(result: &'static str, token: &str, issued: &Issued<T>) -> CliOutput {
     // Creating a family can evict the user's oldest families, to stay within `--cap`.
     let evicted_families: Vec<String> = issued.evicted.iter().map(ToString::to_string).collect();
     let quota_note = "The tenant keeps more families than its soft quota.";
 
-    Printout::result(result)
+    CliOutput::result(result)
         .field("token", token)
         .field("family", issued.family.to_string())
         .field("generation", issued.generation.0)
@@ -24,8 +24,8 @@ pub fn issued<T>(result: &'static str, token: &str, issued: &Issued<T>) -> Print
 }
 
 /// Formats the response to a superseded token, whose successor has already been rotated too.
-pub fn superseded_printout(newest_generation: Generation, position: Position) -> Printout {
-    Printout::result("SUPERSEDED")
+pub fn superseded_output(newest_generation: Generation, position: Position) -> CliOutput {
+    CliOutput::result("SUPERSEDED")
         .labelled("head_generation", "head", newest_generation.0)
         .json("position", position.to_string())
         .note("Another caller has a newer token of this login: use that one.")

@@ -7,7 +7,7 @@ use jeton_client::{Families, FamilyCount, FamilyPage, FamilyView, Read, Tenant};
 use crate::data::family;
 use jeton_cli_base::input::parse::pair;
 use jeton_cli_base::output::exit::UsageError;
-use jeton_cli_base::output::{Printout, duration, or_dash};
+use jeton_cli_base::output::{CliOutput, duration, or_dash};
 use jeton_cli_base::with;
 
 /// Which families to select. If there are several criteria, all must match.
@@ -98,7 +98,7 @@ pub async fn list(
     args: &ListArgs,
     connect_tenant: impl AsyncFnOnce() -> anyhow::Result<Tenant>,
     timeout: std::time::Duration,
-) -> anyhow::Result<Printout> {
+) -> anyhow::Result<CliOutput> {
     let limit = args.limit;
     let base_query = args.filter.to_query()?;
     let tenant = connect_tenant().await?;
@@ -110,7 +110,7 @@ pub async fn list(
         let query = base_query.clone().page_size(remaining_rows);
         let read = tenant.list_families(&query, page_token.as_deref(), timeout).await?;
         let Read { value: FamilyPage { families, next: cursor }, position, .. } = read;
-        rows.extend(families.into_iter().map(printout));
+        rows.extend(families.into_iter().map(output));
         page_token = cursor;
 
         if page_token.is_none() || rows.len() >= limit as usize {
@@ -121,7 +121,7 @@ pub async fn list(
     let headings = ["FAMILY", "SUBJECT", "CLIENT", "DEVICE", "STATE", "GENERATION", "IDLE"];
     let hint = (rows.is_empty() && !args.filter.ended)
         .then_some("This list has only active logins: --ended adds ended and suspended ones.");
-    let page = Printout::listing("families", headings, rows).notes(hint).legend(&[
+    let page = CliOutput::listing("families", headings, rows).notes(hint).legend(&[
         ("GENERATION", "counts the refreshes"),
         ("IDLE", "is how long the login may stay unused"),
     ]);
@@ -129,11 +129,11 @@ pub async fn list(
 }
 
 /// Formats a family with its idle lifetime.
-fn printout(view: FamilyView) -> Printout {
+fn output(view: FamilyView) -> CliOutput {
     // Each rotation restarts the idle timeout.
     let idle_timeout_ms = view.idle_expires_at.0.saturating_sub(view.rotated_at.0);
     let idle_timeout = view.dead.is_none().then(|| duration::format(idle_timeout_ms));
-    family::printout(view).row("idle", or_dash(idle_timeout))
+    family::output(view).row("idle", or_dash(idle_timeout))
 }
 
 /// Counts the families that match the filter, and formats the count.
@@ -141,13 +141,13 @@ pub async fn count(
     args: &FilterArgs,
     connect_tenant: impl AsyncFnOnce() -> anyhow::Result<Tenant>,
     timeout: std::time::Duration,
-) -> anyhow::Result<Printout> {
+) -> anyhow::Result<CliOutput> {
     let query = args.to_query()?;
     let read = connect_tenant().await?.count_families(&query, timeout).await?;
     let FamilyCount { families, at_least } = read.value;
 
     let prefix = if at_least { "at least " } else { "" };
-    Ok(Printout::default()
+    Ok(CliOutput::default()
         .json("families", families)
         .row(if args.ended { "families" } else { "active families" }, format!("{prefix}{families}"))
         .json("at_least", at_least)

@@ -9,9 +9,9 @@ use jeton_client::{
 use jeton_core::text::hex;
 use jeton_core::token::OPAQUE_BYTES_MIN;
 
-use super::issued::{issued, superseded_printout};
+use super::issued::{issued, superseded_output};
 use jeton_cli_base::input::secret_args;
-use jeton_cli_base::output::Printout;
+use jeton_cli_base::output::CliOutput;
 use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::refusal::refused;
 
@@ -66,7 +66,7 @@ pub fn mint() -> anyhow::Result<OpaqueToken> {
 }
 
 /// Formats an opaque token that was issued.
-pub fn opaque_printout(result: &'static str, issuance: &Issued<OpaqueToken>) -> Printout {
+pub fn opaque_output(result: &'static str, issuance: &Issued<OpaqueToken>) -> CliOutput {
     issued(result, issuance.token.expose(), issuance)
 }
 
@@ -76,16 +76,16 @@ pub async fn rotate(
     token: &OpaqueToken,
     context: RotateContext,
     timeout: std::time::Duration,
-) -> anyhow::Result<(Printout, Exit)> {
+) -> anyhow::Result<(CliOutput, Exit)> {
     let successor = mint()?;
     Ok(match tenant.rotate_opaque(token, &successor, context, timeout).await? {
-        OpaqueRotation::Rotated(issuance) => (opaque_printout("ROTATED", &issuance), Exit::Ok),
+        OpaqueRotation::Rotated(issuance) => (opaque_output("ROTATED", &issuance), Exit::Ok),
         OpaqueRotation::Replayed(issuance) => {
-            (opaque_printout("REPLAYED", &issuance).legend(super::REPLAYED_LEGEND), Exit::Ok)
+            (opaque_output("REPLAYED", &issuance).legend(super::REPLAYED_LEGEND), Exit::Ok)
         }
-        OpaqueRotation::Adopted(issuance) => (opaque_printout("ADOPTED", &issuance), Exit::Ok),
+        OpaqueRotation::Adopted(issuance) => (opaque_output("ADOPTED", &issuance), Exit::Ok),
         OpaqueRotation::Superseded { head, position } => {
-            (superseded_printout(head, position), Exit::Refused)
+            (superseded_output(head, position), Exit::Refused)
         }
         OpaqueRotation::Refused(refusal) => (refused(refusal), Exit::Refused),
     })

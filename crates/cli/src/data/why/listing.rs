@@ -6,7 +6,7 @@ use std::time::Duration;
 use jeton_client::admin::{Admin, LoginKind, LoginState, LoginSummary};
 use jeton_client::{Error, FamilyId};
 
-use jeton_cli_base::output::{Printout, time};
+use jeton_cli_base::output::{CliOutput, time};
 
 /// The maximum number of pages to read of each kind of login.
 const PAGES_MAX: usize = 100;
@@ -113,8 +113,8 @@ pub fn describe_web_session(session: &LoginSummary) -> String {
 }
 
 /// Returns the JSON fields of a web session.
-pub fn web_session_to_json(session: &LoginSummary) -> Printout {
-    Printout::default()
+pub fn web_session_to_json(session: &LoginSummary) -> CliOutput {
+    CliOutput::default()
         .json("id", session.id.as_str())
         .json("place", session.place.as_str())
         .json("active", session.state() == LoginState::Active)

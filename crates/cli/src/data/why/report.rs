@@ -8,18 +8,18 @@ use jeton_client::{FamilyView, LoginEvent, LoginEventKind};
 use super::CriteriaByPosition;
 use super::listing::{LoginListing, describe_web_session, web_session_to_json};
 use super::sentences::{describe_from_history, describe_login, format_event, is_unexpired_sign_in};
-use jeton_cli_base::output::Printout;
+use jeton_cli_base::output::CliOutput;
 use jeton_cli_base::output::refusal::{self, refused};
 
 /// One login's part of the report.
 struct LoginReport<'a> {
-    json_fields: Printout,
+    json_fields: CliOutput,
     description: String,
     events: Vec<&'a LoginEvent>,
 }
 
 impl LoginReport<'_> {
-    fn into_json(self) -> Printout {
+    fn into_json(self) -> CliOutput {
         let history = self.events.into_iter().map(event_to_json);
         self.json_fields.json("why", self.description).parts("history", history)
     }
@@ -32,7 +32,7 @@ pub fn build_report(
     history: &LoginHistory,
     criteria: &CriteriaByPosition,
     history_error: Option<String>,
-) -> Printout {
+) -> CliOutput {
     let mut events_by_family = BTreeMap::<_, Vec<_>>::new();
     for event in &history.events {
         events_by_family.entry(event.family).or_default().push(event);
@@ -42,14 +42,14 @@ pub fn build_report(
     for login in logins {
         let revoker = listing.revoker(login.family);
         let events = events_by_family.remove(&login.family).unwrap_or_default();
-        let refusal_printout = login.dead.clone().map(|refusal| refused(refusal).json_only());
-        let json_fields = Printout::default()
+        let refusal_output = login.dead.clone().map(|refusal| refused(refusal).json_only());
+        let json_fields = CliOutput::default()
             .json("family", login.family.to_string())
             .json("client", login.client.to_string())
             .json("active", login.dead.is_none())
             .json_if("ip", login.ip.as_deref())
             .json_if("ended_by", revoker)
-            .part("dead", refusal_printout);
+            .part("dead", refusal_output);
         let description = describe_login(login, &events, criteria, revoker);
         family_reports.push(LoginReport { json_fields, description, events });
     }
@@ -81,7 +81,7 @@ pub fn build_report(
         {
             continue;
         }
-        let json_fields = Printout::default()
+        let json_fields = CliOutput::default()
             .json("family", family.to_string())
             .json("client", events[0].client.to_string())
             .json("active", false);
@@ -93,22 +93,22 @@ pub fn build_report(
     let empty_note = (family_reports.is_empty() && web_sessions.is_empty())
         .then_some("No login was found, active or ended.");
 
-    let mut printout = Printout::default();
+    let mut output = CliOutput::default();
     for (index, LoginReport { description, events, .. }) in
         family_reports.iter().chain(&web_sessions).enumerate()
     {
         let description = if index == 0 { description.clone() } else { format!("\n{description}") };
-        printout =
-            printout.note(description).notes(events.iter().filter_map(|event| format_event(event)));
+        output =
+            output.note(description).notes(events.iter().filter_map(|event| format_event(event)));
     }
 
     let members = history.members.iter().map(|member| {
-        Printout::default()
+        CliOutput::default()
             .json("node_id", member.node_id)
             .json("since_unix_ms", member.since.map(|since| since.0))
             .json("lost", member.lost)
     });
-    printout
+    output
         .notes(empty_note)
         .notes(missing_history_note)
         .parts("logins", family_reports.into_iter().map(LoginReport::into_json))
@@ -126,25 +126,25 @@ fn partial_history_note(logins: &[FamilyView], history: &LoginHistory) -> Option
     Some("No node has the whole history of this, so events may be missing here.".to_owned())
 }
 
-fn event_to_json(event: &LoginEvent) -> Printout {
-    let printout = Printout::default()
+fn event_to_json(event: &LoginEvent) -> CliOutput {
+    let output = CliOutput::default()
         .json("at_unix_ms", event.at.0)
         .json("client", event.client.as_str())
         .json_if("device", event.device.as_ref().map(|device| device.as_str()))
         .json_if("ip", event.ip.as_deref());
     match &event.kind {
         LoginEventKind::SignedIn(expires_at) => {
-            printout.json("event", "signed_in").json("until_unix_ms", expires_at.0)
+            output.json("event", "signed_in").json("until_unix_ms", expires_at.0)
         }
         LoginEventKind::Refreshed(elapsed) => {
-            printout.json("event", "refreshed").json("after_ms", elapsed.0)
+            output.json("event", "refreshed").json("after_ms", elapsed.0)
         }
-        LoginEventKind::Reused(reuse) => printout
+        LoginEventKind::Reused(reuse) => output
             .json("event", "reused")
             .json("revoked", reuse.revoked)
             .json_if("age_ms", reuse.age.map(|age| age.0)),
         LoginEventKind::Revoked(revoked_by) => {
-            printout.json("event", "revoked").json("cause", refusal::cause(revoked_by.cause))
+            output.json("event", "revoked").json("cause", refusal::cause(revoked_by.cause))
         }
     }
 }

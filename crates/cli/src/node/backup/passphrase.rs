@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use jeton_server::passphrase::{FILE_BYTES_MAX, TypedPassphrase};
-use jeton_server::waiting::Wait;
+use jeton_server::waiting::SlowCallGuard;
 
 use super::source::STDIO_PATH;
 use jeton_cli_base::output::exit::UsageError;
@@ -28,7 +28,7 @@ impl PassphraseArgs {
         };
 
         let context = format!("--passphrase-file {}", path.display());
-        let _slow_read_warning = Wait::for_file(path);
+        let _slow_read_warning = SlowCallGuard::for_file(path);
         let mut bytes = Vec::with_capacity(FILE_BYTES_MAX);
         let mut read_bounded = |reader: &mut dyn std::io::Read| {
             reader.take(FILE_BYTES_MAX as u64).read_to_end(&mut bytes)

@@ -15,7 +15,7 @@ use jeton_core::backup::RestorableRecord;
 use jeton_server::offline::TenantRecords;
 
 use crate::node::restore_report;
-use jeton_cli_base::output::Printout;
+use jeton_cli_base::output::CliOutput;
 use jeton_cli_base::output::exit::UsageError;
 
 /// The maximum number of concurrent record writes.
@@ -59,7 +59,7 @@ pub async fn restore(
     tenant: &Tenant,
     selection: &RecordSelection,
     timeout: Duration,
-) -> anyhow::Result<Printout> {
+) -> anyhow::Result<CliOutput> {
     selection.validate_kinds(&records, tenant)?;
 
     // Records that represent logins are never restored. Ask the running cluster which record kinds
@@ -115,7 +115,7 @@ pub async fn restore(
         .into_iter()
         .map(|(kind, records)| (tenant.id().to_string(), kind, records));
 
-    Ok(Printout::result(result)
+    Ok(CliOutput::result(result)
         .field("restored", restored)
         .field("replaced", replaced)
         .labelled("there_before", "there before", existing)
@@ -125,7 +125,7 @@ pub async fn restore(
              Other records, logins and sessions never return this way.",
         )
         .notes((ended > 0 && !selection.revoked).then_some(REVOKED_HINT))
-        .and(restore_report::records_printout(&heading, kinds))
+        .and(restore_report::records_output(&heading, kinds))
         .notes(selection.dry_run.then_some("\nNothing was changed.")))
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use jeton_cli_base::output::exit::{Exit, UsageError};
-use jeton_cli_base::output::{Format, Json, Printout};
+use jeton_cli_base::output::{CliOutput, Json, OutputFormat};
 use jeton_harness::cluster::Cluster;
 use jeton_harness::pki::Pki;
 use jeton_server::waiting::run_detached;
@@ -14,15 +14,15 @@ use super::NODE_READY_TIMEOUT;
 
 /// Describes one node as JSON. `pid` is `None` if the node is stopped, and `log` is `None` if the
 /// node logs to standard error.
-pub(super) fn describe_node(address: &str, pid: Option<u32>, log: Option<&Path>) -> Printout {
+pub(super) fn describe_node(address: &str, pid: Option<u32>, log: Option<&Path>) -> CliOutput {
     let log = log.map(|path| path.display().to_string());
-    Printout::default().json("address", address).json("pid", pid).json("log", log)
+    CliOutput::default().json("address", address).json("pid", pid).json("log", log)
 }
 
 /// Describes the nodes, and the credentials that a client needs.
-pub(super) fn describe(nodes: Vec<Printout>, oauth_secret: &str, pki: Option<&Pki>) -> Printout {
+pub(super) fn describe(nodes: Vec<CliOutput>, oauth_secret: &str, pki: Option<&Pki>) -> CliOutput {
     let operator = pki.and_then(Pki::operator);
-    Printout::default()
+    CliOutput::default()
         .json("nodes", Json::Array(nodes))
         .json("oauth_client_secret", oauth_secret)
         .json("tls_ca", pki.map(|pki| pki.authorities().display().to_string()))
@@ -31,7 +31,7 @@ pub(super) fn describe(nodes: Vec<Printout>, oauth_secret: &str, pki: Option<&Pk
 }
 
 /// Describes nodes that run as child processes.
-pub(super) fn describe_cluster(cluster: &mut Cluster, oauth_secret: &str) -> Printout {
+pub(super) fn describe_cluster(cluster: &mut Cluster, oauth_secret: &str) -> CliOutput {
     let mut nodes = Vec::new();
     for (index, address) in cluster.endpoints().iter().enumerate() {
         let process = cluster.process(index);
@@ -44,7 +44,7 @@ pub(super) fn describe_cluster(cluster: &mut Cluster, oauth_secret: &str) -> Pri
 /// Runs the commands on standard input until it is closed, and describes the cluster at the start
 /// and after each command. Returns the error of the first command that fails.
 pub(super) async fn run_commands(cluster: &mut Cluster, oauth_secret: &str) -> Result<Exit> {
-    Format::Json.print(&describe_cluster(cluster, oauth_secret))?;
+    OutputFormat::Json.print(&describe_cluster(cluster, oauth_secret))?;
 
     while let Some(line) = read_line().await? {
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -63,7 +63,8 @@ pub(super) async fn run_commands(cluster: &mut Cluster, oauth_secret: &str) -> R
             }
         }
 
-        Format::Json.print(&describe_cluster(cluster, oauth_secret).json_if("leader", leader))?;
+        OutputFormat::Json
+            .print(&describe_cluster(cluster, oauth_secret).json_if("leader", leader))?;
     }
     Ok(Exit::Ok)
 }

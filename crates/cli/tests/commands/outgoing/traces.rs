@@ -2,7 +2,7 @@
 
 use jeton_harness::caller::Call;
 use jeton_harness::ports::free_address;
-use jeton_tls::{Callers, Files, Mode, Oldest, Port};
+use jeton_tls::{CallerKind, MinTlsVersion, PemFiles, TlsMode, TlsPort};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -47,8 +47,9 @@ async fn spans_are_exported_as_the_otel_variables_specify() {
     let dir = certificates().await;
     let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let [certificate, key] = ["node/cert.pem", "node/key.pem"].map(|file| dir.path().join(file));
-    let files = Files { certificate, key, ..Files::default() };
-    let tls = Port::open(Mode::Require, Oldest::V1_2, Callers::Clients, files).unwrap();
+    let files = PemFiles { certificate, key, ..PemFiles::default() };
+    let tls =
+        TlsPort::open(TlsMode::Require, MinTlsVersion::V1_2, CallerKind::Clients, files).unwrap();
 
     // Every secret begins with `hush`, so that the test can search the log for leaks.
     let collector = free_address().unwrap().to_string();

@@ -10,7 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use hkdf::Hkdf;
 use jeton_types::command::{
-    Consume, Precondition, PutRecord, PutWhen, RecordKey, RecordLogin, RecordRoots, UpdateRecord,
+    Consume, Precondition, PutCondition, PutRecord, RecordKey, RecordLogin, RecordRoots,
+    UpdateRecord,
 };
 use jeton_types::ids::{
     ClientId, DeviceId, FamilyId, GrantId, KeyDigest, Position, RecordKind, RequestId, SessionId,
@@ -98,7 +99,7 @@ impl NewRecord {
         let put = PutRecord {
             kind: validator.validate_required_id("kind", kind),
             key,
-            when: PutWhen::Always,
+            when: PutCondition::Always,
             value: Bytes::new(),
             lifetime: None,
             index: Vec::new(),
@@ -125,7 +126,7 @@ impl NewRecord {
     /// Makes the write fail if a record with this key already exists.
     #[must_use]
     pub fn create_only(mut self) -> Self {
-        self.put.when = PutWhen::Absent;
+        self.put.when = PutCondition::Absent;
         self
     }
 
@@ -148,7 +149,7 @@ impl NewRecord {
     /// Replaces the record only if its current version equals `version`.
     #[must_use]
     pub fn at_version(mut self, version: u64) -> Self {
-        self.put.when = PutWhen::Version(version);
+        self.put.when = PutCondition::Version(version);
         self
     }
 

@@ -3,7 +3,7 @@
 use jeton_types::reply::ConsumedRecord;
 use jeton_wire::answer::Revocation;
 use jeton_wire::token::rotate::Rotated;
-use jeton_wire::transaction::part::PartAnswer;
+use jeton_wire::transaction::part::DecodedPartResponse;
 
 use super::StoppedBy;
 use super::step::{PreparedStep, ResponseContext};
@@ -64,7 +64,7 @@ pub enum Performed {
 pub(super) fn decode_steps(
     tenant: &Tenant,
     steps: Vec<PreparedStep>,
-    responses: Vec<PartAnswer>,
+    responses: Vec<DecodedPartResponse>,
 ) -> Result<Vec<Performed>, Error> {
     if steps.len() != responses.len() {
         return Err(Error::protocol("the numbers of responses and steps differ"));
@@ -78,10 +78,10 @@ pub(super) fn decode_steps(
 fn decode_step(
     tenant: &Tenant,
     context: ResponseContext,
-    response: PartAnswer,
+    response: DecodedPartResponse,
 ) -> Result<Performed, Error> {
     Ok(match (context, response) {
-        (ResponseContext::Family(family, secret), PartAnswer::CreateFamily(outcome)) => {
+        (ResponseContext::Family(family, secret), DecodedPartResponse::CreateFamily(outcome)) => {
             let first_token = Issued::from_creation(family, outcome, |metadata, position| {
                 Issued::new(tenant.id(), secret, metadata, position)
             });
@@ -89,14 +89,14 @@ fn decode_step(
         }
         (
             ResponseContext::OpaqueFamily(family, opaque_token),
-            PartAnswer::CreateFamily(outcome),
+            DecodedPartResponse::CreateFamily(outcome),
         ) => {
             let issued = Issued::from_creation(family, outcome, |metadata, position| {
                 opaque_token.to_issued(metadata, position)
             })?;
             Performed::OpaqueFamilyCreated(Box::new(issued))
         }
-        (ResponseContext::Rotation(parts), PartAnswer::Rotate(outcome)) => {
+        (ResponseContext::Rotation(parts), DecodedPartResponse::Rotate(outcome)) => {
             match tenant.finish_rotation(parts, outcome)? {
                 Rotation::Superseded { .. } | Rotation::Refused(_) => {
                     return Err(unexpected_refusal());
@@ -104,7 +104,7 @@ fn decode_step(
                 rotation => Performed::Rotated(Box::new(rotation)),
             }
         }
-        (ResponseContext::OpaqueRotation(parts), PartAnswer::Rotate(outcome)) => {
+        (ResponseContext::OpaqueRotation(parts), DecodedPartResponse::Rotate(outcome)) => {
             match tenant.finish_opaque_rotation(&parts, outcome)? {
                 OpaqueRotation::Superseded { .. } | OpaqueRotation::Refused(_) => {
                     return Err(unexpected_refusal());
@@ -124,43 +124,47 @@ fn unexpected_refusal() -> Error {
 }
 
 /// Decodes the response to a step that issues no token. A refusal becomes [`Error::Refused`].
-fn decode_plain_step(response: PartAnswer) -> Result<Performed, Error> {
+fn decode_plain_step(response: DecodedPartResponse) -> Result<Performed, Error> {
     Ok(match response {
-        PartAnswer::PutRecord(write) | PartAnswer::UpdateRecord(write) => {
+        DecodedPartResponse::PutRecord(write) | DecodedPartResponse::UpdateRecord(write) => {
             Performed::RecordPut { version: into_value(write)? }
         }
-        PartAnswer::DeleteRecord(write) => Performed::RecordDeleted { existed: into_value(write)? },
-        PartAnswer::DeleteRecords(write) => {
+        DecodedPartResponse::DeleteRecord(write) => {
+            Performed::RecordDeleted { existed: into_value(write)? }
+        }
+        DecodedPartResponse::DeleteRecords(write) => {
             into_value(write).map(|()| Performed::RecordsDeleted)?
         }
-        PartAnswer::Consume(write) => Performed::Consumed(Box::new(into_value(write)?)),
-        PartAnswer::SeenOnce(write) => into_value(write).map(|()| Performed::Fresh)?,
-        PartAnswer::Touch(write) => into_value(write).map(|()| Performed::Touched)?,
-        PartAnswer::UpdateFamily(write) => Performed::FamilyUpdated { version: into_value(write)? },
-        PartAnswer::RevokeFamily(write) => Performed::FamilyRevoked(into_value(write)?),
-        PartAnswer::CreateSession(write) => {
+        DecodedPartResponse::Consume(write) => Performed::Consumed(Box::new(into_value(write)?)),
+        DecodedPartResponse::SeenOnce(write) => into_value(write).map(|()| Performed::Fresh)?,
+        DecodedPartResponse::Touch(write) => into_value(write).map(|()| Performed::Touched)?,
+        DecodedPartResponse::UpdateFamily(write) => {
+            Performed::FamilyUpdated { version: into_value(write)? }
+        }
+        DecodedPartResponse::RevokeFamily(write) => Performed::FamilyRevoked(into_value(write)?),
+        DecodedPartResponse::CreateSession(write) => {
             Performed::SessionCreated(SessionMade::from_outcome(write)?)
         }
-        PartAnswer::TouchSession(write) => {
+        DecodedPartResponse::TouchSession(write) => {
             Performed::SessionTouched(SessionUsed::from_outcome(write)?)
         }
-        PartAnswer::EndSession(write) => {
+        DecodedPartResponse::EndSession(write) => {
             Performed::SessionEnded(Box::new(SessionEnded::from_outcome(write)?))
         }
-        PartAnswer::Rotate(_) | PartAnswer::CreateFamily(_) => {
+        DecodedPartResponse::Rotate(_) | DecodedPartResponse::CreateFamily(_) => {
             return Err(Error::protocol("the response to a step belongs to another step"));
         }
     })
 }
 
 /// Decodes the response of the step that aborted its transaction, and returns the reason.
-pub(super) fn decode_stop_reason(response: PartAnswer) -> Result<StoppedBy, Error> {
+pub(super) fn decode_stop_reason(response: DecodedPartResponse) -> Result<StoppedBy, Error> {
     let refusal = match response {
-        PartAnswer::Rotate(write) => match write.outcome {
+        DecodedPartResponse::Rotate(write) => match write.outcome {
             Ok(Rotated::Superseded { head }) => return Ok(StoppedBy::Superseded { head }),
             outcome => outcome.err(),
         },
-        PartAnswer::CreateFamily(write) => write.outcome.err(),
+        DecodedPartResponse::CreateFamily(write) => write.outcome.err(),
         other => decode_plain_step(other).err().and_then(|error| error.refusal().cloned()),
     };
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use jeton_core::access::{self, Access, AccessClaims};
 use jeton_core::command::*;
-use jeton_core::feed::{self, FeedClock, HorizonCursor, Snapshot};
+use jeton_core::feed::{self, FeedClock, FeedSnapshotCursor, HorizonCursor};
 use jeton_core::ids::*;
 use jeton_core::level::Level;
 use jeton_core::read;
@@ -169,7 +169,7 @@ struct SimulatedView {
 impl SimulatedView {
     fn load(history: &History) -> Self {
         let meta = history.machine.meta();
-        let mut snapshot = Snapshot::default();
+        let mut snapshot = FeedSnapshotCursor::default();
         let mut entries = Vec::new();
         loop {
             let (part, is_last) = snapshot.next_part(&history.tables, meta, &tenant(), 64).unwrap();

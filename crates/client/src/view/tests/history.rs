@@ -10,7 +10,9 @@ use jeton_core::command::*;
 use jeton_core::feed::Change;
 use jeton_core::ids::*;
 use jeton_core::machine::Machine;
-use jeton_core::reply::{Done, Event, Refusal, Replies, Reply, RevocationCause, StateDigest};
+use jeton_core::reply::{
+    ApplyObserver, Event, Refusal, Reply, RevocationCause, StateDigest, Success,
+};
 use jeton_core::tables::MemTables;
 
 /// The time at which every history begins.
@@ -83,7 +85,7 @@ impl Replica {
 #[derive(Default)]
 struct CollectedReplies(Vec<Reply>);
 
-impl Replies for CollectedReplies {
+impl ApplyObserver for CollectedReplies {
     fn wants_replies(&self) -> bool {
         true
     }
@@ -247,7 +249,7 @@ impl History {
                 // Occasionally present a spent token, which revokes the family for reuse.
                 let generations_back = if kind % 20 == 9 && flags & 192 == 0 { 1 } else { 0 };
                 let generation = (family.digests.len() - 1).saturating_sub(generations_back);
-                let token = PresentedToken {
+                let token = PresentedNativeToken {
                     kid: Kid(1),
                     family: family.id,
                     generation: Generation(generation as u64),
@@ -323,7 +325,7 @@ impl History {
                 let session = self.sessions.len() - 1;
                 return self.issue_for_session(session, reply);
             }
-            (Operation::CreateFamily(command), Ok(Done::FamilyCreated(created))) => {
+            (Operation::CreateFamily(command), Ok(Success::FamilyCreated(created))) => {
                 let evicted_families = created.evicted.iter();
                 let revocations = evicted_families
                     .map(|family| family_revoked(*family, RevocationCause::Evicted));
@@ -340,11 +342,11 @@ impl History {
                 return self.issue_for_family(self.families.len() - 1, reply);
             }
             (Operation::Rotate(command), outcome) => {
-                let Presented::Native(token) = command.token else {
+                let PresentedRefreshToken::Native(token) = command.token else {
                     unreachable!("these histories use only native tokens")
                 };
                 match outcome {
-                    Ok(Done::Rotated(_)) => {
+                    Ok(Success::Rotated(_)) => {
                         let family =
                             self.families.iter().position(|family| family.id == token.family);
                         let family = family.unwrap();
@@ -355,21 +357,23 @@ impl History {
                     _ => return,
                 }
             }
-            (Operation::RevokeFamily(command), Ok(Done::Revoked { already: false })) => {
+            (Operation::RevokeFamily(command), Ok(Success::Revoked { already: false })) => {
                 family_revoked(command.family, RevocationCause::Family)
             }
-            (Operation::EndSession(command), Ok(Done::SessionEnded(ended))) if !ended.already => {
+            (Operation::EndSession(command), Ok(Success::SessionEnded(ended)))
+                if !ended.already =>
+            {
                 Change::SessionEnded { session: command.session }
             }
-            (Operation::RevokeWhere(command), Ok(Done::RevokedWhere(revoked))) => {
+            (Operation::RevokeWhere(command), Ok(Success::RevokedWhere(revoked))) => {
                 let Criteria { subject, client, device, session, .. } = command.matching;
                 let except = revoked.kept.clone();
                 Change::Cutoff { subject, client, device, session, except }
             }
-            (Operation::RequireReauthentication(command), Ok(Done::Cut)) => {
+            (Operation::RequireReauthentication(command), Ok(Success::Cut)) => {
                 Change::Reauthentication { subject: command.subject }
             }
-            (Operation::RevokeAccessToken(command), Ok(Done::Revoked { .. })) => {
+            (Operation::RevokeAccessToken(command), Ok(Success::Revoked { .. })) => {
                 let denied_until = command.expires_at.unwrap_or(reply.at.plus(ACCESS_TTL));
                 let token_key = (command.jti, command.client);
                 // Revoking a token again produces a new event only if it extends the time for which
@@ -385,10 +389,10 @@ impl History {
                 self.denied_access_tokens.insert(token_key.clone(), denied_until);
                 Change::AccessTokenRevoked { jti: token_key.0, client: token_key.1 }
             }
-            (Operation::Suspend(command), Ok(Done::Suspended { already: false })) => {
+            (Operation::Suspend(command), Ok(Success::Suspended { already: false })) => {
                 Change::Suspended { what: command.what }
             }
-            (Operation::Resume(command), Ok(Done::Resumed { already: false })) => {
+            (Operation::Resume(command), Ok(Success::Resumed { already: false })) => {
                 Change::Resumed { what: command.what }
             }
             _ => return,

@@ -8,11 +8,11 @@
 //! decides. Revoking something that is already revoked counts, too, although it changes nothing.
 //! Its caller also expects that no node accepts the token once the reply has arrived.
 
-use crate::command::ending::LocalImpact;
+use crate::command::invalidation::LocalImpact;
 use crate::command::{Consume, Operation, Part, Transact};
 use crate::ids::{Position, RecordKind};
-use crate::planted::Fault;
-use crate::reply::{CodeRefusal, Done, Refusal, Reply, TransactionRun};
+use crate::planted::PlantedFault;
+use crate::reply::{CodeRefusal, Refusal, Reply, Success, TransactionRun};
 
 /// A callback that returns whether nodes check the records of a kind locally.
 type IsKindCheckedLocally<'a> = &'a dyn Fn(&RecordKind) -> bool;
@@ -33,7 +33,7 @@ pub fn invalidation_position(
         LocalImpact::Records(kind) => {
             // Only a change to an existing record can invalidate it. Version 1 is a new record.
             let is_new_record = matches!(operation, Operation::PutRecord(_))
-                && matches!(reply.outcome, Ok(Done::RecordPut { version: 1 }));
+                && matches!(reply.outcome, Ok(Success::RecordPut { version: 1 }));
             is_checked_locally(kind) && !is_new_record
         }
         LocalImpact::ByReply => return position_from_reply(operation, reply, is_checked_locally),
@@ -68,11 +68,13 @@ fn position_from_reply(
             _ => false,
         },
         Operation::CreateFamily(create) => {
-            let evicts =
-                matches!(outcome, Ok(Done::FamilyCreated(created)) if !created.evicted.is_empty());
-            // Evicting families to stay within a cap revokes them. `Fault::UnlistedEnd` is a
+            let evicts = matches!(
+                outcome,
+                Ok(Success::FamilyCreated(created)) if !created.evicted.is_empty()
+            );
+            // Evicting families to stay within a cap revokes them. `PlantedFault::UnlistedEnd` is a
             // deliberate bug, which only tests enable: it ignores evictions.
-            let revokes_families = evicts && !Fault::UnlistedEnd.is_planted();
+            let revokes_families = evicts && !PlantedFault::UnlistedEnd.is_planted();
             // `code` is the authorization code, a record, that the creation consumes.
             revokes_families || create.code.as_deref().is_some_and(consume_invalidates)
         }
@@ -92,16 +94,16 @@ fn position_from_transaction(
     reply: &Reply,
     is_checked_locally: IsKindCheckedLocally<'_>,
 ) -> Option<Position> {
-    let Ok(Done::Transacted(done)) = &reply.outcome else { return None };
+    let Ok(Success::Transacted(transacted)) = &reply.outcome else { return None };
     // `Part` is the type of an operation within a transaction.
     let position_of = |operation: &Part, reply: &Reply| {
         invalidation_position(&operation.clone().into(), reply, is_checked_locally)
     };
 
     // `unmet` is the first condition that failed. Without one, the `then` branch runs.
-    let conditions_met = done.unmet.is_none();
+    let conditions_met = transacted.unmet.is_none();
     let branch = transact.branch(conditions_met);
-    let executed_position = match &done.ran {
+    let executed_position = match &transacted.ran {
         // All operations of the branch took effect.
         TransactionRun::Completed(replies) => branch
             .iter()
@@ -114,7 +116,7 @@ fn position_from_transaction(
             .get(*refused_index as usize)
             .and_then(|operation| position_of(operation, refused_reply)),
     };
-    if conditions_met && matches!(done.ran, TransactionRun::Completed(_)) {
+    if conditions_met && matches!(transacted.ran, TransactionRun::Completed(_)) {
         return executed_position;
     }
 

@@ -20,7 +20,7 @@ use super::rows::indexed_names;
 use super::step::{RowCursor, StepBudget};
 use crate::codec::{FORMAT, decode_row, encode};
 use crate::context::Context;
-use crate::context::expiry::{self, VisitResult};
+use crate::context::expiry::{self, SweepAction};
 use crate::context::level::{self, Level};
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult};
@@ -75,7 +75,7 @@ pub(super) fn resume(ctx: &mut Context<'_>, rows_max: u32) -> RowsResult<bool> {
     let key = keys::subject::backfill();
     let Some(old) = ctx.tables.get(&key)? else { return Ok(false) };
     let step_result = visit(ctx, &key, rows_max)?;
-    let has_finished = matches!(step_result, VisitResult::Bulk { next: None, .. });
+    let has_finished = matches!(step_result, SweepAction::BulkStep { next: None, .. });
     if has_finished {
         // The index is complete, so delete the row that tracked the progress. Its entry in the
         // expiry index can stay: the entry is already due, so the next sweep removes it.
@@ -86,7 +86,7 @@ pub(super) fn resume(ctx: &mut Context<'_>, rows_max: u32) -> RowsResult<bool> {
 }
 
 /// Adds the next batch of older rows to the index by subject. The sweep calls this function.
-pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
+pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<SweepAction> {
     let old = ctx.tables.get(key)?.expect("the caller has checked that the progress row exists");
     let progress = run_step(ctx, decode_row(&old)?, rows_max)?;
     if let Some(progress) = &progress {
@@ -96,7 +96,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
     // `next` is the time of the next visit. Without one, the caller removes the progress row.
     // `rows` counts the rows that a visit has removed, and the backfill removes none.
     let next = if progress.is_some() { Some(ctx.now) } else { None };
-    Ok(VisitResult::Bulk { rows: 0, next })
+    Ok(SweepAction::BulkStep { rows: 0, next })
 }
 
 /// Adds the missing index entries for the next batch of rows. Returns the new cursor, or `None` if

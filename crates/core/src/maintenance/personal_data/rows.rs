@@ -23,7 +23,7 @@ use crate::revocation::feed::FeedRow;
 use crate::revocation::predicate::Predicate;
 use crate::rows::keys::{self, kind};
 use crate::session::{SessionRow, devices};
-use crate::signals::tracked::Tracked;
+use crate::signals::tracked::TrackedAccessToken;
 use crate::tables::{ReadTables, RowsResult};
 
 /// Returns the digests under which the index by subject lists a row. Returns none for a family,
@@ -38,7 +38,9 @@ pub(super) fn indexed_names(
         kind::FEED => return Ok(decode_row::<FeedRow>(value)?.names()),
         kind::EXPIRY => NameDigest::from_expiry_entry(key),
         kind::REVOCATION => decode_row::<Predicate>(value)?.name(),
-        kind::TRACKED if keys::tracked_index(key).is_some() => decode_row::<Tracked>(value)?.name(),
+        kind::TRACKED if keys::tracked_index(key).is_some() => {
+            decode_row::<TrackedAccessToken>(value)?.name()
+        }
         kind::REDIS_KEY => KeyHead::decode(tables, value)?.owner.as_ref().map(KeyOwner::name),
         _ => None,
     };
@@ -300,5 +302,6 @@ pub(crate) fn owns_token(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<b
     // The row without a status list index describes the tenant's list, and not a token.
     let is_bookkeeping_row = keys::tracked_index(row.key).is_none();
     Ok(!is_bookkeeping_row
-        && decode_row::<Tracked>(row.bytes)?.claims.subject.as_ref() == Some(row.subject))
+        && decode_row::<TrackedAccessToken>(row.bytes)?.claims.subject.as_ref()
+            == Some(row.subject))
 }

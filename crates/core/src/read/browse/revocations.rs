@@ -10,7 +10,7 @@ use crate::ids::{Position, SubjectId, TenantId, UnixMs};
 use crate::read;
 use crate::reply::{Refusal, RevocationCause, RevokedBy};
 use crate::revocation::feed::{Change, FeedRow};
-use crate::revocation::suspension::{self, Suspended};
+use crate::revocation::suspension::{self, SuspensionRow};
 use crate::rows::keys::{self, kind};
 use crate::tables::ReadTables;
 use crate::tenant::Tenant;
@@ -138,7 +138,8 @@ fn revocation_from_change(
         Change::FamilyRevoked { cause: RevocationCause::Predicate, .. } => None,
         Change::FamilyRevoked { family, .. }
         | Change::Suspended { what: Suspendable::Family(family) } => {
-            let login = ignore_not_found(read::past_family(tables, now, tenant_id, family))?;
+            let login =
+                ignore_not_found(read::family_including_ended(tables, now, tenant_id, family))?;
             let Some(login) = login else { return Ok(None) };
             let Some(by) = revoked_at_position(&login.dead) else { return Ok(None) };
             Some(RevocationOrSuspension { by, target: AffectedLogins::Login(Box::new(login)) })
@@ -202,7 +203,7 @@ pub fn suspensions(
             _ => {}
         }
         revocations.push(RevocationOrSuspension::new(
-            decode_row::<Suspended>(row)?.into_revoked_by(),
+            decode_row::<SuspensionRow>(row)?.into_revoked_by(),
             criteria,
         ));
     }

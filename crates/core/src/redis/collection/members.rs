@@ -18,7 +18,7 @@ use crate::limits;
 use crate::redis::draft::{CommandAbort, KeySource};
 use crate::redis::number::SeededRandom;
 use crate::redis::pattern::matches;
-use crate::redis::row::{FieldEnds, KeyEnd, KeyType};
+use crate::redis::row::{FieldExpiries, KeyExpiry, KeyType};
 
 /// A soft limit on the number of members that one `HSCAN`, `SSCAN` or `ZSCAN` visits.
 const SCAN_BATCH_MEMBERS: usize = 256;
@@ -226,7 +226,7 @@ impl Members<'_> {
     pub fn put_field(
         &mut self,
         field: (Bytes, Bytes),
-        end: KeyEnd,
+        end: KeyExpiry,
         write_position: Position,
     ) -> Result<bool, CommandAbort> {
         let field = Member { number: end.at.0, ..Member::from_hash_field(field) };
@@ -335,7 +335,7 @@ impl Members<'_> {
     pub fn finish(&mut self) -> Result<bool, CommandAbort> {
         if self.is_changed && self.collection.kind == KeyType::Hash {
             let all_expire = self.collection.ordered.len() == self.collection.members.len();
-            self.collection.field_ends = self.order_bounds()?.map(|(first, last)| FieldEnds {
+            self.collection.field_ends = self.order_bounds()?.map(|(first, last)| FieldExpiries {
                 first: UnixMs(first),
                 last: all_expire.then_some(UnixMs(last)),
             });

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Collection;
 use crate::codec::read_row;
 use crate::context::Context;
-use crate::context::expiry::{self, VisitResult};
+use crate::context::expiry::{self, SweepAction};
 use crate::ids::TenantId;
 use crate::redis::row::{PagesHead, PagesId};
 use crate::rows::keys;
@@ -79,7 +79,7 @@ pub(in crate::redis) fn drop_batch(
 
 /// Removes about `rows_max` pages of a deleted collection. The sweep calls it with the key of a
 /// [`DroppedPages`] row until no pages are left.
-pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
+pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<SweepAction> {
     let (tenant, pages_id) = keys::redis::parse_dropped(key).expect("the key is for dropped pages");
     let mut dropped_pages: DroppedPages =
         read_row(ctx.tables, key)?.expect("the sweep just read this row");
@@ -88,13 +88,13 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
     loop {
         let removed = drop_batch(ctx, &tenant, pages_id, &mut dropped_pages.next)?;
         if removed == 0 {
-            return Ok(VisitResult::Bulk { rows: removed_rows, next: None });
+            return Ok(SweepAction::BulkStep { rows: removed_rows, next: None });
         }
 
         removed_rows += removed;
         if removed_rows >= rows_max || ctx.tables.is_spent() {
             ctx.write(key.to_vec(), &dropped_pages)?;
-            return Ok(VisitResult::Bulk { rows: removed_rows, next: Some(ctx.now) });
+            return Ok(SweepAction::BulkStep { rows: removed_rows, next: Some(ctx.now) });
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::limits;
 use crate::redis::collection::{Collection, Members};
 use crate::redis::key::Key;
 use crate::redis::row::{KeyType, KeyValue};
-use crate::reply::RedisAnswer;
+use crate::reply::RedisReply;
 
 impl Draft<'_> {
     /// Returns the members of a key for reading; use [`Self::edit`] to change them. A missing key
@@ -130,7 +130,7 @@ impl Draft<'_> {
             key.unpack();
             self.put(key_name, key)?;
         }
-        Ok(RedisAnswer::count(count))
+        Ok(RedisReply::count(count))
     }
 
     /// Returns a deep copy of a key that shares no pages with the original.

@@ -15,8 +15,8 @@ use bytes::Bytes;
 use super::{CommandAbort, Draft};
 use crate::budget::Work;
 use crate::command::{
-    AnyCommand, EndChange, EndWhen, FieldCommand, HashCommand, RedisCommand, RedisError, SetWhen,
-    TextCommand,
+    ExpiryChange, ExpiryCondition, FieldCommand, GenericCommand, HashCommand, RedisCommand,
+    RedisError, SetCondition, StringCommand,
 };
 use crate::ids::UnixMs;
 use crate::redis::any::should_replace_expiry;
@@ -24,7 +24,7 @@ use crate::redis::collection::Member;
 use crate::redis::key::Key;
 use crate::redis::owner::{KeyRules, OwnerFinding, PathContent};
 use crate::redis::row::{KeyType, KeyValue};
-use crate::reply::RedisAnswer;
+use crate::reply::RedisReply;
 
 impl Draft<'_> {
     /// Returns whether a Redis command has changed the web session of a suspended user without
@@ -52,27 +52,27 @@ impl Draft<'_> {
     pub(super) fn apply_to_suspended(
         &mut self,
         command: &RedisCommand,
-        reply: &RedisAnswer,
+        reply: &RedisReply,
     ) -> Result<(), CommandAbort> {
         use RedisCommand::{Any, Field, Hash, Text};
         match command {
-            Any(AnyCommand::Delete { names }) => {
+            Any(GenericCommand::Delete { names }) => {
                 names.iter().try_for_each(|name| self.log_out(name))
             }
-            Text(TextCommand::SetMany { pairs, only_new: false }) => {
+            Text(StringCommand::SetMany { pairs, only_new: false }) => {
                 pairs.iter().try_for_each(|(name, _)| self.log_out(name))
             }
-            Text(TextCommand::GetDelete { name })
-            | Any(AnyCommand::Rename { to: name, only_new: false, .. }) => self.log_out(name),
-            Any(AnyCommand::Copy { to, replace: true, .. })
-                if *reply == RedisAnswer::from(true) =>
+            Text(StringCommand::GetDelete { name })
+            | Any(GenericCommand::Rename { to: name, only_new: false, .. }) => self.log_out(name),
+            Any(GenericCommand::Copy { to, replace: true, .. })
+                if *reply == RedisReply::from(true) =>
             {
                 self.log_out(to)
             }
-            Text(TextCommand::Set(set)) if self.is_protected(&set.name) => match set.when {
-                SetWhen::Always => self.log_out(&set.name),
+            Text(StringCommand::Set(set)) if self.is_protected(&set.name) => match set.when {
+                SetCondition::Always => self.log_out(&set.name),
                 // `SET ... XX` is a logout only if the new value no longer names the same user.
-                SetWhen::Present
+                SetCondition::Present
                     if self.contains_owner_id(&set.name, &KeyValue::Text(set.value.clone()))
                         == Some(false) =>
                 {
@@ -80,25 +80,25 @@ impl Draft<'_> {
                 }
                 _ => self.mark_changed_if_protected(&set.name),
             },
-            Any(AnyCommand::SetEnd { name, end, when }) => {
-                self.handle_expiry_change(name, EndChange::Set(*end), *when)
+            Any(GenericCommand::SetExpiry { name, end, when }) => {
+                self.handle_expiry_change(name, ExpiryChange::Set(*end), *when)
             }
-            Text(TextCommand::GetSetEnd { name, end }) => {
-                self.handle_expiry_change(name, *end, EndWhen::Always)
+            Text(StringCommand::GetEx { name, end }) => {
+                self.handle_expiry_change(name, *end, ExpiryCondition::Always)
             }
             Hash(HashCommand::Delete { name, fields }) => {
                 self.handle_field_changes(name, fields.iter())
             }
             Hash(HashCommand::Set { name, pairs, .. })
-            | Field(FieldCommand::Set { name, pairs, when: SetWhen::Always, .. }) => {
+            | Field(FieldCommand::Set { name, pairs, when: SetCondition::Always, .. }) => {
                 self.handle_field_changes(name, pairs.iter().map(|(field, _)| field))
             }
             Field(FieldCommand::Set { name, .. }) => self.mark_changed_if_protected(name),
-            Field(FieldCommand::SetEnd { name, fields, end, when }) => {
-                self.handle_field_expiry_change(name, fields, EndChange::Set(*end), *when)
+            Field(FieldCommand::SetExpiry { name, fields, end, when }) => {
+                self.handle_field_expiry_change(name, fields, ExpiryChange::Set(*end), *when)
             }
             Field(FieldCommand::Get { name, fields, end }) => {
-                self.handle_field_expiry_change(name, fields, *end, EndWhen::Always)
+                self.handle_field_expiry_change(name, fields, *end, ExpiryCondition::Always)
             }
             _ => Ok(()),
         }
@@ -134,8 +134,8 @@ impl Draft<'_> {
     fn handle_expiry_change(
         &mut self,
         name: &Bytes,
-        change: EndChange,
-        when: EndWhen,
+        change: ExpiryChange,
+        when: ExpiryCondition,
     ) -> Result<(), CommandAbort> {
         let Some(new_expiry) = self.resolve_expiry(change, None) else { return Ok(()) };
         let Some(session) = self.suspended_key(name)? else { return Ok(()) };
@@ -156,8 +156,8 @@ impl Draft<'_> {
         &mut self,
         name: &Bytes,
         fields: &[Bytes],
-        change: EndChange,
-        when: EndWhen,
+        change: ExpiryChange,
+        when: ExpiryCondition,
     ) -> Result<(), CommandAbort> {
         let Some(new_expiry) = self.resolve_expiry(change, None) else { return Ok(()) };
         let Some(mut shortened_fields) = self.suspended_fields(name, fields.iter())? else {
@@ -239,6 +239,7 @@ impl Draft<'_> {
 }
 
 /// Returns whether a command with the condition `when` moves an expiry to an earlier time.
-fn shortens_expiry(when: EndWhen, old: Option<UnixMs>, new: UnixMs) -> bool {
-    should_replace_expiry(when, old, new) && should_replace_expiry(EndWhen::Earlier, old, new)
+fn shortens_expiry(when: ExpiryCondition, old: Option<UnixMs>, new: UnixMs) -> bool {
+    should_replace_expiry(when, old, new)
+        && should_replace_expiry(ExpiryCondition::Earlier, old, new)
 }

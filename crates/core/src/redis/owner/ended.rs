@@ -140,7 +140,7 @@ impl EndedKey {
         let confirmed_now = if self.sessions.is_empty() {
             rows.now
         } else {
-            clock::certain_time(rows.tables, rows.now)?
+            clock::real_time_lower_bound(rows.tables, rows.now)?
         };
         let now = rows.now;
 
@@ -289,7 +289,7 @@ fn had_not_expired(rows: TenantRows<'_>, head: &KeyHead, at: UnixMs) -> RowsResu
     let Some(expires_at) = head.ends_at().filter(|expires_at| *expires_at <= at) else {
         return Ok(true);
     };
-    Ok(clock::certain_time(rows.tables, rows.now)? < expires_at)
+    Ok(clock::real_time_lower_bound(rows.tables, rows.now)? < expires_at)
 }
 
 /// Returns the revocation or restore that has ended the owner's session. Ignores suspensions.
@@ -336,7 +336,7 @@ pub(in crate::redis) fn write_tombstone_if_ended(
     let session = describe_end(rows, name, head, closes_name, switches_user)?;
 
     // Write no tombstone if the period during which it would block writes is already over.
-    let confirmed_now = clock::certain_time(ctx.tables, ctx.now)?;
+    let confirmed_now = clock::real_time_lower_bound(ctx.tables, ctx.now)?;
     let Some(session) = session.filter(|session| confirmed_now < session.retained_until()) else {
         return Ok(());
     };

@@ -171,7 +171,7 @@ impl<'a> KeyRules<'a> {
 
         // Use the last confirmed time, because a field that expired through a clock jump reappears
         // if the jump is undone.
-        let confirmed_now = clock::certain_time(database.rows.tables, database.rows.now)?;
+        let confirmed_now = clock::real_time_lower_bound(database.rows.tables, database.rows.now)?;
         let hash = hash.open(&database, budget, confirmed_now);
 
         // Load only the fields that the rules name, and those that session libraries use.

@@ -8,12 +8,12 @@
 //! cluster. Clocks may have been wrong when the cluster formed, so the earliest plausible formation
 //! time is used.
 
-use super::{Access, Basis, Claims, Mark};
+use super::{Access, Basis, Claims, RevocationMark};
 use crate::context::level::{self, Level};
 use crate::ids::{DurationMs, Position, TenantId, UnixMs};
 use crate::limits;
 use crate::reply::RevocationCause;
-use crate::rows::meta::Meta;
+use crate::rows::meta::StateMeta;
 use crate::tables::{ReadTables, TablesError};
 use crate::tenant::Tenant;
 
@@ -27,7 +27,7 @@ use crate::tenant::Tenant;
 /// Returns [`TablesError`] if the underlying store fails.
 pub fn horizon(
     tables: &dyn ReadTables,
-    meta: &Meta,
+    meta: &StateMeta,
     tenant: &TenantId,
     formed_at: UnixMs,
     host_now: UnixMs,
@@ -60,6 +60,6 @@ pub fn predates(claims: &Claims<'_>, time: UnixMs) -> bool {
 #[must_use]
 pub fn denial(horizon: UnixMs) -> Access {
     let cluster_creation_cutoff =
-        Mark { cause: RevocationCause::Cutoff, position: Position(0), at: horizon };
+        RevocationMark { cause: RevocationCause::Cutoff, position: Position(0), at: horizon };
     cluster_creation_cutoff.into_denial(Basis::IssuedAt)
 }

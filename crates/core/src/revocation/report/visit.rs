@@ -19,7 +19,7 @@ use crate::context::{Context, clock};
 use crate::family::{self, FamilyRow};
 use crate::ids::{FamilyId, SessionId, TenantId, UnixMs};
 use crate::reply::RevokedBy;
-use crate::revocation::exchange::{self, Exchange};
+use crate::revocation::exchange::{self, TokenExchangeRow};
 use crate::revocation::feed::{Change, Ended};
 use crate::revocation::roots::Roots;
 use crate::revocation::{self, ended};
@@ -172,7 +172,8 @@ fn report_family_to_views(
         exchange::insert(ctx, tenant_id, family, &row)?;
     }
 
-    let exchange: Option<Exchange> = read_row(ctx.tables, &exchange::key(tenant_id, family))?;
+    let exchange: Option<TokenExchangeRow> =
+        read_row(ctx.tables, &exchange::key(tenant_id, family))?;
     let Some(revoked_by) = family::find_revocation(ctx.tenant_rows(tenant), family)? else {
         // The family is not revoked, but an ancestor may have been suspended or resumed.
         if let Some(exchange) = exchange {
@@ -181,8 +182,8 @@ fn report_family_to_views(
         return Ok(());
     };
 
-    // A family from a token exchange loses its `Exchange` row when its revocation is reported. So
-    // if that row still exists, the revocation has not been reported yet.
+    // A family from a token exchange loses its `TokenExchangeRow` when its revocation is reported.
+    // So if that row still exists, the revocation has not been reported yet.
     let is_exchanged = row.links.parent.is_some();
     let is_unreported =
         if is_exchanged { exchange.is_some() } else { report.covers(revoked_by.position) };
@@ -223,7 +224,7 @@ fn report_suspension(
     tenant: &Tenant,
     family: FamilyId,
     row: &FamilyRow,
-    mut exchange: Exchange,
+    mut exchange: TokenExchangeRow,
 ) -> RowsResult<()> {
     let tenant_id = &tenant.id;
     let was_suspended = exchange.is_suspended;

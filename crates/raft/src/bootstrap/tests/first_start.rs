@@ -109,7 +109,7 @@ async fn interrupted_bootstrap_resumes_with_the_same_cluster_id() {
         let disks: Vec<_> = (0..3)
             .map(|index| {
                 if index < accepted {
-                    stamped_disk(Identity { cluster, node: index + 1 })
+                    stamped_disk(NodeIdentity { cluster, node: index + 1 })
                 } else {
                     MemDisk::new()
                 }
@@ -125,7 +125,10 @@ async fn interrupted_bootstrap_resumes_with_the_same_cluster_id() {
             nodes.iter().map(|node| node.spawn_bootstrap(flags(&addresses))).collect();
         for (index, forming) in bootstrap_tasks.into_iter().enumerate() {
             let bootstrap_outcome = expect_formed(forming).await;
-            assert_eq!(bootstrap_outcome.identity, Identity { cluster, node: index as NodeId + 1 });
+            assert_eq!(
+                bootstrap_outcome.identity,
+                NodeIdentity { cluster, node: index as NodeId + 1 }
+            );
             assert_eq!(bootstrap_outcome.first_members.is_some(), index == 0);
         }
     }
@@ -137,7 +140,7 @@ async fn interrupted_bootstrap_resumes_with_the_same_cluster_id() {
 async fn node_that_formed_the_cluster_restarts_as_an_ordinary_member() {
     let addresses = free_addresses(3).await;
     let identity =
-        Identity { cluster: with_members_digest(ClusterId([9; 16]), &addresses), node: 1 };
+        NodeIdentity { cluster: with_members_digest(ClusterId([9; 16]), &addresses), node: 1 };
     // `true` means that the node already has a log.
     let node = Node::start(&addresses[0], &stamped_disk(identity), true).await;
     let bootstrap_outcome = expect_formed(node.spawn_bootstrap(flags(&addresses))).await;
@@ -149,13 +152,13 @@ async fn node_that_lost_its_disk_during_bootstrap_is_assigned_its_node_id_again(
     let addresses = free_addresses(2).await;
     let cluster = with_members_digest(ClusterId([9; 16]), &addresses);
     let first =
-        Node::start(&addresses[0], &stamped_disk(Identity { cluster, node: 1 }), false).await;
+        Node::start(&addresses[0], &stamped_disk(NodeIdentity { cluster, node: 1 }), false).await;
     let second = Node::start(&addresses[1], &MemDisk::new(), false).await;
 
     let first_task = first.spawn_bootstrap(flags(&addresses));
     let second_task = second.spawn_bootstrap(flags(&addresses));
-    assert_eq!(expect_formed(second_task).await.identity, Identity { cluster, node: 2 });
-    assert_eq!(expect_formed(first_task).await.identity, Identity { cluster, node: 1 });
+    assert_eq!(expect_formed(second_task).await.identity, NodeIdentity { cluster, node: 2 });
+    assert_eq!(expect_formed(first_task).await.identity, NodeIdentity { cluster, node: 1 });
 }
 
 /// The node that forms the cluster restarts with an empty disk, and so generates a new cluster id.
@@ -165,7 +168,7 @@ async fn node_that_lost_its_disk_during_bootstrap_is_assigned_its_node_id_again(
 async fn bootstrap_is_refused_by_a_node_that_already_has_another_cluster_id() {
     let addresses = free_addresses(2).await;
     let stored_identity =
-        Identity { cluster: with_members_digest(ClusterId([9; 16]), &addresses), node: 2 };
+        NodeIdentity { cluster: with_members_digest(ClusterId([9; 16]), &addresses), node: 2 };
     let first = Node::start(&addresses[0], &MemDisk::new(), false).await;
     let second = Node::start(&addresses[1], &stamped_disk(stored_identity), false).await;
 
@@ -223,7 +226,7 @@ async fn error_for_different_join_lists_names_the_differing_addresses() {
 async fn bootstrap_fails_if_the_join_list_has_changed_since_it_was_interrupted() {
     let addresses = free_addresses(3).await;
     let cluster = with_members_digest(ClusterId([9; 16]), &addresses[..2]);
-    let disk = stamped_disk(Identity { cluster, node: 1 });
+    let disk = stamped_disk(NodeIdentity { cluster, node: 1 });
     let node = Node::start(&addresses[0], &disk, false).await;
 
     let error = expect_failure(node.spawn_bootstrap(flags(&addresses))).await;
@@ -258,11 +261,11 @@ async fn node_that_lost_its_log_does_not_bootstrap_again() {
     let addresses = free_addresses(2).await;
     let cluster = with_members_digest(ClusterId([9; 16]), &addresses);
     let second =
-        Node::start(&addresses[1], &stamped_disk(Identity { cluster, node: 2 }), true).await;
+        Node::start(&addresses[1], &stamped_disk(NodeIdentity { cluster, node: 2 }), true).await;
     second.act_as_member(&[(1, addresses[0].clone()), (2, addresses[1].clone())]);
 
     let first =
-        Node::start(&addresses[0], &stamped_disk(Identity { cluster, node: 1 }), false).await;
+        Node::start(&addresses[0], &stamped_disk(NodeIdentity { cluster, node: 1 }), false).await;
     let error = expect_failure(first.spawn_bootstrap(flags(&addresses))).await;
     assert!(matches!(error, BootstrapError::LostLog { .. }), "{error}");
 }

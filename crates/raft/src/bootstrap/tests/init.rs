@@ -230,7 +230,7 @@ async fn concurrent_init_requests_form_at_most_one_cluster() {
 #[tokio::test]
 async fn init_with_a_member_of_another_cluster_is_refused_and_writes_nothing() {
     let addresses = free_addresses(2).await;
-    let foreign_identity = Identity { cluster: ClusterId([5; 16]), node: 7 };
+    let foreign_identity = NodeIdentity { cluster: ClusterId([5; 16]), node: 7 };
     let second = Node::start(&addresses[1], &stamped_disk(foreign_identity), false).await;
     let disk = MemDisk::new();
     let (node, progress, forming) = start_waiting_node(&addresses[0], &disk).await;
@@ -246,7 +246,7 @@ async fn init_with_a_member_of_another_cluster_is_refused_and_writes_nothing() {
 #[tokio::test]
 async fn cluster_init_succeeds_with_a_corrected_member_list_after_a_refusal() {
     let addresses = free_addresses(3).await;
-    let foreign_identity = Identity { cluster: ClusterId([5; 16]), node: 7 };
+    let foreign_identity = NodeIdentity { cluster: ClusterId([5; 16]), node: 7 };
     let foreign_node = Node::start(&addresses[2], &stamped_disk(foreign_identity), true).await;
     let first_disk = MemDisk::new();
     let second_disk = MemDisk::new();

@@ -10,7 +10,7 @@ const CLUSTER: ClusterId = ClusterId([5; 16]);
 
 /// Starts a member of a formed cluster of `members`, listening at `address`.
 async fn formed_member(address: &str, members: &[(NodeId, String)]) -> Node {
-    let disk = stamped_disk(Identity { cluster: CLUSTER, node: members[0].0 });
+    let disk = stamped_disk(NodeIdentity { cluster: CLUSTER, node: members[0].0 });
     let node = Node::start(address, &disk, true).await;
     node.act_as_member(members);
     node
@@ -76,7 +76,7 @@ async fn new_node_waits_to_be_added_to_an_existing_cluster() {
     let (id, added) = offer(&new_invitation(&members), &addresses[0], 57).await.unwrap();
     assert_eq!((id, added), (FIRST_MEMBERS_MAX + 57, member(&addresses[0])));
     let bootstrap_outcome = expect_formed(bootstrap_task).await;
-    let identity = Identity { cluster: CLUSTER, node: id };
+    let identity = NodeIdentity { cluster: CLUSTER, node: id };
     assert_eq!(bootstrap_outcome, BootstrapOutcome { identity, first_members: None });
 }
 
@@ -96,7 +96,7 @@ async fn adding_a_node_again_after_an_interruption_reuses_its_node_id() {
     members.push((first, addresses[1].clone()));
     let error = offer(&new_invitation(&members), &addresses[1], 59).await.unwrap_err();
     assert!(matches!(error, JoinError::AlreadyMember { node, .. } if node == first), "{error}");
-    assert_eq!(node.join_handler.identity(), Some(Identity { cluster: CLUSTER, node: first }));
+    assert_eq!(node.join_handler.identity(), Some(NodeIdentity { cluster: CLUSTER, node: first }));
 }
 
 #[tokio::test]
@@ -110,7 +110,7 @@ async fn wiped_or_removed_node_cannot_rejoin_with_its_old_id() {
     assert!(matches!(error, JoinError::LostDisk { node: 3, .. }), "{error}");
 
     // Node 4 was removed from the cluster, but still has its data.
-    let disk = stamped_disk(Identity { cluster: CLUSTER, node: 4 });
+    let disk = stamped_disk(NodeIdentity { cluster: CLUSTER, node: 4 });
     let _removed = Node::start(&addresses[2], &disk, true).await;
     let error = offer(&new_invitation(&members), &addresses[2], 60).await.unwrap_err();
     assert!(matches!(error, JoinError::WasMember { node: 4, .. }), "{error}");
@@ -121,7 +121,7 @@ async fn a_node_of_another_cluster_is_not_added() {
     let addresses = free_addresses(2).await;
     let members = [(2, addresses[0].clone())];
     let other_cluster_id = ClusterId([6; 16]);
-    let disk = stamped_disk(Identity { cluster: other_cluster_id, node: 1 });
+    let disk = stamped_disk(NodeIdentity { cluster: other_cluster_id, node: 1 });
     let _node = Node::start(&addresses[1], &disk, false).await;
 
     let error = offer(&new_invitation(&members), &addresses[1], 60).await.unwrap_err();
@@ -148,7 +148,7 @@ async fn node_cannot_be_added_under_an_address_it_does_not_advertise() {
 fn bootstrap_offer(addresses: &[String], node: NodeId, boot_id: u64) -> Offer {
     Offer {
         purpose: OfferPurpose::Bootstrap { expected: addresses.to_vec() },
-        identity: Identity { cluster: CLUSTER, node },
+        identity: NodeIdentity { cluster: CLUSTER, node },
         caller: addresses[0].clone(),
         address: addresses[1].clone(),
         boot_id,
@@ -213,7 +213,7 @@ async fn node_refuses_a_membership_offer_if_it_cannot_fsync_its_new_ids() {
     let (id, _) = offer(&new_invitation(&members), &addresses[1], 61).await.unwrap();
     node.crash(None).await;
     disk.crash(jeton_storage::disk::CrashLoss::Unsynced);
-    assert_eq!(read_stamp(&disk), Some(Identity { cluster: CLUSTER, node: id }));
+    assert_eq!(read_stamp(&disk), Some(NodeIdentity { cluster: CLUSTER, node: id }));
 }
 
 /// A member that knows no leader may have an outdated member list. So an empty node that finds its
@@ -222,7 +222,7 @@ async fn node_refuses_a_membership_offer_if_it_cannot_fsync_its_new_ids() {
 async fn empty_node_waits_while_the_cluster_has_no_leader() {
     let addresses = free_addresses(2).await;
     let members = vec![(1, addresses[0].clone()), (2, addresses[1].clone())];
-    let disk = stamped_disk(Identity { cluster: CLUSTER, node: 2 });
+    let disk = stamped_disk(NodeIdentity { cluster: CLUSTER, node: 2 });
     let second = Node::start(&addresses[1], &disk, true).await;
     let leaderless_view = ClusterView {
         members: members.iter().map(|(id, address)| (*id, member(address))).collect(),

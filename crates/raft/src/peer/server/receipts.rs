@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures::stream::{self, BoxStream, Stream, StreamExt as _};
 use http_body_util::BodyExt as _;
-use jeton_core::planted::Fault;
+use jeton_core::planted::PlantedFault;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tonic::body::Body;
 use tonic::codegen::http;
@@ -33,7 +33,7 @@ impl Receipts {
     /// Watches the body of `request` for arriving bytes.
     pub(super) fn attach(mut request: http::Request<Body>) -> http::Request<Body> {
         // A deliberate bug that tests can enable: send no receipts.
-        if Fault::ImpatientLink.is_planted() {
+        if PlantedFault::ImpatientLink.is_planted() {
             return request;
         }
         let receipts = Self::default();

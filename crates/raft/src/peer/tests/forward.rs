@@ -1,6 +1,6 @@
 //! Tests that each forwarded command's reply reports exactly what is known about its outcome.
 
-use jeton_core::reply::{Done, Reply};
+use jeton_core::reply::{Reply, Success};
 
 use super::*;
 use crate::peer::handler::ForwardSink;
@@ -66,7 +66,7 @@ async fn forwarded_commands_arrive_in_order_and_get_their_replies() {
     assert_eq!(seen, (1..=7).map(|tag| (tag, tag + 1, 10)).collect::<Vec<_>>());
 
     let replies = replies.unwrap();
-    let outcome = Ok(Done::Digest(StateDigest(42)));
+    let outcome = Ok(Success::Digest(StateDigest(42)));
     let digest_reply = Reply { position: Position(9), at: UnixMs(7), outcome };
     let outcomes = [
         (6, Ok(digest_reply)),

@@ -60,7 +60,7 @@ fn health_report(wall: u64) -> HealthReport {
         incarnation: Some(Incarnation([4; 16])),
         certificate: None,
         release: "0.2.0".to_owned(),
-        troubles: Vec::new(),
+        alarms: Vec::new(),
         report: "up".into(),
         candidacy: None,
         chosen_term: 0,

@@ -12,7 +12,7 @@ use futures::stream::FuturesUnordered;
 use jeton_core::command::Operation;
 use jeton_core::ids::{Position, RecordKind};
 use jeton_core::local_checks::invalidation_position;
-use jeton_core::planted::Fault;
+use jeton_core::planted::PlantedFault;
 use jeton_core::reply::Reply;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -27,10 +27,10 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_millis(1_100);
 /// added once for each query that is still in flight, to limit the load on an unresponsive member.
 const QUERY_BACKOFF_STEP: Duration = Duration::from_millis(2);
 
-/// Returns [`PROPAGATION_TIMEOUT`]. Each `Fault` in this file is a deliberate bug that only tests
-/// enable.
+/// Returns [`PROPAGATION_TIMEOUT`]. Each `PlantedFault` in this file is a deliberate bug that only
+/// tests enable.
 fn propagation_timeout() -> Duration {
-    if Fault::ShortWait.is_planted() { LOCAL_CHECK_WINDOW } else { PROPAGATION_TIMEOUT }
+    if PlantedFault::ShortWait.is_planted() { LOCAL_CHECK_WINDOW } else { PROPAGATION_TIMEOUT }
 }
 
 /// Raises the watched position to `to`, and notifies the receivers only if it has increased.
@@ -88,7 +88,7 @@ impl LocalChecks {
         // have applied the new setting.
         let has_just_changed =
             checks.changed_at.is_some_and(|at| at.elapsed() < propagation_timeout())
-                && !Fault::ForgottenSetting.is_planted();
+                && !PlantedFault::ForgottenSetting.is_planted();
         if has_just_changed
             && revocation_position(&|_| true).is_some()
             && position.is_none_or(|position| position < setting.changed)
@@ -178,7 +178,7 @@ impl LocalChecks {
         // A member that was just removed is not queried, but it may keep checking tokens locally
         // until its last read index is too old. Wait until that time has passed.
         if let Some(removed_at) = removed_at.filter(|at| at.elapsed() < propagation_timeout())
-            && !Fault::ForgottenMember.is_planted()
+            && !PlantedFault::ForgottenMember.is_planted()
         {
             sleep_until(removed_at + propagation_timeout()).await;
         }

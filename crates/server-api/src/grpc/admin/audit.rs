@@ -12,7 +12,7 @@ use jeton_core::audit::{self, ChainId};
 use jeton_core::command::KeyMaterial;
 use jeton_core::ids::Mac;
 use jeton_server_base::audit::{files, sealed};
-use jeton_server_base::calls::failures::unexecuted;
+use jeton_server_base::calls::failures::not_executed_failure;
 use jeton_storage::background;
 use jeton_storage::disk::{Disk as _, DiskFile, RealDisk};
 use jeton_wire::failure::reason;
@@ -60,7 +60,7 @@ async fn check_audit_lines(
 
     // `sequence` and `code` identify the chain's last line that the cluster has recorded, at the
     // time `at`.
-    let chain_to_pb = |(id, chain): &(ChainId, audit::Chain)| pb::AuditChain {
+    let chain_to_pb = |(id, chain): &(ChainId, audit::AuditChainRow)| pb::AuditChain {
         chain: Bytes::copy_from_slice(&id.0),
         node_id: chain.node,
         sequence: chain.sequence,
@@ -145,7 +145,11 @@ async fn read_audit_log(
     let audit = &call.services.access.audit;
     let (Some(file), Some(key)) = (audit.file().map(Path::to_owned), audit.key()) else {
         let message = "this node keeps no audit log: set audit_log";
-        return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message));
+        return Err(not_executed_failure(
+            Code::FailedPrecondition,
+            reason::NOT_POSSIBLE_NOW,
+            message,
+        ));
     };
 
     let (sender, receiver) = mpsc::channel(RESPONSE_CHANNEL_CAPACITY);

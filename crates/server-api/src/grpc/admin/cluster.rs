@@ -10,8 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use jeton_core::ids::millis;
 use jeton_core::release;
-use jeton_raft::{Member, MemberStatus, MembersError, Problem, Severity, Status};
-use jeton_server_base::calls::failures::{from_members_error, unexecuted};
+use jeton_raft::{HealthProblem, Member, MemberStatus, MembershipError, NodeStatus, Severity};
+use jeton_server_base::calls::failures::{from_members_error, not_executed_failure};
 use jeton_server_base::calls::local_state::read_state;
 use jeton_server_base::resources::memory;
 use jeton_server_base::services::Services;
@@ -127,7 +127,11 @@ async fn init_cluster(call: Call<pb::InitClusterRequest>) -> MethodResult<pb::In
             "this node belongs to cluster {cluster}, which is not formed yet: continue at the node \
              where you started it, or empty this node's data directory and start it again"
         );
-        return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message));
+        return Err(not_executed_failure(
+            Code::FailedPrecondition,
+            reason::NOT_POSSIBLE_NOW,
+            message,
+        ));
     }
 
     let cluster_id = Bytes::copy_from_slice(&cluster.0);
@@ -159,7 +163,7 @@ async fn promote_when_caught_up(call: &Call<impl UnaryRequest>, node: u64) -> Re
     loop {
         match call.services.node.promote(node, call.deadline).await {
             Ok(()) => return Ok(()),
-            Err(MembersError::Lagging { .. } | MembersError::InProgress)
+            Err(MembershipError::Lagging { .. } | MembershipError::InProgress)
                 if Instant::now() + PROMOTION_RETRY_INTERVAL + RESPONSE_MARGIN < call.deadline =>
             {
                 tokio::time::sleep(PROMOTION_RETRY_INTERVAL).await;
@@ -245,7 +249,7 @@ async fn write_base_and_purge_erased_data(services: &Services) -> std::io::Resul
 }
 
 /// Builds the failure for a partly executed call: the node was added, but not promoted.
-fn promotion_failure(node: u64, error: MembersError) -> Failure {
+fn promotion_failure(node: u64, error: MembershipError) -> Failure {
     let message =
         format!("node {node} is a learner, but not a voter yet ({error}): promote it later");
     let mut failure = from_members_error(error);
@@ -263,7 +267,7 @@ fn promotion_failure(node: u64, error: MembersError) -> Failure {
     failure
 }
 
-fn problem_to_pb(problem: &Problem) -> pb::Problem {
+fn problem_to_pb(problem: &HealthProblem) -> pb::Problem {
     let severity = match problem.severity() {
         Severity::Warning => pb::Severity::Warning,
         Severity::Critical => pb::Severity::Critical,
@@ -278,7 +282,7 @@ fn problem_to_pb(problem: &Problem) -> pb::Problem {
 }
 
 /// Builds this node's member report, which any node can display in `cluster status`.
-pub fn report(services: &Services, status: &Status) -> pb::MemberReport {
+pub fn report(services: &Services, status: &NodeStatus) -> pb::MemberReport {
     let cpu_time = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
     let last_backup_ms = services.metrics.backup_ms.load(Ordering::Relaxed);
     pb::MemberReport {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use jeton_core::command::{Operation, SetLocalChecks};
 use jeton_core::ids::RecordKind;
-use jeton_raft::Status;
+use jeton_raft::NodeStatus;
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::{Violation, check};
 
@@ -49,7 +49,7 @@ pub(super) fn to_pb(kinds: &[RecordKind]) -> pb::LocalChecks {
 
 /// Returns this node's statistics on local checks. All fields are unset if local checks are
 /// disabled.
-pub fn report(status: &Status) -> pb::MemberChecks {
+pub fn report(status: &NodeStatus) -> pb::MemberChecks {
     let checks = &status.local_checks;
     if !checks.setting.is_on {
         return pb::MemberChecks::default();

@@ -13,7 +13,7 @@ use jeton_core::stream::{self, NamedStream, Status, StoredStream, Stream};
 use jeton_core::tables::TablesError;
 use jeton_server_base::access::stream_owners::has_owner_lost_access;
 use jeton_server_base::calls::local_state::{catch_up, read_state};
-use jeton_storage::state::View;
+use jeton_storage::state::StateView;
 use jeton_wire::Failure;
 use jeton_wire::pb::admin_v1::ReleasedStream;
 use jeton_wire::rpc::client::UnaryRequest;
@@ -57,7 +57,7 @@ pub async fn release_client_streams<Q: UnaryRequest>(
 /// `should_release` returns true.
 async fn release_matching<Q: UnaryRequest>(
     call: &Call<Q>,
-    should_release: impl Fn(&View<'_>, &NamedStream) -> Result<bool, TablesError>,
+    should_release: impl Fn(&StateView<'_>, &NamedStream) -> Result<bool, TablesError>,
 ) -> Result<Vec<ReleasedStream>, Failure> {
     let node = &call.services.node;
     catch_up(node, call.deadline).await?;

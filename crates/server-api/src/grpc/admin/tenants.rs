@@ -11,7 +11,7 @@ use jeton_core::identity::{self, Role};
 use jeton_core::ids::{Position, TenantId};
 use jeton_core::limits::SWEEP_ROWS_MAX;
 use jeton_core::read;
-use jeton_core::reply::{Done, Refusal, TenantView};
+use jeton_core::reply::{Refusal, Success, TenantView};
 use jeton_raft::Consistency;
 use jeton_server_base::calls::failures;
 use jeton_server_base::calls::local_state::{read_state, wait_for_read_point};
@@ -44,7 +44,7 @@ pub fn methods(table: MethodTable) -> MethodTable {
 async fn propose(
     call: &Call<impl UnaryRequest>,
     command: Command,
-) -> Result<(Position, Done), Failure> {
+) -> Result<(Position, Success), Failure> {
     let reply = call.permit.propose(&call.services.node, command, call.deadline).await?;
     Ok((reply.position, reply.outcome.map_err(refusal::failure)?))
 }
@@ -141,7 +141,7 @@ async fn delete_tenant(
         let operation = Operation::DeleteTenant(deletion_step.clone());
         let step_outcome =
             call.permit.execute_operation(&call.services.node, operation, call.deadline).await?;
-        let Done::Swept { reclaimed, more, .. } = step_outcome else {
+        let Success::Swept { reclaimed, more, .. } = step_outcome else {
             return Err(reply::internal_error("the reply does not fit the request"));
         };
 
@@ -182,7 +182,7 @@ async fn rotate_tenant_key(
 ) -> MethodResult<pb::RotateTenantKeyResponse> {
     let command = admin::rotate_tenant_key(&call.request, KeyMaterial(random()?))?;
     match propose(&call, command).await? {
-        (_, Done::TenantKeyRotated { kid }) => {
+        (_, Success::TenantKeyRotated { kid }) => {
             Ok(pb::RotateTenantKeyResponse { kid: u32::from(kid.0) })
         }
         _ => Err(reply::internal_error("the reply does not fit the request")),

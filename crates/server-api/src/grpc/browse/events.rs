@@ -112,7 +112,9 @@ async fn with_affected_login(
     }
 
     let login = reader
-        .read_step(|rows, _| ignore_not_found(read::past_family(rows, now, tenant, family)))
+        .read_step(|rows, _| {
+            ignore_not_found(read::family_including_ended(rows, now, tenant, family))
+        })
         .await?;
     let Some(login) = login else { return Ok(theft) };
 

@@ -6,14 +6,14 @@ use std::time::Duration;
 use jeton_core::ids::TenantId;
 use jeton_core::level::Level;
 use jeton_core::{limits, read};
-use jeton_raft::{MemberStatus, Problem, Severity, Status};
+use jeton_raft::{HealthProblem, MemberStatus, NodeStatus, Severity};
 use jeton_server_base::access::REVOKE_WITHOUT_SUBJECT;
 use jeton_server_base::calls::local_state::read_state;
 use jeton_server_base::calls::{failures, relay};
 use jeton_server_base::metrics::traffic;
 use jeton_server_base::services::Services;
 use jeton_wire::Failure;
-use jeton_wire::operation::Kind;
+use jeton_wire::operation::OperationKind;
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::rpc::client::UnaryRequest as _;
 use tokio::time::Instant;
@@ -54,7 +54,7 @@ pub(super) async fn get_viewer(
 
     let tenants = names.iter().map(|name| pb::ViewedTenant {
         tenant: name.to_string(),
-        may_end: is_allowed(Kind::RevokeWhere.path(), Some(name)),
+        may_end: is_allowed(OperationKind::RevokeWhere.path(), Some(name)),
         may_end_many: is_allowed(REVOKE_WITHOUT_SUBJECT, Some(name)),
     });
     Ok(pb::GetViewerResponse {
@@ -139,13 +139,13 @@ pub fn local_overview(services: &Services) -> pb::GetOverviewResponse {
 
 /// Combines a member's self-reported state with this node's view of that member.
 fn member_state(
-    status: &Status,
+    status: &NodeStatus,
     member: &MemberStatus,
     reports: &[pb::MemberState],
 ) -> pb::MemberState {
     let report = reports.iter().find(|state| state.node_id == member.id);
     let problem = status.problems.iter().find(|problem| match problem {
-        Problem::SelfReported { node: None, .. } => member.id == status.node,
+        HealthProblem::SelfReported { node: None, .. } => member.id == status.node,
         other => other.node() == Some(member.id),
     });
 
@@ -174,9 +174,12 @@ fn member_state(
 
 /// Returns the cluster's overall severity, and a sentence that describes its health. `members` must
 /// be in the same order as `status.members`.
-fn summarize_health(status: &Status, members: &[pb::MemberState]) -> (pb::Severity, &'static str) {
+fn summarize_health(
+    status: &NodeStatus,
+    members: &[pb::MemberState],
+) -> (pb::Severity, &'static str) {
     use pb::Severity::{Critical, Unspecified, Warning};
-    let has_problem = |predicate: fn(&Problem) -> bool| status.problems.iter().any(predicate);
+    let has_problem = |predicate: fn(&HealthProblem) -> bool| status.problems.iter().any(predicate);
     // `counted` means that the member has reported its own state, so it is reachable. The severity
     // `Unspecified` means healthy.
     let no_member_is_serving =
@@ -190,9 +193,9 @@ fn summarize_health(status: &Status, members: &[pb::MemberState]) -> (pb::Severi
         (Critical, "Logins, refreshes and logouts fail here: no majority of the nodes is in reach.")
     } else if no_member_is_serving {
         (Critical, "Logins, refreshes and logouts fail here, and at every node within reach.")
-    } else if has_problem(|problem| matches!(problem, Problem::WritesRefused(_))) {
+    } else if has_problem(|problem| matches!(problem, HealthProblem::WritesRefused(_))) {
         (Critical, "New logins and refreshes fail: the cluster refuses writes.")
-    } else if status.problems.contains(&Problem::CommitsStalled) {
+    } else if status.problems.contains(&HealthProblem::CommitsStalled) {
         (Critical, "Logins, refreshes and logouts fail: no majority of the nodes syncs the log.")
     } else if !status.ready() {
         (Critical, "This node doesn't serve, but another one does.")

@@ -8,10 +8,10 @@ use std::time::Duration;
 use jeton_core::budget::Work;
 use jeton_core::error::Error;
 use jeton_core::ids::{Position, SubjectId, TenantId, UnixMs};
-use jeton_core::machine::Meta;
+use jeton_core::machine::StateMeta;
 use jeton_core::read;
 use jeton_core::reply::Refusal;
-use jeton_server_base::calls::failures::{self, state_unreadable};
+use jeton_server_base::calls::failures::{self, storage_failure};
 use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_server_base::resources::read_pacing::{MeteredRows, PacedReads};
 use jeton_server_base::services::Services;
@@ -58,7 +58,7 @@ impl TenantReader {
     /// Yields to other tasks, waits until throttling allows a read, and runs `query`.
     pub(super) async fn read_step<T>(
         &self,
-        query: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
+        query: impl FnOnce(&MeteredRows<'_, '_>, &StateMeta) -> Result<T, Error>,
     ) -> Result<T, Failure> {
         let pacer = &self.services.read_pacer;
         let node = &self.services.node;
@@ -72,7 +72,7 @@ impl TenantReader {
 
         let _permit = reads.acquire(self.deadline).await?;
         let result =
-            reads.read_rows(Work::COMMAND, query).map_err(|error| state_unreadable(&error))?;
+            reads.read_rows(Work::COMMAND, query).map_err(|error| storage_failure(&error))?;
         result.map_err(refusal::failure)
     }
 

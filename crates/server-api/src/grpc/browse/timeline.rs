@@ -129,7 +129,9 @@ async fn read_logins(
 
     if let Some(family) = family_filter {
         let login = reader
-            .read_step(|rows, _| ignore_not_found(read::past_family(rows, now, tenant, family)))
+            .read_step(|rows, _| {
+                ignore_not_found(read::family_including_ended(rows, now, tenant, family))
+            })
             .await?;
         let logins = match login {
             Some(login) if login.subject == *subject => vec![login],

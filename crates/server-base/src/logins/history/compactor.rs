@@ -7,7 +7,7 @@
 use std::io;
 use std::time::Duration;
 
-use jeton_storage::history::History;
+use jeton_storage::history::HistoryStore;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::warn;
@@ -79,7 +79,7 @@ impl Compactor {
 
     /// Compacts the history's files for about [`TIME_SLICE`], if a compaction pass is running or
     /// due.
-    pub(super) fn run_slice(&mut self, store: &mut History, history_keys: &mut HistoryKeys) {
+    pub(super) fn run_slice(&mut self, store: &mut HistoryStore, history_keys: &mut HistoryKeys) {
         let now = Instant::now();
 
         // A pass that continues from an earlier slice always has files to compact.
@@ -136,7 +136,7 @@ impl Compactor {
 
 /// Continues a pass until the deadline.
 fn compact_until(
-    store: &mut History,
+    store: &mut HistoryStore,
     history_keys: &mut HistoryKeys,
     deadline: Instant,
 ) -> io::Result<PassProgress> {

@@ -15,7 +15,7 @@ use super::{EVENTS_MAX, HistoryQuery};
 
 /// Returns the newest matching events, and the time since which the history is complete.
 pub(super) fn find_events(
-    store: &mut history::History,
+    store: &mut history::HistoryStore,
     history_keys: &HistoryKeys,
     (tenant, subject): &HistoryQuery,
 ) -> (Vec<v1::LoginEvent>, Option<UnixMs>) {
@@ -46,7 +46,7 @@ pub(super) fn find_events(
 /// The caller must first make the `BlockWriter` sort its buffered events. Otherwise the writer
 /// would store erased events again.
 pub(super) fn erase(
-    store: &mut history::History,
+    store: &mut history::HistoryStore,
     history_keys: &HistoryKeys,
     erasures: &[Erasure],
 ) -> io::Result<()> {
@@ -100,7 +100,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let history_keys = HistoryKeys::create(&disk, dir.path()).expect("a key");
-        let mut store = history::History::new(dir.path().to_owned(), 2, Box::new(|| 0));
+        let mut store = history::HistoryStore::new(dir.path().to_owned(), 2, Box::new(|| 0));
         let subject_key = |name: &str| {
             let tenant = TenantId::new("acme").expect("a tenant");
             (tenant, SubjectId::new(name).expect("a subject"))

@@ -53,7 +53,7 @@ impl HistoryThread {
         space_shortfall: Box<dyn Fn() -> u64 + Send>,
     ) {
         let mut store =
-            history::History::new(self.dir.clone(), self.retention_days, space_shortfall);
+            history::HistoryStore::new(self.dir.clone(), self.retention_days, space_shortfall);
         let history_keys = match self.load_keys(disk, &store) {
             Ok(history_keys) => history_keys,
             Err(error) => return warn!(%error, "the history of logins can't be started"),
@@ -78,7 +78,11 @@ impl HistoryThread {
 
     /// Reads the history's keys. If that fails, removes the stored history and creates new keys,
     /// because without its keys a history can't be queried, and subjects can't be erased from it.
-    fn load_keys(&self, disk: &Arc<dyn Disk>, store: &history::History) -> io::Result<HistoryKeys> {
+    fn load_keys(
+        &self,
+        disk: &Arc<dyn Disk>,
+        store: &history::HistoryStore,
+    ) -> io::Result<HistoryKeys> {
         let stored_days = store.recover().and_then(|()| store.span(self.recording_since));
         match stored_days.and_then(|stored_days| HistoryKeys::read(disk, &self.dir, stored_days)) {
             Ok(keys) => return Ok(keys),
@@ -103,7 +107,7 @@ impl HistoryThread {
 /// The history's open files, and what the thread remembers between two wake-ups.
 struct OpenHistory {
     thread: HistoryThread,
-    store: history::History,
+    store: history::HistoryStore,
     history_keys: HistoryKeys,
     writer: BlockWriter,
     compactor: Compactor,

@@ -83,7 +83,7 @@ impl BlockWriter {
     pub(super) fn write(
         &mut self,
         history_keys: &HistoryKeys,
-        store: &mut history::History,
+        store: &mut history::HistoryStore,
         now: UnixMs,
         must_sort: bool,
     ) -> io::Result<()> {
@@ -108,7 +108,7 @@ impl BlockWriter {
     fn write_sorted(
         &mut self,
         history_keys: &HistoryKeys,
-        store: &mut history::History,
+        store: &mut history::HistoryStore,
         now: UnixMs,
     ) -> io::Result<()> {
         self.next_sort = now.plus(SORT_INTERVAL);

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use jeton_core::access::{Access, AccessClaims, forming};
 use jeton_core::command::{
-    Binding, Command, Criteria, Operation, Presented, RecordName, RequestName, RevokeWhere,
-    UpdateRecord,
+    Binding, Command, Criteria, Operation, PresentedRefreshToken, RecordName, RequestName,
+    RevokeWhere, UpdateRecord,
 };
 use jeton_core::error::Error;
 use jeton_core::ids::{
@@ -21,7 +21,7 @@ use jeton_core::ids::{
 use jeton_core::limits;
 use jeton_core::read::{self, FamilyQuery, MatchCounter, MatchScope};
 use jeton_core::reply::{
-    Flight, MatchCount, Page as RowPage, RecordPage, RecordView, Refusal, SessionView,
+    FlightState, MatchCount, Page as RowPage, RecordPage, RecordView, Refusal, SessionView,
 };
 use jeton_core::tables::ReadTables;
 use jeton_raft::Node;
@@ -49,7 +49,7 @@ use crate::resources::random::random;
 
 /// A presented token and, for a native token, its MAC. Queries verify the MAC first, so that a
 /// caller without a genuine token can't learn which families exist.
-type TokenWithMac<'a> = (&'a Presented, Option<&'a Mac>);
+type TokenWithMac<'a> = (&'a PresentedRefreshToken, Option<&'a Mac>);
 
 pub(super) fn validate(
     rows: &RowReader<'_>,
@@ -89,7 +89,7 @@ pub(super) fn family_by_token(
 fn verify_token(
     rows: &RowReader<'_>,
     keys: &MacKeys,
-    token: &Presented,
+    token: &PresentedRefreshToken,
     mac: Option<&Mac>,
 ) -> Result<(), ReadError> {
     match keys.verify(rows.tenant, token, mac)? {
@@ -345,7 +345,7 @@ pub(super) fn read_single_flight_result(
     let flight =
         rows.read_rows(|tables, meta| read::flight(tables, meta, rows.tenant, lock, *after));
     match flight {
-        Ok(Flight::Flying(_)) if wait.0 > 0 => None,
+        Ok(FlightState::Flying(_)) if wait.0 > 0 => None,
         Ok(flight) => Some(Ok(Response::Await(r#await::encode_response(rows.read_mark, flight)))),
         Err(error) => Some(Err(error)),
     }

@@ -9,14 +9,14 @@ use jeton_core::budget::Work;
 use jeton_core::error::Error;
 use jeton_core::ids::{DurationMs, TenantId, UnixMs, millis};
 use jeton_core::limits;
-use jeton_core::machine::Meta;
+use jeton_core::machine::StateMeta;
 use jeton_core::reply::{Page, Refusal};
 use jeton_raft::ReadPoint;
 use jeton_wire::pb::v1;
 use jeton_wire::{Failure, operation};
 use tokio::time::Instant;
 
-use crate::calls::failures::{self, state_unreadable};
+use crate::calls::failures::{self, storage_failure};
 use crate::resources::read_pacing::{MeteredRows, PacedReads};
 
 /// The maximum number of rows that one step of a long query reads.
@@ -69,7 +69,7 @@ impl<'a> RowReader<'a> {
     /// from [`PacedReads::acquire`], which throttles expensive reads.
     pub(crate) fn read_rows<T>(
         &self,
-        query: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
+        query: impl FnOnce(&MeteredRows<'_, '_>, &StateMeta) -> Result<T, Error>,
     ) -> Result<T, ReadError> {
         self.run_step(Work::COMMAND, query)
     }
@@ -97,13 +97,13 @@ impl<'a> RowReader<'a> {
     fn run_step<T>(
         &self,
         budget: Work,
-        query: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
+        query: impl FnOnce(&MeteredRows<'_, '_>, &StateMeta) -> Result<T, Error>,
     ) -> Result<T, ReadError> {
         if self.deadline <= Instant::now() {
             return Err(failures::timed_out().not_executed().into());
         }
         let outcome =
-            self.reads.read_rows(budget, query).map_err(|error| state_unreadable(&error))?;
+            self.reads.read_rows(budget, query).map_err(|error| storage_failure(&error))?;
         outcome.map_err(ReadError::Refused)
     }
 

@@ -13,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 use jeton_core::issuer::{self, Issuer};
 use jeton_core::text::hex;
 use jeton_server_api::http::json;
-use jeton_server_base::calls::failures::not_created;
+use jeton_server_base::calls::failures::response_build_failure;
 use jeton_server_base::calls::local_state::read_state;
 use jeton_wire::failure::reason;
 use jeton_wire::{Failure, check};
@@ -118,7 +118,8 @@ pub(super) async fn serve_key_set(
         Ok((issuer::load(rows, &tenant)?, meta.clock))
     })?;
     let stored_issuer = stored.ok_or_else(|| not_found("this tenant has no issuer"))?;
-    let key_set = sign::key_set(&stored_issuer.issuer, now).map_err(|error| not_created(&error))?;
+    let key_set = sign::key_set(&stored_issuer.issuer, now)
+        .map_err(|error| response_build_failure(&error))?;
     Ok(cacheable_response("application/jwk-set+json", KEY_SET_MAX_AGE_S, key_set.to_string()))
 }
 

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use jeton_core::ids::UnixMs;
 use jeton_core::stream::{Delivery, EventPosition};
-use jeton_server_api::http::problem::Problem;
+use jeton_server_api::http::problem::ProblemDetails;
 use jeton_server_base::access::CATCH_UP_TIMEOUT;
 use jeton_server_base::admission::LimitPolicy;
-use jeton_server_base::calls::failures::{not_created, state_unreadable};
+use jeton_server_base::calls::failures::{response_build_failure, storage_failure};
 use jeton_wire::{Failure, Violation};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -76,7 +76,9 @@ pub(super) async fn poll(mut receiver: ReceiverRequest) -> HttpResult {
     let read_outbox = async |cursor| {
         let result = Outbox::read(&services.node, &receiver.tenant, &id, limit, cursor).await;
         let no_such_stream = || not_found("you have no such stream here");
-        result.map_err(|error| Problem::from(state_unreadable(&error)))?.ok_or_else(no_such_stream)
+        result
+            .map_err(|error| ProblemDetails::from(storage_failure(&error)))?
+            .ok_or_else(no_such_stream)
     };
     let mut outbox = read_outbox(None).await?;
 
@@ -162,7 +164,7 @@ async fn record_feedback(
 }
 
 /// Authorizes the caller again after a long poll, during which it may have lost its access.
-async fn reauthorize(receiver: &mut ReceiverRequest) -> Result<(), Problem> {
+async fn reauthorize(receiver: &mut ReceiverRequest) -> Result<(), ProblemDetails> {
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     let ReceiverRequest { credentials, tenant, transmitter, .. } = &*receiver;
     let services = &transmitter.services;
@@ -205,7 +207,7 @@ fn sign_events(
     let mut events = outbox.due_events().filter(|item| deliverable.contains(&item.position));
     let mut sets = Map::new();
     for item in events.by_ref().take(max_events) {
-        let token = outbox.sign_token(item, now).map_err(|error| not_created(&error))?;
+        let token = outbox.sign_token(item, now).map_err(|error| response_build_failure(&error))?;
         sets.insert(outbox.jti(item.position), token.into());
     }
     Ok(SignedEvents { sets, has_more: events.next().is_some() })

@@ -14,7 +14,7 @@ use jeton_core::stream::{self, Delivery, StoredStream, Stream};
 use jeton_server_api::http::body::{self, BodyError};
 use jeton_server_api::http::form::Form;
 use jeton_server_api::http::json;
-use jeton_server_api::http::problem::Problem;
+use jeton_server_api::http::problem::ProblemDetails;
 use jeton_server_base::access;
 use jeton_server_base::admission::{LimitPolicy, Permit};
 use jeton_server_base::calls::failures::not_found_failure;
@@ -34,7 +34,7 @@ const BODY_BYTES_MAX: usize = 64 * 1024;
 /// proxies abort a request.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(25);
 
-pub(super) type HttpResult = Result<Response, Problem>;
+pub(super) type HttpResult = Result<Response, ProblemDetails>;
 
 /// An authorized request from a receiver, with everything that its handler needs.
 pub(super) struct ReceiverRequest {
@@ -62,7 +62,7 @@ impl ReceiverRequest {
         transmitter: Arc<Transmitter>,
         path: HashMap<String, String>,
         request: Request,
-    ) -> Result<Self, Problem> {
+    ) -> Result<Self, ProblemDetails> {
         let (parts, body) = request.into_parts();
         let received_at = Instant::now();
         let timeout = json::request_timeout(&parts.headers)?;
@@ -83,7 +83,7 @@ impl ReceiverRequest {
 
         let body =
             body::read(body, BODY_BYTES_MAX, deadline).await.map_err(|error| match error {
-                BodyError::TooLarge => Problem::too_large(BODY_BYTES_MAX),
+                BodyError::TooLarge => ProblemDetails::too_large(BODY_BYTES_MAX),
                 BodyError::Incomplete => {
                     Violation::new("body", "was cut off, or took too long").into()
                 }
@@ -96,7 +96,7 @@ impl ReceiverRequest {
             && (parts.method == Method::POST || !body.is_empty());
         let requires_json_type = credentials.headers.contains_key(CONTENT_TYPE) || is_from_browser;
         if requires_json_type && !body::has_content_type(&credentials.headers, "application/json") {
-            return Err(Problem::unsupported_media_type("application/json"));
+            return Err(ProblemDetails::unsupported_media_type("application/json"));
         }
 
         // Authorize the caller again, because it may have lost its access while the body was being
@@ -137,7 +137,7 @@ impl ReceiverRequest {
     pub(super) fn find_stream(
         &self,
         id: Option<&str>,
-    ) -> Result<(StreamId, StoredStream), Problem> {
+    ) -> Result<(StreamId, StoredStream), ProblemDetails> {
         let id = id.ok_or_else(|| Violation::new("stream_id", "is missing"))?;
         let no_such_stream = || not_found("you have no such stream here");
         let id = StreamId::new(id).map_err(|_| no_such_stream())?;
@@ -158,12 +158,12 @@ impl ReceiverRequest {
     }
 }
 
-pub(super) fn not_found(message: &str) -> Problem {
+pub(super) fn not_found(message: &str) -> ProblemDetails {
     not_found_failure(message).into()
 }
 
 /// Parses a JSON request body, treating an empty body as `{}`. An error names the invalid field.
-pub(super) fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
+pub(super) fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, ProblemDetails> {
     let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
     let syntax_error = |error: serde_json::Error| {
         let line = error.line();

@@ -12,13 +12,13 @@ use axum::response::{IntoResponse, Response};
 use jeton_core::command::{Operation, SetStream};
 use jeton_core::identity;
 use jeton_core::ids::{StreamId, TenantId};
-use jeton_core::issuer::{Hidden, Issuer, escape_path_segment};
+use jeton_core::issuer::{Issuer, SecretBytes, escape_path_segment};
 use jeton_core::level::{self, Level};
 use jeton_core::limits::STREAM_ABANDONED_AFTER;
 use jeton_core::stream::{self, Delivery, Status, StoredStream, Stream};
 use jeton_core::text::hex;
-use jeton_server_api::http::problem::Problem;
-use jeton_server_base::calls::failures::not_created;
+use jeton_server_api::http::problem::ProblemDetails;
+use jeton_server_base::calls::failures::response_build_failure;
 use jeton_server_base::calls::local_state::read_state;
 use jeton_server_base::http_client::is_insecure_url;
 use jeton_server_base::resources::random::random;
@@ -71,7 +71,7 @@ impl ReceiverRequest {
     /// Validates the `aud` that a caller requests for a new stream. It must differ from other
     /// receivers' audiences. Otherwise the caller could forward the signed events that it gets to
     /// another receiver, which would accept them.
-    fn validate_audience(&self, desired: &Value) -> Result<Arc<str>, Problem> {
+    fn validate_audience(&self, desired: &Value) -> Result<Arc<str>, ProblemDetails> {
         let requested_audience = single_audience(desired).unwrap_or_default();
         if requested_audience.is_empty() {
             return Err(Violation::new("aud", "must be a string").into());
@@ -99,7 +99,7 @@ impl ReceiverRequest {
         &self,
         desired: Option<DeliveryRequest>,
         current_delivery: Option<&Delivery>,
-    ) -> Result<Delivery, Problem> {
+    ) -> Result<Delivery, ProblemDetails> {
         let Some(DeliveryRequest { method, endpoint_url, authorization_header }) = desired else {
             return Ok(Delivery::Poll);
         };
@@ -123,7 +123,7 @@ impl ReceiverRequest {
         url: String,
         authorization_header: Option<String>,
         current_delivery: Option<&Delivery>,
-    ) -> Result<Delivery, Problem> {
+    ) -> Result<Delivery, ProblemDetails> {
         let is_url_unchanged = current_delivery.and_then(Delivery::url) == Some(&*url);
         if let Some(reason) = self.transmitter.http_client.refusal_reason(&url) {
             return Err(Violation::new("delivery.endpoint_url", reason).into());
@@ -144,7 +144,7 @@ impl ReceiverRequest {
             _ => None,
         };
         let submitted_authorization =
-            authorization_header.map(|text| Hidden(text.trim().as_bytes().to_vec()));
+            authorization_header.map(|text| SecretBytes(text.trim().as_bytes().to_vec()));
         if submitted_authorization.is_some() && is_insecure_url(&url) {
             let problem = "would be sent without TLS: use https";
             return Err(Violation::new("delivery.authorization_header", problem).into());
@@ -161,7 +161,7 @@ impl ReceiverRequest {
         id: &StreamId,
         stream: Option<Stream>,
         version: u64,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), ProblemDetails> {
         let status = stream.as_ref().map_or("deleted", |stream| stream.status.name());
         self.permit.describe(json!({ "stream": id.as_str(), "status": status }));
 
@@ -243,7 +243,7 @@ fn parse_event_types(events: Vec<String>) -> Result<Vec<Arc<str>>, Violation> {
 pub(super) async fn create(receiver: ReceiverRequest) -> HttpResult {
     let request: StreamRequest = parse_body(&receiver.body)?;
     let id = hex::encode(&random::<{ Stream::RANDOM_ID_BYTES }>()?);
-    let id = StreamId::new(&id).map_err(|error| not_created(&error))?;
+    let id = StreamId::new(&id).map_err(|error| response_build_failure(&error))?;
     let events = parse_event_types(request.events_requested.unwrap_or_default())?;
 
     // The audience defaults to the receiver's name, or without access control to the stream id.
@@ -327,7 +327,7 @@ pub(super) async fn update_stream(receiver: ReceiverRequest, replace_all: bool) 
 }
 
 /// Fails if an update's `body` gives a read-only field another value than it has in `current`.
-fn check_read_only_fields(body: &[u8], current: &Value) -> Result<(), Problem> {
+fn check_read_only_fields(body: &[u8], current: &Value) -> Result<(), ProblemDetails> {
     let submitted_fields: Map<String, Value> = parse_body(body)?;
     for name in ["iss", "aud", "events_supported", "events_delivered"] {
         let Some(submitted) = submitted_fields.get(name) else { continue };

@@ -1,7 +1,7 @@
 //! Pub/sub and keyspace events.
 
 use super::Redis;
-use crate::rig::{Rig, config};
+use crate::test_server::{TestServer, config};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_and_events_arrive_in_order_and_only_within_their_tenant() {
@@ -10,14 +10,14 @@ async fn messages_and_events_arrive_in_order_and_only_within_their_tenant() {
 
     // Sweep often, because the sweep publishes the `expired` events.
     config.sweep_every_ms = 50;
-    let rig = Rig::start_with(dir, config).await;
-    rig.create_tenant().await;
+    let server = TestServer::start_with(dir, config).await;
+    server.create_tenant().await;
 
-    let mut app = Redis::log_in(&rig).await;
-    let mut listener = Redis::log_in(&rig).await;
+    let mut app = Redis::log_in(&server).await;
+    let mut listener = Redis::log_in(&server).await;
 
     // This connection doesn't log in, so it belongs to a different tenant.
-    let mut other_tenant = Redis::connect(&rig).await;
+    let mut other_tenant = Redis::connect(&server).await;
     other_tenant.assert_replies(&[("SUBSCRIBE news", "[subscribe news 1]")]).await;
 
     // `PUBLISH` doesn't count the other tenant's subscriber in its reply. `Egx` enables key events
@@ -58,14 +58,14 @@ async fn messages_and_events_arrive_in_order_and_only_within_their_tenant() {
         [("PING a", "[pong a]"), ("UNSUBSCRIBE", "[unsubscribe news 0]"), ("PING", "PONG")];
     other_tenant.assert_replies(&final_exchanges).await;
 
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_subscriber_is_disconnected_while_a_reading_subscriber_gets_every_message() {
-    let rig = Rig::start().await;
-    let mut app = Redis::log_in(&rig).await;
-    let mut subscribers = [Redis::log_in(&rig).await, Redis::log_in(&rig).await];
+    let server = TestServer::start().await;
+    let mut app = Redis::log_in(&server).await;
+    let mut subscribers = [Redis::log_in(&server).await, Redis::log_in(&server).await];
     for subscriber in &mut subscribers {
         subscriber.assert_replies(&[("SUBSCRIBE news", "[subscribe news 1]")]).await;
     }
@@ -81,5 +81,5 @@ async fn stalled_subscriber_is_disconnected_while_a_reading_subscriber_gets_ever
         assert!(number < 200, "the stalled subscriber was never disconnected");
     }
 
-    rig.stop().await;
+    server.stop().await;
 }

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{Redis, encode_command};
-use crate::rig::{Rig, TENANT};
+use crate::test_server::{TENANT, TestServer};
 use crate::web;
 
 /// Runs the commands in `lines` as one transaction, and returns the reply to `EXEC`.
@@ -20,8 +20,8 @@ async fn run_transaction(redis: &mut Redis, lines: impl Iterator<Item = String>)
 }
 
 /// Reads from `/metrics` how many requests of `tenant` were refused for exceeding `limit`.
-async fn refusal_count(rig: &Rig, tenant: &str, limit: &str) -> u64 {
-    let page = web::get(rig.addr, "/metrics").await;
+async fn refusal_count(server: &TestServer, tenant: &str, limit: &str) -> u64 {
+    let page = web::get(server.addr, "/metrics").await;
     let series = format!(r#"jeton_over_limit_total{{tenant="{tenant}",limit="{limit}"}} "#);
     let count = page.body.lines().find_map(|line| line.strip_prefix(&series));
     count.map_or(0, |count| count.parse().expect("a number"))
@@ -29,8 +29,8 @@ async fn refusal_count(rig: &Rig, tenant: &str, limit: &str) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn work_budget_limits_a_whole_transaction_but_not_a_whole_pipeline() {
-    let rig = Rig::start().await;
-    let mut redis = Redis::log_in(&rig).await;
+    let server = TestServer::start().await;
+    let mut redis = Redis::log_in(&server).await;
     assert_eq!(redis.execute(&["SET", "template", &"x".repeat(250_000)]).await, "OK");
 
     // All commands of a transaction share one budget.
@@ -38,7 +38,7 @@ async fn work_budget_limits_a_whole_transaction_but_not_a_whole_pipeline() {
     let reply = run_transaction(&mut redis, copies).await;
     assert!(reply.contains("WORK_MAX") && reply.contains("split it"), "{reply}");
     assert_eq!(redis.execute(&["DBSIZE"]).await, "1");
-    assert_eq!(refusal_count(&rig, TENANT, "WORK_MAX").await, 1);
+    assert_eq!(refusal_count(&server, TENANT, "WORK_MAX").await, 1);
 
     // Each command of a pipeline has its own budget.
     let copies = (0..50).map(|number| encode_command(&["COPY", "template", &number.to_string()]));
@@ -47,13 +47,13 @@ async fn work_budget_limits_a_whole_transaction_but_not_a_whole_pipeline() {
         assert_eq!(redis.read_reply().await, "1");
     }
     assert_eq!(redis.execute(&["DBSIZE"]).await, "51");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_that_takes_a_pattern_refuses_patterns_that_are_too_expensive() {
-    let rig = Rig::start().await;
-    let mut redis = Redis::log_in(&rig).await;
+    let server = TestServer::start().await;
+    let mut redis = Redis::log_in(&server).await;
     let member = "a".repeat(250_000);
     let name = "a".repeat(1_000);
     let pattern = format!("*[{}]b", "a".repeat(100_000));
@@ -71,16 +71,16 @@ async fn every_command_that_takes_a_pattern_refuses_patterns_that_are_too_expens
 
     // A cheap pattern on the same set is within the budget.
     assert_eq!(redis.execute(&["SSCAN", &name, "0", "MATCH", "*b"]).await, "[0 []]");
-    assert_eq!(refusal_count(&rig, TENANT, "WORK_MAX").await, 4);
-    rig.stop().await;
+    assert_eq!(refusal_count(&server, TENANT, "WORK_MAX").await, 4);
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_deferred_to_a_later_log_entry_are_applied_exactly_once() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     let mut connections = Vec::new();
     for _ in 0..40 {
-        connections.push(Redis::log_in(&rig).await);
+        connections.push(Redis::log_in(&server).await);
     }
 
     // Create a 250 kB value, so that each `APPEND` to it is expensive.
@@ -104,13 +104,13 @@ async fn commands_deferred_to_a_later_log_entry_are_applied_exactly_once() {
     }
     lengths.sort_unstable();
     assert_eq!(lengths, (250_001..=250_040).collect::<Vec<_>>());
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_count_requests_that_exceed_a_limit() {
-    let rig = Rig::start().await;
-    let mut redis = Redis::log_in(&rig).await;
+    let server = TestServer::start().await;
+    let mut redis = Redis::log_in(&server).await;
 
     // Redis protocol: a single command, then a transaction.
     let large_value = "x".repeat(300_000);
@@ -118,28 +118,32 @@ async fn metrics_count_requests_that_exceed_a_limit() {
     let exec_reply =
         run_transaction(&mut redis, [format!("SET session {large_value}")].into_iter()).await;
     assert!(exec_reply.starts_with("[-ERR"), "{exec_reply}");
-    assert_eq!(refusal_count(&rig, TENANT, "KEY_VALUE_BYTES_MAX").await, 2);
+    assert_eq!(refusal_count(&server, TENANT, "KEY_VALUE_BYTES_MAX").await, 2);
 
     // The refusal is counted even if a script catches the error.
     let error_ignoring_script =
         "redis.pcall('SET', 'session', ARGV[1]) redis.pcall('GET', 'other') return 1";
     assert_eq!(redis.execute(&["EVAL", error_ignoring_script, "0", &large_value]).await, "1");
-    assert_eq!(refusal_count(&rig, TENANT, "KEY_VALUE_BYTES_MAX").await, 3);
+    assert_eq!(refusal_count(&server, TENANT, "KEY_VALUE_BYTES_MAX").await, 3);
 
     assert!(redis.execute(&["SRANDMEMBER", "set", "-99999999"]).await.starts_with("-ERR"));
-    assert_eq!(refusal_count(&rig, TENANT, "KEY_CHOICES_MAX").await, 1);
+    assert_eq!(refusal_count(&server, TENANT, "KEY_CHOICES_MAX").await, 1);
 
     // JSON over HTTP.
     let path = "/v1/RevocationService/RevokeWhere";
     let long_reason_request =
         json!({"tenant": TENANT, "subject": "alice", "reason": &large_value[..1_000]});
-    assert_eq!(web::call(rig.addr, path, &long_reason_request).await.status, 400);
-    assert_eq!(refusal_count(&rig, TENANT, "reason").await, 1);
+    assert_eq!(web::call(server.addr, path, &long_reason_request).await.status, 400);
+    assert_eq!(refusal_count(&server, TENANT, "reason").await, 1);
 
     // gRPC: the request is refused before it is decoded, so its tenant is unknown.
-    let mut request = crate::rig::create_family_request(1);
+    let mut request = crate::test_server::create_family_request(1);
     request.payload = vec![0; 9 << 20].into();
-    rig.tokens().create_family(crate::rig::with_deadline(request)).await.expect_err("too large");
-    assert_eq!(refusal_count(&rig, "", "REQUEST_SIZE").await, 1);
-    rig.stop().await;
+    server
+        .tokens()
+        .create_family(crate::test_server::with_deadline(request))
+        .await
+        .expect_err("too large");
+    assert_eq!(refusal_count(&server, "", "REQUEST_SIZE").await, 1);
+    server.stop().await;
 }

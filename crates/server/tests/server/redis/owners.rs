@@ -4,7 +4,7 @@
 use jeton_wire::pb::v1;
 
 use super::{Redis, encode_command};
-use crate::rig::{Rig, TENANT, config, name, with_deadline};
+use crate::test_server::{TENANT, TestServer, config, name, with_deadline};
 use crate::web;
 
 const ALICE: &str = r#"{"id":"alice"}"#;
@@ -12,23 +12,23 @@ const BOB: &str = r#"{"id":"bob"}"#;
 const SET_SCRIPT: &str = "return redis.call('SET', ARGV[1], ARGV[2])";
 
 /// Starts a node with `entries` as its `redis_subjects` setting, and logs in to it.
-async fn start(entries: &[&str]) -> (Rig, Redis) {
-    let dir = Rig::start().await.stop().await;
+async fn start(entries: &[&str]) -> (TestServer, Redis) {
+    let dir = TestServer::start().await.stop().await;
     let mut config = config(dir.path());
     config.redis_subjects = entries.iter().map(|entry| (*entry).to_owned()).collect();
-    let rig = Rig::start_with(dir, config).await;
-    let redis = Redis::log_in(&rig).await;
-    (rig, redis)
+    let server = TestServer::start_with(dir, config).await;
+    let redis = Redis::log_in(&server).await;
+    (server, redis)
 }
 
 /// Revokes alice, and returns how many Redis keys the revocation matched. A dry run only counts.
-async fn revoke(rig: &Rig, dry_run: bool) -> u64 {
+async fn revoke(server: &TestServer, dry_run: bool) -> u64 {
     let tenant = TENANT.to_owned();
     let subject = "alice".to_owned();
     let revoke_request =
         v1::RevokeWhereRequest { tenant, request: name(7), subject, dry_run, ..Default::default() };
     let response =
-        rig.revocations().revoke_where(with_deadline(revoke_request)).await.expect("a response");
+        server.revocations().revoke_where(with_deadline(revoke_request)).await.expect("a response");
     let match_counts = response.into_inner().matched.expect("a count");
     assert!(match_counts.others_exact);
     match_counts.redis_keys
@@ -36,7 +36,7 @@ async fn revoke(rig: &Rig, dry_run: bool) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sessions_of_a_revoked_user_end_and_cannot_be_written_back() {
-    let (rig, mut redis) =
+    let (server, mut redis) =
         start(&[&format!("tenant={TENANT} prefix=s: id"), "tenant=other id"]).await;
 
     // Write three sessions of alice: by a command, by a script and by a transaction. The key `s:1`
@@ -65,24 +65,24 @@ async fn sessions_of_a_revoked_user_end_and_cannot_be_written_back() {
     }
 
     // The dry run and the real revocation both match the three sessions.
-    assert_eq!([revoke(&rig, true).await, revoke(&rig, false).await], [3, 3]);
+    assert_eq!([revoke(&server, true).await, revoke(&server, false).await], [3, 3]);
 
     // Saving a revoked session again replies `OK`, but stores nothing.
     assert_eq!(redis.execute(&["EVAL", SET_SCRIPT, "0", "s:2", ALICE]).await, "OK");
     redis.assert_replies(&[("EXISTS s:1 s:2 s:3", "0"), ("EXISTS s:bob other", "2")]).await;
     assert!(redis.execute(&["JETON.OWNER", "s:2"]).await.starts_with("[state ENDED"));
 
-    let metrics = web::get(rig.addr, "/metrics").await.body;
+    let metrics = web::get(server.addr, "/metrics").await.body;
     for metric in ["unreadable_sessions", "late_saves"] {
         let line = format!("jeton_redis_{metric}_total{{tenant=\"{TENANT}\"}} 1\n");
         assert!(metrics.contains(&line), "{line}");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn saving_a_session_after_logout_does_not_restore_it() {
-    let (rig, mut redis) = start(&["prefix=s: names=unique id"]).await;
+    let (server, mut redis) = start(&["prefix=s: names=unique id"]).await;
 
     // An application logs out by deleting the session, or by removing the user from it.
     for (logout, remaining_value) in
@@ -109,20 +109,20 @@ async fn saving_a_session_after_logout_does_not_restore_it() {
         .await;
     assert_eq!([redis.read_reply().await, redis.read_reply().await], ["1", "OK"]);
     assert_eq!(redis.execute(&["GET", "s:3"]).await, "nil");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_of_a_suspended_users_sessions_are_refused_while_other_writes_succeed() {
     const REFUSED: &str = "-ERR a value names a user who is suspended";
-    let (rig, mut redis) = start(&["id"]).await;
+    let (server, mut redis) = start(&["id"]).await;
     let suspension_target =
         Some(v1::Suspendable { root: Some(v1::suspendable::Root::Subject("alice".into())) });
     let tenant = TENANT.to_owned();
     let request = name(7);
     let suspend =
         v1::SuspendRequest { tenant, request, what: suspension_target, ..Default::default() };
-    rig.revocations().suspend(with_deadline(suspend)).await.expect("suspended");
+    server.revocations().suspend(with_deadline(suspend)).await.expect("suspended");
 
     // In a pipeline, only alice's writes fail.
     let sessions = [BOB, BOB, ALICE, BOB, ALICE, BOB];
@@ -140,7 +140,7 @@ async fn writes_of_a_suspended_users_sessions_are_refused_while_other_writes_suc
     // scripts must not make bob's scripts in the same entry fail.
     let mut clients = Vec::new();
     for session in sessions.repeat(2) {
-        clients.push((Redis::log_in(&rig).await, session));
+        clients.push((Redis::log_in(&server).await, session));
     }
 
     for (number, (client, session)) in clients.iter_mut().enumerate() {
@@ -174,5 +174,5 @@ async fn writes_of_a_suspended_users_sessions_are_refused_while_other_writes_suc
 
     // Only bob's keys exist: four from the pipeline, and eight from the scripts.
     redis.assert_replies(&[("DBSIZE", "12")]).await;
-    rig.stop().await;
+    server.stop().await;
 }

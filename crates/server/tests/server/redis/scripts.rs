@@ -7,23 +7,23 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
 use super::{Redis, encode_command};
-use crate::rig::{Rig, TEST_TIMEOUT, id, with_deadline};
+use crate::test_server::{TEST_TIMEOUT, TestServer, id, with_deadline};
 
 const OTHER_TENANT: &str = "other";
 const ENDLESS_SCRIPT: &str = "redis.call('SET', KEYS[1], 'changed') while true do end";
 const UNLOCK_SCRIPT: &str = "return redis.call('DEL', KEYS[1])";
 
-async fn start_with_two_tenants() -> Rig {
-    let rig = Rig::start().await;
+async fn start_with_two_tenants() -> TestServer {
+    let server = TestServer::start().await;
     let tenant = OTHER_TENANT.to_owned();
     let request_id = id(251);
     let request = admin::CreateTenantRequest { tenant, request_id, ..Default::default() };
-    rig.tenants().create_tenant(with_deadline(request)).await.expect("a new tenant");
-    rig
+    server.tenants().create_tenant(with_deadline(request)).await.expect("a new tenant");
+    server
 }
 
-async fn log_in_to_other_tenant(rig: &Rig) -> Redis {
-    let mut redis = Redis::connect(rig).await;
+async fn log_in_to_other_tenant(server: &TestServer) -> Redis {
+    let mut redis = Redis::connect(server).await;
     assert_eq!(redis.execute(&["AUTH", OTHER_TENANT, "any"]).await, "OK");
     redis
 }
@@ -39,8 +39,8 @@ async fn queue_in_transaction(redis: &mut Redis, args: &[&str], times: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_script_or_transaction_beyond_its_budget_changes_nothing() {
-    let rig = Rig::start().await;
-    let mut redis = Redis::log_in(&rig).await;
+    let server = TestServer::start().await;
+    let mut redis = Redis::log_in(&server).await;
 
     // All scripts begin alike: they write a key, and fill the table `t` with 100 references to a 4
     // MB string. The rest of each script exceeds a different limit, which must roll the write back.
@@ -70,31 +70,31 @@ async fn a_script_or_transaction_beyond_its_budget_changes_nothing() {
     let error_reply = redis.execute(&["EVAL", "redis.call('SET', 'a', 1) error('no')", "0"]).await;
     assert_eq!(error_reply, "-ERR user_script:1: no");
     redis.assert_replies(&[("GET a", "1")]).await;
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_may_call_a_large_script_many_times() {
-    let rig = Rig::start().await;
-    let mut redis = Redis::log_in(&rig).await;
+    let server = TestServer::start().await;
+    let mut redis = Redis::log_in(&server).await;
 
     // A Lua comment pads the script to 400 kB.
     let text = format!("return redis.call('INCR', KEYS[1]) --{}", "-".repeat(400_000));
     let digest = redis.execute(&["SCRIPT", "LOAD", &text]).await;
     queue_in_transaction(&mut redis, &["EVALSHA", &digest, "1", "hits"], 1_000).await;
     assert!(redis.execute(&["EXEC"]).await.ends_with(" 999 1000]"));
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn queued_slow_scripts_time_out_and_do_not_delay_other_tenants() {
-    let rig = start_with_two_tenants().await;
-    let mut acme = Redis::log_in(&rig).await;
+    let server = start_with_two_tenants().await;
+    let mut acme = Redis::log_in(&server).await;
 
     // The other tenant floods the node with endless scripts.
     let mut pending_replies = FuturesUnordered::new();
     for number in 0..60 {
-        let mut other_tenant_client = log_in_to_other_tenant(&rig).await;
+        let mut other_tenant_client = log_in_to_other_tenant(&server).await;
         queue_in_transaction(
             &mut other_tenant_client,
             &["EVAL", ENDLESS_SCRIPT, "1", &(number % 20).to_string()],
@@ -114,26 +114,26 @@ async fn queued_slow_scripts_time_out_and_do_not_delay_other_tenants() {
     }
 
     assert!(timeout_count > 0);
-    log_in_to_other_tenant(&rig).await.assert_replies(&[("DBSIZE", "0")]).await;
-    rig.stop().await;
+    log_in_to_other_tenant(&server).await.assert_replies(&[("DBSIZE", "0")]).await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_disconnect_aborts_only_its_slow_script() {
-    let rig = Rig::start().await;
-    let mut observer = Redis::log_in(&rig).await;
+    let server = TestServer::start().await;
+    let mut observer = Redis::log_in(&server).await;
     observer.assert_replies(&[("MSET a 1 b 1 c 1 d 1", "OK")]).await;
     let eval = |text, key| encode_command(&["EVAL", text, "1", key]);
 
     // Quick scripts still run if the client disconnects right after sending them.
-    let mut disconnecting_client = Redis::log_in(&rig).await;
+    let mut disconnecting_client = Redis::log_in(&server).await;
     disconnecting_client.send(&[eval(UNLOCK_SCRIPT, "a"), eval(UNLOCK_SCRIPT, "b")].concat()).await;
     drop(disconnecting_client);
     let wait_for_unlock = async { while observer.execute(&["EXISTS", "a", "b"]).await != "0" {} };
     timeout(TEST_TIMEOUT, wait_for_unlock).await.expect("both locks are released");
 
     // This client closes only its sending side, so it can still read the replies.
-    let mut half_closed = Redis::log_in(&rig).await;
+    let mut half_closed = Redis::log_in(&server).await;
     half_closed
         .send(
             &[eval(UNLOCK_SCRIPT, "c"), eval(ENDLESS_SCRIPT, "d"), eval(UNLOCK_SCRIPT, "d")]
@@ -148,14 +148,14 @@ async fn client_disconnect_aborts_only_its_slow_script() {
     assert!(abort_reply.contains("its client has closed the connection"), "{abort_reply}");
     assert_eq!(half_closed.read_reply().await, "(closed)");
     observer.assert_replies(&[("MGET c d", "[nil 1]")]).await;
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tenants_do_not_share_scripts() {
-    let rig = start_with_two_tenants().await;
-    let mut acme = Redis::log_in(&rig).await;
-    let mut other_tenant_client = log_in_to_other_tenant(&rig).await;
+    let server = start_with_two_tenants().await;
+    let mut acme = Redis::log_in(&server).await;
+    let mut other_tenant_client = log_in_to_other_tenant(&server).await;
     let digest = acme.execute(&["SCRIPT", "LOAD", "return 7"]).await;
     let exists_command = format!("SCRIPT EXISTS {digest}");
     let evalsha_command = format!("EVALSHA {digest} 0");
@@ -174,13 +174,13 @@ async fn tenants_do_not_share_scripts() {
         (&evalsha_command, "-NOSCRIPT"),
     ])
     .await;
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn memory_that_open_redis_connections_hold_is_limited_per_tenant() {
-    let rig = start_with_two_tenants().await;
-    let mut acme = Redis::log_in(&rig).await;
+    let server = start_with_two_tenants().await;
+    let mut acme = Redis::log_in(&server).await;
 
     // A connection's name stays in memory, so its length is limited.
     let name = "n".repeat(2_000);
@@ -194,7 +194,7 @@ async fn memory_that_open_redis_connections_hold_is_limited_per_tenant() {
     let digest = acme.execute(&["SCRIPT", "LOAD", &text]).await;
     let mut open_transactions = Vec::new();
     let refusal = loop {
-        let mut redis = Redis::log_in(&rig).await;
+        let mut redis = Redis::log_in(&server).await;
         redis.assert_replies(&[("MULTI", "OK")]).await;
         match redis.execute(&["EVALSHA", &digest, "0"]).await {
             queued if queued == "QUEUED" && open_transactions.len() < 400 => {
@@ -207,7 +207,7 @@ async fn memory_that_open_redis_connections_hold_is_limited_per_tenant() {
 
     // Small requests and other tenants are not affected.
     acme.assert_replies(&[("SET small 1", "OK")]).await;
-    let mut other_tenant_client = log_in_to_other_tenant(&rig).await;
+    let mut other_tenant_client = log_in_to_other_tenant(&server).await;
     assert_eq!(other_tenant_client.execute(&["EVAL", &text, "0"]).await, "1");
     // A large request counts towards the tenant's memory limit until shortly after its reply is
     // sent. One more round trip ensures that the node has released that memory.
@@ -216,5 +216,5 @@ async fn memory_that_open_redis_connections_hold_is_limited_per_tenant() {
     // Discarding one transaction frees enough memory for the script.
     open_transactions[0].assert_replies(&[("DISCARD", "OK")]).await;
     assert_eq!(acme.execute(&["EVALSHA", &digest, "0"]).await, "1");
-    rig.stop().await;
+    server.stop().await;
 }

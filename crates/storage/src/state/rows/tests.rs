@@ -11,7 +11,7 @@ use rand::{Rng as _, SeedableRng as _};
 
 use super::*;
 use crate::disk::MemDisk;
-use crate::state::{Marker, State, StateOptions};
+use crate::state::{State, StateMarker, StateOptions};
 
 const WARM_KIND: u8 = 0x40;
 const COLD_KIND: u8 = COLD_KINDS[0];
@@ -52,7 +52,7 @@ impl Model {
             }
         }
 
-        changes.commit(Marker { index, rows: self.digest, opaque: Bytes::new() });
+        changes.commit(StateMarker { index, rows: self.digest, opaque: Bytes::new() });
     }
 
     /// Writes 4,000 rows of `len` bytes, or removes them if `len` is `None`. Then builds a base

@@ -10,7 +10,7 @@ use super::*;
 use crate::disk::MemDisk;
 use crate::encryption::{EncryptedDisk, Keyring};
 use crate::state::StateEngine::{Native, Sled};
-use crate::state::{Marker, StateOptions};
+use crate::state::{StateMarker, StateOptions};
 
 fn key(number: u16) -> Vec<u8> {
     [&[0x50], &number.to_be_bytes()[..]].concat()
@@ -59,7 +59,7 @@ impl Node {
             }
         }
 
-        changes.commit(Marker { index: index + 1, rows: digest, opaque: Bytes::new() });
+        changes.commit(StateMarker { index: index + 1, rows: digest, opaque: Bytes::new() });
     }
 
     fn checkpoint(&self) {

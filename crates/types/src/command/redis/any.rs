@@ -5,12 +5,13 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Args, NewEnd, Parsed, RedisCommandSpec, RedisError, commands, integer};
+use super::{Args, NewExpiry, ParseResult, RedisCommandSpec, RedisError, commands, integer};
 use crate::ids::UnixMs;
 
 /// Commands on keys of any type.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum AnyCommand {
+#[serde(rename = "AnyCommand")]
+pub enum GenericCommand {
     /// `EXISTS`, `TOUCH`.
     Count { names: Vec<Bytes> },
     /// `DEL`, `UNLINK`.
@@ -20,9 +21,11 @@ pub enum AnyCommand {
     /// `TTL`, `PTTL`.
     TimeLeft { name: Bytes, in_seconds: bool },
     /// `EXPIRETIME`, `PEXPIRETIME`.
-    EndTime { name: Bytes, in_seconds: bool },
+    #[serde(rename = "EndTime")]
+    ExpireTime { name: Bytes, in_seconds: bool },
     /// `EXPIRE` and its variants. An expiry in the past deletes the key.
-    SetEnd { name: Bytes, end: NewEnd, when: EndWhen },
+    #[serde(rename = "SetEnd")]
+    SetExpiry { name: Bytes, end: NewExpiry, when: ExpiryCondition },
     /// `PERSIST`.
     Persist { name: Bytes },
     /// `RENAME`, or `RENAMENX` if `only_new` is set.
@@ -54,7 +57,8 @@ pub struct ChannelMessage {
 /// The condition for replacing a key's expiry. A key without an expiry counts as having an infinite
 /// TTL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum EndWhen {
+#[serde(rename = "EndWhen")]
+pub enum ExpiryCondition {
     Always,
     /// `NX`: only if the key has no expiry.
     Absent,
@@ -75,12 +79,15 @@ pub(super) const MILLISECONDS: bool = false;
 // Columns: name, arity, reads or writes, [first key, last key, key step], parser.
 // As in Redis' `COMMAND INFO`, the arity includes the name, and `-n` means at least `n`.
 commands! {
-    "exists" -2 reads [1 -1 1] |args| Ok(AnyCommand::Count { names: args.take_remaining() }.into());
-    "touch" -2 reads [1 -1 1] |args| Ok(AnyCommand::Count { names: args.take_remaining() }.into());
-    "del" -2 writes [1 -1 1] |args| Ok(AnyCommand::Delete { names: args.take_remaining() }.into());
+    "exists" -2 reads [1 -1 1]
+        |args| Ok(GenericCommand::Count { names: args.take_remaining() }.into());
+    "touch" -2 reads [1 -1 1]
+        |args| Ok(GenericCommand::Count { names: args.take_remaining() }.into());
+    "del" -2 writes [1 -1 1]
+        |args| Ok(GenericCommand::Delete { names: args.take_remaining() }.into());
     "unlink" -2 writes [1 -1 1]
-        |args| Ok(AnyCommand::Delete { names: args.take_remaining() }.into());
-    "type" 2 reads [1 1 1] |args| Ok(AnyCommand::Type { name: args.text()? }.into());
+        |args| Ok(GenericCommand::Delete { names: args.take_remaining() }.into());
+    "type" 2 reads [1 1 1] |args| Ok(GenericCommand::Type { name: args.text()? }.into());
     "ttl" 2 reads [1 1 1] |args| parse_ttl(args, SECONDS);
     "pttl" 2 reads [1 1 1] |args| parse_ttl(args, MILLISECONDS);
     "expiretime" 2 reads [1 1 1] |args| parse_expire_time(args, SECONDS);
@@ -89,7 +96,7 @@ commands! {
     "pexpire" -3 writes [1 1 1] |args| parse_expire(args, "PX");
     "expireat" -3 writes [1 1 1] |args| parse_expire(args, "EXAT");
     "pexpireat" -3 writes [1 1 1] |args| parse_expire(args, "PXAT");
-    "persist" 2 writes [1 1 1] |args| Ok(AnyCommand::Persist { name: args.text()? }.into());
+    "persist" 2 writes [1 1 1] |args| Ok(GenericCommand::Persist { name: args.text()? }.into());
     "rename" 3 writes [1 2 1] |args| parse_rename(args, false);
     "renamenx" 3 writes [1 2 1] |args| parse_rename(args, true);
     "copy" -3 writes [1 2 1] parse_copy;
@@ -100,26 +107,27 @@ commands! {
     "jeton.adopt" 3 writes [1 1 1] parse_adopt;
 }
 
-fn parse_adopt(args: &mut Args<'_>) -> Parsed {
+fn parse_adopt(args: &mut Args<'_>) -> ParseResult {
     let name = args.text()?;
     let since_ms = integer(&args.text()?).and_then(|millis| u64::try_from(millis).ok());
-    Ok(AnyCommand::Adopt { name, since: UnixMs(since_ms.ok_or(RedisError::NotInteger)?) }.into())
+    Ok(GenericCommand::Adopt { name, since: UnixMs(since_ms.ok_or(RedisError::NotInteger)?) }
+        .into())
 }
 
-fn parse_publish(args: &mut Args<'_>, is_sharded: bool) -> Parsed {
+fn parse_publish(args: &mut Args<'_>, is_sharded: bool) -> ParseResult {
     let message = ChannelMessage { channel: args.text()?, text: args.text()?, is_sharded };
-    Ok(AnyCommand::Publish { message, receivers: 0 }.into())
+    Ok(GenericCommand::Publish { message, receivers: 0 }.into())
 }
 
-fn parse_ttl(args: &mut Args<'_>, in_seconds: bool) -> Parsed {
-    Ok(AnyCommand::TimeLeft { name: args.text()?, in_seconds }.into())
+fn parse_ttl(args: &mut Args<'_>, in_seconds: bool) -> ParseResult {
+    Ok(GenericCommand::TimeLeft { name: args.text()?, in_seconds }.into())
 }
 
-fn parse_expire_time(args: &mut Args<'_>, in_seconds: bool) -> Parsed {
-    Ok(AnyCommand::EndTime { name: args.text()?, in_seconds }.into())
+fn parse_expire_time(args: &mut Args<'_>, in_seconds: bool) -> ParseResult {
+    Ok(GenericCommand::ExpireTime { name: args.text()?, in_seconds }.into())
 }
 
-fn parse_expire(args: &mut Args<'_>, unit: &str) -> Parsed {
+fn parse_expire(args: &mut Args<'_>, unit: &str) -> ParseResult {
     let name = args.text()?;
     // There is no minimum: a negative expiry is valid, and deletes the key.
     let end = args.expiry(unit, i64::MIN)?;
@@ -148,27 +156,27 @@ fn parse_expire(args: &mut Args<'_>, unit: &str) -> Parsed {
     }
 
     let when = if absent {
-        EndWhen::Absent
+        ExpiryCondition::Absent
     } else if later {
-        EndWhen::Later
+        ExpiryCondition::Later
     } else if earlier && present {
-        EndWhen::PresentAndEarlier
+        ExpiryCondition::PresentAndEarlier
     } else if earlier {
-        EndWhen::Earlier
+        ExpiryCondition::Earlier
     } else if present {
-        EndWhen::Present
+        ExpiryCondition::Present
     } else {
-        EndWhen::Always
+        ExpiryCondition::Always
     };
 
-    Ok(AnyCommand::SetEnd { name, end, when }.into())
+    Ok(GenericCommand::SetExpiry { name, end, when }.into())
 }
 
-fn parse_rename(args: &mut Args<'_>, only_new: bool) -> Parsed {
-    Ok(AnyCommand::Rename { from: args.text()?, to: args.text()?, only_new }.into())
+fn parse_rename(args: &mut Args<'_>, only_new: bool) -> ParseResult {
+    Ok(GenericCommand::Rename { from: args.text()?, to: args.text()?, only_new }.into())
 }
 
-fn parse_copy(args: &mut Args<'_>) -> Parsed {
+fn parse_copy(args: &mut Args<'_>) -> ParseResult {
     let from = args.text()?;
     let to = args.text()?;
 
@@ -181,14 +189,14 @@ fn parse_copy(args: &mut Args<'_>) -> Parsed {
         ));
     }
 
-    Ok(AnyCommand::Copy { from, to, replace: args.skip_keyword("REPLACE") }.into())
+    Ok(GenericCommand::Copy { from, to, replace: args.skip_keyword("REPLACE") }.into())
 }
 
-fn parse_flush(args: &mut Args<'_>, all: bool) -> Parsed {
+fn parse_flush(args: &mut Args<'_>, all: bool) -> ParseResult {
     // `ASYNC` and `SYNC` are accepted but ignored. The flushed keys always disappear at once, and
     // their memory is freed later.
     if !args.skip_keyword("ASYNC") {
         args.skip_keyword("SYNC");
     }
-    Ok(AnyCommand::Flush { all }.into())
+    Ok(GenericCommand::Flush { all }.into())
 }

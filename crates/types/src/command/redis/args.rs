@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{MemberScan, NewEnd, RedisError};
+use super::{MemberScan, NewExpiry, RedisError};
 use crate::ids::{DurationMs, UnixMs};
 use crate::limits;
 
@@ -158,7 +158,7 @@ impl<'a> Args<'a> {
     }
 
     /// Parses an expiry of at least `min_ms` milliseconds. `unit` is `EX`, `PX`, `EXAT` or `PXAT`.
-    pub(super) fn expiry(&mut self, unit: &str, min_ms: i64) -> Result<NewEnd, RedisError> {
+    pub(super) fn expiry(&mut self, unit: &str, min_ms: i64) -> Result<NewExpiry, RedisError> {
         let (is_absolute, ms_per_unit) = match unit {
             "EX" => (false, 1_000),
             "PX" => (false, 1),
@@ -177,9 +177,9 @@ impl<'a> Args<'a> {
         // An expiry of zero or less becomes the Unix epoch, so the key expires at once.
         let ms = u64::try_from(ms).unwrap_or_default();
         Ok(if is_absolute || ms == 0 {
-            NewEnd::At(UnixMs(ms))
+            NewExpiry::At(UnixMs(ms))
         } else {
-            NewEnd::After(DurationMs(ms))
+            NewExpiry::After(DurationMs(ms))
         })
     }
 }

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::any::{MILLISECONDS, SECONDS};
 use super::{
-    Args, EndChange, EndWhen, NewEnd, Parsed, RedisCommandSpec, RedisError, SetWhen, commands,
+    Args, ExpiryChange, ExpiryCondition, NewExpiry, ParseResult, RedisCommandSpec, RedisError,
+    SetCondition, commands,
 };
 use crate::ids::UnixMs;
 
@@ -19,13 +20,14 @@ pub enum FieldCommand {
     /// lifetime instead of the expiry time.
     Time { name: Bytes, fields: Vec<Bytes>, is_left: bool, in_seconds: bool },
     /// `HEXPIRE`, `HPEXPIRE`, `HEXPIREAT`, `HPEXPIREAT`.
-    SetEnd { name: Bytes, fields: Vec<Bytes>, end: NewEnd, when: EndWhen },
+    #[serde(rename = "SetEnd")]
+    SetExpiry { name: Bytes, fields: Vec<Bytes>, end: NewExpiry, when: ExpiryCondition },
     /// `HPERSIST`.
     Persist { name: Bytes, fields: Vec<Bytes> },
     /// `HGETEX`, `HGETDEL`.
-    Get { name: Bytes, fields: Vec<Bytes>, end: EndChange },
+    Get { name: Bytes, fields: Vec<Bytes>, end: ExpiryChange },
     /// `HSETEX`.
-    Set { name: Bytes, pairs: Vec<(Bytes, Bytes)>, when: SetWhen, end: EndChange },
+    Set { name: Bytes, pairs: Vec<(Bytes, Bytes)>, when: SetCondition, end: ExpiryChange },
 }
 
 // Values for the `is_left` parameter of `parse_ttl`.
@@ -49,13 +51,13 @@ commands! {
     "hgetdel" -5 writes [1 1 1] |args| {
         // Implement `HGETDEL` as a read that also sets the fields' expiry to a time in the past,
         // which deletes the fields.
-        let end = EndChange::Set(NewEnd::At(UnixMs(0)));
+        let end = ExpiryChange::Set(NewExpiry::At(UnixMs(0)));
         Ok(FieldCommand::Get { name: args.text()?, fields: parse_fields(args, 1)?, end }.into())
     };
     "hgetex" -5 writes [1 1 1] |args| {
         let name = args.text()?;
-        let end = parse_expiry(args, ("PERSIST", EndChange::Remove))?;
-        let end = end.unwrap_or(EndChange::Keep);
+        let end = parse_expiry(args, ("PERSIST", ExpiryChange::Remove))?;
+        let end = end.unwrap_or(ExpiryChange::Keep);
         Ok(FieldCommand::Get { name, fields: parse_fields(args, 1)?, end }.into())
     };
     "hsetex" -6 writes [1 1 1] parse_set;
@@ -82,17 +84,17 @@ fn parse_fields(args: &mut Args<'_>, args_per_field: usize) -> Result<Vec<Bytes>
 /// accepted keyword, such as `PERSIST`, and the result to return for that keyword.
 fn parse_expiry(
     args: &mut Args<'_>,
-    alternative: (&str, EndChange),
-) -> Result<Option<EndChange>, RedisError> {
+    alternative: (&str, ExpiryChange),
+) -> Result<Option<ExpiryChange>, RedisError> {
     for unit in ["EX", "PX", "EXAT", "PXAT"] {
         if args.skip_keyword(unit) {
-            return Ok(Some(EndChange::Set(args.expiry(unit, 0)?)));
+            return Ok(Some(ExpiryChange::Set(args.expiry(unit, 0)?)));
         }
     }
     Ok(args.one_of([alternative]))
 }
 
-fn parse_ttl(args: &mut Args<'_>, is_left: bool, in_seconds: bool) -> Parsed {
+fn parse_ttl(args: &mut Args<'_>, is_left: bool, in_seconds: bool) -> ParseResult {
     Ok(FieldCommand::Time {
         name: args.text()?,
         fields: parse_fields(args, 1)?,
@@ -102,23 +104,23 @@ fn parse_ttl(args: &mut Args<'_>, is_left: bool, in_seconds: bool) -> Parsed {
     .into())
 }
 
-fn parse_expire(args: &mut Args<'_>, unit: &str) -> Parsed {
-    use EndWhen::{Absent, Always, Earlier, Later, Present};
+fn parse_expire(args: &mut Args<'_>, unit: &str) -> ParseResult {
+    use ExpiryCondition::{Absent, Always, Earlier, Later, Present};
     let name = args.text()?;
     let end = args.expiry(unit, 0)?;
     let when = args.one_of([("NX", Absent), ("XX", Present), ("GT", Later), ("LT", Earlier)]);
     let when = when.unwrap_or(Always);
-    Ok(FieldCommand::SetEnd { name, fields: parse_fields(args, 1)?, end, when }.into())
+    Ok(FieldCommand::SetExpiry { name, fields: parse_fields(args, 1)?, end, when }.into())
 }
 
-fn parse_set(args: &mut Args<'_>) -> Parsed {
-    let conditions = [("FNX", SetWhen::Absent), ("FXX", SetWhen::Present)];
+fn parse_set(args: &mut Args<'_>) -> ParseResult {
+    let conditions = [("FNX", SetCondition::Absent), ("FXX", SetCondition::Present)];
     let name = args.text()?;
     let when = args.one_of(conditions);
-    let end = parse_expiry(args, ("KEEPTTL", EndChange::Keep))?.unwrap_or(EndChange::Remove);
+    let end = parse_expiry(args, ("KEEPTTL", ExpiryChange::Keep))?.unwrap_or(ExpiryChange::Remove);
     // The condition (`FNX` or `FXX`) may come before or after the expiry option, so try to parse it
     // again here.
-    let when = when.or_else(|| args.one_of(conditions)).unwrap_or(SetWhen::Always);
+    let when = when.or_else(|| args.one_of(conditions)).unwrap_or(SetCondition::Always);
 
     // The arguments alternate between fields and values. Group them into pairs.
     let fields_and_values = parse_fields(args, 2)?;

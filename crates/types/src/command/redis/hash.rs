@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Args, MemberScan, Parsed, RedisCommandSpec, commands};
+use super::{Args, MemberScan, ParseResult, RedisCommandSpec, commands};
 
 /// Commands on hashes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -95,7 +95,7 @@ commands! {
     };
 }
 
-fn parse_random(args: &mut Args<'_>) -> Parsed {
+fn parse_random(args: &mut Args<'_>) -> ParseResult {
     let name = args.text()?;
     let count = args.parse_random_count()?;
     let with_values = count.is_some() && args.skip_keyword("WITHVALUES");

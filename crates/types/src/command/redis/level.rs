@@ -10,8 +10,8 @@
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 use super::{
-    AnyCommand, FieldCommand, HashCommand, ListCommand, RedisCommand, SetCommand, SortedCommand,
-    TextCommand,
+    FieldCommand, GenericCommand, HashCommand, ListCommand, RedisCommand, SetCommand,
+    SortedSetCommand, StringCommand,
 };
 use crate::command::level::Level;
 
@@ -31,15 +31,15 @@ impl RedisCommand {
     }
 }
 
-impl AnyCommand {
+impl GenericCommand {
     fn level(&self) -> Level {
         match self {
             Self::Count { .. }
             | Self::Delete { .. }
             | Self::Type { .. }
             | Self::TimeLeft { .. }
-            | Self::EndTime { .. }
-            | Self::SetEnd { .. }
+            | Self::ExpireTime { .. }
+            | Self::SetExpiry { .. }
             | Self::Persist { .. }
             | Self::Rename { .. }
             | Self::Copy { .. }
@@ -50,7 +50,7 @@ impl AnyCommand {
     }
 }
 
-impl TextCommand {
+impl StringCommand {
     fn level(&self) -> Level {
         match self {
             Self::Get { .. }
@@ -60,7 +60,7 @@ impl TextCommand {
             | Self::Set(_)
             | Self::SetMany { .. }
             | Self::GetDelete { .. }
-            | Self::GetSetEnd { .. }
+            | Self::GetEx { .. }
             | Self::Append { .. }
             | Self::Overwrite { .. }
             | Self::Add { .. }
@@ -130,7 +130,7 @@ impl SetCommand {
     }
 }
 
-impl SortedCommand {
+impl SortedSetCommand {
     fn level(&self) -> Level {
         match self {
             Self::Count { .. }
@@ -156,7 +156,7 @@ impl FieldCommand {
     fn level(&self) -> Level {
         match self {
             Self::Time { .. }
-            | Self::SetEnd { .. }
+            | Self::SetExpiry { .. }
             | Self::Persist { .. }
             | Self::Get { .. }
             | Self::Set { .. } => Level::OF_FIELD_LIFETIMES,

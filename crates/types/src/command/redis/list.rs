@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Args, Parsed, RedisCommandSpec, RedisError, commands};
+use super::{Args, ParseResult, RedisCommandSpec, RedisError, commands};
 
 // Values for the `front` parameter.
 const FRONT: bool = true;
@@ -92,7 +92,7 @@ commands! {
     };
 }
 
-fn parse_push(args: &mut Args<'_>, front: bool, only_existing: bool) -> Parsed {
+fn parse_push(args: &mut Args<'_>, front: bool, only_existing: bool) -> ParseResult {
     Ok(ListCommand::Push {
         name: args.text()?,
         values: args.take_remaining(),
@@ -102,7 +102,7 @@ fn parse_push(args: &mut Args<'_>, front: bool, only_existing: bool) -> Parsed {
     .into())
 }
 
-fn parse_pop(args: &mut Args<'_>, front: bool) -> Parsed {
+fn parse_pop(args: &mut Args<'_>, front: bool) -> ParseResult {
     let name = args.text()?;
     let count = args.optional_count()?;
     if !args.is_empty() {
@@ -122,7 +122,7 @@ fn parse_is_left(args: &mut Args<'_>) -> Result<bool, RedisError> {
     }
 }
 
-fn parse_lpos(args: &mut Args<'_>) -> Parsed {
+fn parse_lpos(args: &mut Args<'_>) -> ParseResult {
     let name = args.text()?;
     let value = args.text()?;
 

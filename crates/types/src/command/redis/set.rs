@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Args, MemberScan, Parsed, RedisCommandSpec, RedisError, commands};
+use super::{Args, MemberScan, ParseResult, RedisCommandSpec, RedisError, commands};
 
 // Values for the `has_destination` parameter.
 const STORE_RESULT: bool = true;
@@ -29,7 +29,7 @@ pub enum SetCommand {
     /// `seed` is part of the command so that all replicas pick the same members.
     Random { name: Bytes, count: Option<i64>, seed: u64 },
     /// `SINTER`, `SUNION`, `SDIFF`. `into` is the destination of their `STORE` variants.
-    Combine { names: Vec<Bytes>, how: Combination, into: Option<Bytes> },
+    Combine { names: Vec<Bytes>, how: SetOperation, into: Option<Bytes> },
     /// `SINTERCARD`. A `max` of 0 means no limit.
     CountCommon { names: Vec<Bytes>, max: u64 },
     /// `SADD`.
@@ -47,7 +47,8 @@ pub enum SetCommand {
 
 /// How sets are combined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Combination {
+#[serde(rename = "Combination")]
+pub enum SetOperation {
     Intersection,
     Union,
     /// The members that are only in the first set.
@@ -76,17 +77,18 @@ commands! {
         let name = args.text()?;
         Ok(SetCommand::Random { name, count: args.parse_random_count()?, seed: args.seed }.into())
     };
-    "sinter" -2 reads [1 -1 1] |args| parse_combine(args, Combination::Intersection, RETURN_RESULT);
-    "sunion" -2 reads [1 -1 1] |args| parse_combine(args, Combination::Union, RETURN_RESULT);
-    "sdiff" -2 reads [1 -1 1] |args| parse_combine(args, Combination::Difference, RETURN_RESULT);
+    "sinter" -2 reads [1 -1 1]
+        |args| parse_combine(args, SetOperation::Intersection, RETURN_RESULT);
+    "sunion" -2 reads [1 -1 1] |args| parse_combine(args, SetOperation::Union, RETURN_RESULT);
+    "sdiff" -2 reads [1 -1 1] |args| parse_combine(args, SetOperation::Difference, RETURN_RESULT);
     "sinterstore" -3 writes [1 -1 1] |args| {
-        parse_combine(args, Combination::Intersection, STORE_RESULT)
+        parse_combine(args, SetOperation::Intersection, STORE_RESULT)
     };
     "sunionstore" -3 writes [1 -1 1] |args| {
-        parse_combine(args, Combination::Union, STORE_RESULT)
+        parse_combine(args, SetOperation::Union, STORE_RESULT)
     };
     "sdiffstore" -3 writes [1 -1 1] |args| {
-        parse_combine(args, Combination::Difference, STORE_RESULT)
+        parse_combine(args, SetOperation::Difference, STORE_RESULT)
     };
     "sintercard" -3 reads [0 0 0] parse_sintercard;
     "sadd" -3 writes [1 1 1] |args| {
@@ -104,13 +106,13 @@ commands! {
     };
 }
 
-fn parse_combine(args: &mut Args<'_>, how: Combination, has_destination: bool) -> Parsed {
+fn parse_combine(args: &mut Args<'_>, how: SetOperation, has_destination: bool) -> ParseResult {
     let into = if has_destination { Some(args.text()?) } else { None };
     Ok(SetCommand::Combine { names: args.take_remaining(), how, into }.into())
 }
 
 /// Parses `numkeys key [key ...] [LIMIT limit]`.
-fn parse_sintercard(args: &mut Args<'_>) -> Parsed {
+fn parse_sintercard(args: &mut Args<'_>) -> ParseResult {
     let count = args.int().ok().and_then(|count| usize::try_from(count).ok());
     let count = count.filter(|count| *count > 0);
     let count = count.ok_or_else(|| RedisError::new("ERR numkeys should be greater than 0"))?;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::args::float;
-use super::{Args, Combination, MemberScan, Parsed, RedisCommandSpec, RedisError, commands};
+use super::{Args, MemberScan, ParseResult, RedisCommandSpec, RedisError, SetOperation, commands};
 
 // Values for the `reverse` and `reversed` parameters.
 const DESCENDING: bool = true;
@@ -27,7 +27,8 @@ const UNUSED_SEED: u64 = 0;
 
 /// Commands on sorted sets.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum SortedCommand {
+#[serde(rename = "SortedCommand")]
+pub enum SortedSetCommand {
     /// `ZCARD`.
     Count { name: Bytes },
     /// `ZSCORE`.
@@ -62,12 +63,12 @@ pub enum SortedCommand {
     Combine(SortedCombination),
 }
 
-/// The arguments of [`SortedCommand::Combine`].
+/// The arguments of [`SortedSetCommand::Combine`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SortedCombination {
     /// The input keys with their weights.
     pub weighted: Vec<(Bytes, f64)>,
-    pub how: Combination,
+    pub how: SetOperation,
     pub aggregate: Aggregate,
     /// The destination key of a `STORE` variant. `None` if the result is returned instead.
     pub into: Option<Bytes>,
@@ -82,7 +83,7 @@ pub enum Aggregate {
     Max,
 }
 
-/// The arguments of [`SortedCommand::Range`].
+/// The arguments of [`SortedSetCommand::Range`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SortedRange {
     pub name: Bytes,
@@ -124,22 +125,22 @@ pub struct ScoreWhen {
 // Columns: name, arity, reads or writes, [first key, last key, key step], parser.
 // As in Redis' `COMMAND INFO`, the arity includes the name, and `-n` means at least `n`.
 commands! {
-    "zcard" 2 reads [1 1 1] |args| Ok(SortedCommand::Count { name: args.text()? }.into());
+    "zcard" 2 reads [1 1 1] |args| Ok(SortedSetCommand::Count { name: args.text()? }.into());
     "zscore" 3 reads [1 1 1] |args| {
-        Ok(SortedCommand::Score { name: args.text()?, member: args.text()? }.into())
+        Ok(SortedSetCommand::Score { name: args.text()?, member: args.text()? }.into())
     };
     "zmscore" -3 reads [1 1 1] |args| {
-        Ok(SortedCommand::Scores { name: args.text()?, members: args.take_remaining() }.into())
+        Ok(SortedSetCommand::Scores { name: args.text()?, members: args.take_remaining() }.into())
     };
     "zrank" -3 reads [1 1 1] |args| parse_rank(args, ASCENDING);
     "zrevrank" -3 reads [1 1 1] |args| parse_rank(args, DESCENDING);
     "zcount" 4 reads [1 1 1] |args| {
         let name = args.text()?;
-        Ok(SortedCommand::CountRange { name, span: score_span(args, ASCENDING)? }.into())
+        Ok(SortedSetCommand::CountRange { name, span: score_span(args, ASCENDING)? }.into())
     };
     "zlexcount" 4 reads [1 1 1] |args| {
         let name = args.text()?;
-        Ok(SortedCommand::CountRange { name, span: lex_span(args, ASCENDING)? }.into())
+        Ok(SortedSetCommand::CountRange { name, span: lex_span(args, ASCENDING)? }.into())
     };
     "zrange" -4 reads [1 1 1] parse_range;
     "zrevrange" -4 reads [1 1 1] |args| {
@@ -159,58 +160,58 @@ commands! {
     };
     "zscan" -3 reads [1 1 1] |args| match args.scan()? {
         MemberScan { name, pattern, cursor: 0, with_values: true } => {
-            Ok(SortedCommand::Scan { name, pattern }.into())
+            Ok(SortedSetCommand::Scan { name, pattern }.into())
         }
-        other => Ok(SortedCommand::ScanFrom(other).into()),
+        other => Ok(SortedSetCommand::ScanFrom(other).into()),
     };
-    "zinter" -3 reads [0 0 0] |args| parse_combine(args, Combination::Intersection, RETURN_RESULT);
+    "zinter" -3 reads [0 0 0] |args| parse_combine(args, SetOperation::Intersection, RETURN_RESULT);
     "zinterstore" -4 writes [1 1 1] |args| {
-        parse_combine(args, Combination::Intersection, STORE_RESULT)
+        parse_combine(args, SetOperation::Intersection, STORE_RESULT)
     };
-    "zunion" -3 reads [0 0 0] |args| parse_combine(args, Combination::Union, RETURN_RESULT);
+    "zunion" -3 reads [0 0 0] |args| parse_combine(args, SetOperation::Union, RETURN_RESULT);
     "zunionstore" -4 writes [1 1 1] |args| {
-        parse_combine(args, Combination::Union, STORE_RESULT)
+        parse_combine(args, SetOperation::Union, STORE_RESULT)
     };
-    "zdiff" -3 reads [0 0 0] |args| parse_combine(args, Combination::Difference, RETURN_RESULT);
+    "zdiff" -3 reads [0 0 0] |args| parse_combine(args, SetOperation::Difference, RETURN_RESULT);
     "zdiffstore" -4 writes [1 1 1] |args| {
-        parse_combine(args, Combination::Difference, STORE_RESULT)
+        parse_combine(args, SetOperation::Difference, STORE_RESULT)
     };
     "zadd" -4 writes [1 1 1] parse_add;
     "zincrby" 4 writes [1 1 1] |args| {
         let name = args.text()?;
         let by = args.float()?;
         let member = args.text()?;
-        Ok(SortedCommand::AddTo { name, member, by, when: ScoreWhen::default() }.into())
+        Ok(SortedSetCommand::AddTo { name, member, by, when: ScoreWhen::default() }.into())
     };
     "zrem" -3 writes [1 1 1] |args| {
-        Ok(SortedCommand::Remove { name: args.text()?, members: args.take_remaining() }.into())
+        Ok(SortedSetCommand::Remove { name: args.text()?, members: args.take_remaining() }.into())
     };
     "zremrangebyrank" 4 writes [1 1 1] |args| {
-        Ok(SortedCommand::RemoveRange { name: args.text()?, span: rank_span(args)? }.into())
+        Ok(SortedSetCommand::RemoveRange { name: args.text()?, span: rank_span(args)? }.into())
     };
     "zremrangebyscore" 4 writes [1 1 1] |args| {
         let name = args.text()?;
-        Ok(SortedCommand::RemoveRange { name, span: score_span(args, ASCENDING)? }.into())
+        Ok(SortedSetCommand::RemoveRange { name, span: score_span(args, ASCENDING)? }.into())
     };
     "zremrangebylex" 4 writes [1 1 1] |args| {
         let name = args.text()?;
-        Ok(SortedCommand::RemoveRange { name, span: lex_span(args, ASCENDING)? }.into())
+        Ok(SortedSetCommand::RemoveRange { name, span: lex_span(args, ASCENDING)? }.into())
     };
     "zpopmin" -2 writes [1 1 1] |args| parse_pop(args, LOWEST_SCORES);
     "zpopmax" -2 writes [1 1 1] |args| parse_pop(args, HIGHEST_SCORES);
 }
 
-fn parse_rank(args: &mut Args<'_>, reverse: bool) -> Parsed {
+fn parse_rank(args: &mut Args<'_>, reverse: bool) -> ParseResult {
     let name = args.text()?;
     let member = args.text()?;
     Ok(if args.skip_keyword("WITHSCORE") {
-        SortedCommand::RankAndScore { name, member, reverse }.into()
+        SortedSetCommand::RankAndScore { name, member, reverse }.into()
     } else {
-        SortedCommand::Rank { name, member, reverse }.into()
+        SortedSetCommand::Rank { name, member, reverse }.into()
     })
 }
 
-fn parse_combine(args: &mut Args<'_>, how: Combination, has_destination: bool) -> Parsed {
+fn parse_combine(args: &mut Args<'_>, how: SetOperation, has_destination: bool) -> ParseResult {
     let into = if has_destination { Some(args.text()?) } else { None };
     let mut weighted = Vec::from_iter(args.counted_names()?.into_iter().map(|name| (name, 1.0)));
 
@@ -219,13 +220,13 @@ fn parse_combine(args: &mut Args<'_>, how: Combination, has_destination: bool) -
     while let Some(option) = args.next_option() {
         match &*option {
             "WITHSCORES" if !has_destination => with_scores = true,
-            "WEIGHTS" if how != Combination::Difference => {
+            "WEIGHTS" if how != SetOperation::Difference => {
                 for (_, weight) in &mut weighted {
                     let invalid_weight = || RedisError::new("ERR weight value is not a float");
                     *weight = float(&args.text()?).ok_or_else(invalid_weight)?;
                 }
             }
-            "AGGREGATE" if how != Combination::Difference => {
+            "AGGREGATE" if how != SetOperation::Difference => {
                 use Aggregate::{Max, Min, Sum};
                 let parsed = args.one_of([("SUM", Sum), ("MIN", Min), ("MAX", Max)]);
                 aggregate = parsed.ok_or(RedisError::Syntax)?;
@@ -235,11 +236,11 @@ fn parse_combine(args: &mut Args<'_>, how: Combination, has_destination: bool) -
     }
 
     let combination = SortedCombination { weighted, how, aggregate, into, with_scores };
-    Ok(SortedCommand::Combine(combination).into())
+    Ok(SortedSetCommand::Combine(combination).into())
 }
 
-fn parse_pop(args: &mut Args<'_>, max: bool) -> Parsed {
-    Ok(SortedCommand::Pop { name: args.text()?, count: args.optional_count()?, max }.into())
+fn parse_pop(args: &mut Args<'_>, max: bool) -> ParseResult {
+    Ok(SortedSetCommand::Pop { name: args.text()?, count: args.optional_count()?, max }.into())
 }
 
 fn rank_span(args: &mut Args<'_>) -> Result<SortedSpan, RedisError> {
@@ -288,7 +289,7 @@ fn lex_span(args: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisErro
 }
 
 /// Parses `ZRANGE`, whose options determine the type of its bounds.
-fn parse_range(args: &mut Args<'_>) -> Parsed {
+fn parse_range(args: &mut Args<'_>) -> ParseResult {
     let name = args.text()?;
     let bounds = args.take(2)?;
     let rest = args.take_remaining();
@@ -340,7 +341,7 @@ fn parse_range_options(
     span: SortedSpan,
     reverse: bool,
     args: &mut Args<'_>,
-) -> Parsed {
+) -> ParseResult {
     let mut range = SortedRange { name, span, reverse, skip: 0, max: None, with_scores: false };
     let allows_limit = !matches!(range.span, SortedSpan::Ranks(..));
 
@@ -358,10 +359,10 @@ fn parse_range_options(
         }
     }
 
-    Ok(SortedCommand::Range(range).into())
+    Ok(SortedSetCommand::Range(range).into())
 }
 
-fn parse_add(args: &mut Args<'_>) -> Parsed {
+fn parse_add(args: &mut Args<'_>) -> ParseResult {
     let name = args.text()?;
     let mut when = ScoreWhen::default();
     let mut changes = false;
@@ -395,7 +396,7 @@ fn parse_add(args: &mut Args<'_>) -> Parsed {
     let mut pairs = pairs.ok_or(RedisError::NotFloat)?;
 
     if !increments {
-        return Ok(SortedCommand::Add { name, pairs, when, changes }.into());
+        return Ok(SortedSetCommand::Add { name, pairs, when, changes }.into());
     }
 
     // With `INCR`, the command behaves like `ZINCRBY`.
@@ -403,7 +404,7 @@ fn parse_add(args: &mut Args<'_>) -> Parsed {
         return Err(RedisError::new("ERR INCR option supports a single increment-element pair"));
     }
     let (by, member) = pairs.remove(0);
-    Ok(SortedCommand::AddTo { name, member, by, when }.into())
+    Ok(SortedSetCommand::AddTo { name, member, by, when }.into())
 }
 
 /// Refuses options of `ZADD` that contradict each other.

@@ -11,9 +11,10 @@ use crate::limits;
 /// A secret that must never be printed: a private key, or the credential that authenticates the
 /// sender to a receiver. It is erased from memory when dropped.
 #[derive(Clone, PartialEq, Eq, Deserialize, zeroize::ZeroizeOnDrop)]
-pub struct Hidden(pub Vec<u8>);
+#[serde(rename = "Hidden")]
+pub struct SecretBytes(pub Vec<u8>);
 
-impl_redacted!(Hidden);
+impl_redacted!(SecretBytes);
 
 /// A signing key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,7 +22,7 @@ pub struct SigningKey {
     /// The key id (`kid`), by which receivers look up the key.
     pub id: Arc<str>,
     /// The private key, DER-encoded: PKCS #1 for RS256, and PKCS #8 for all other algorithms.
-    pub private: Hidden,
+    pub private: SecretBytes,
     /// When the issuer starts signing with this key. The public key is already published before
     /// that time.
     pub signs_from: UnixMs,

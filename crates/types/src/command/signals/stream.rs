@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::issuer::{Hidden, check_url};
+use super::issuer::{SecretBytes, check_url};
 use crate::command::Violation;
 use crate::ids::{Position, StreamId, TenantId, UnixMs};
 use crate::limits;
@@ -23,7 +23,7 @@ pub enum Delivery {
         url: Arc<str>,
         /// The `Authorization` header that the server sends to the receiver with each pushed event,
         /// if any.
-        authorization: Option<Hidden>,
+        authorization: Option<SecretBytes>,
     },
     /// OpenID Connect Back-Channel Logout. The receiver is an OAuth client, whose id is also the
     /// stream's id. The server calls the client whenever a session that used this client ends.
@@ -123,7 +123,8 @@ impl Stream {
 /// The set of events that a stream's receiver has acknowledged. For example, after it has
 /// acknowledged events 1, 2 and 5, `through` is event 2, and `ahead` contains event 5.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Acknowledged {
+#[serde(rename = "Acknowledged")]
+pub struct AcknowledgedEvents {
     /// All events up to and including this position are acknowledged.
     pub through: EventPosition,
     /// The state machine's timestamp for the event position in the field `through`.
@@ -133,7 +134,7 @@ pub struct Acknowledged {
     pub ahead: Vec<EventPosition>,
 }
 
-impl Acknowledged {
+impl AcknowledgedEvents {
     /// Returns whether `event` is acknowledged.
     #[must_use]
     pub fn contains(&self, event: EventPosition) -> bool {
@@ -214,7 +215,7 @@ pub struct AcknowledgeEvents {
     /// The stream's id.
     pub id: StreamId,
     /// The acknowledged events. Events that were acknowledged before stay acknowledged.
-    pub acknowledged: Acknowledged,
+    pub acknowledged: AcknowledgedEvents,
 }
 
 impl SetStream {

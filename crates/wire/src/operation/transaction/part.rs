@@ -10,10 +10,10 @@ use jeton_types::ids::Mac;
 use jeton_types::reply::Reply;
 
 use crate::check::Violation;
-use crate::decode::Write;
-use crate::encode::Header;
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
 use crate::failure::Failure;
-use crate::operation::{self, Kind, refusal_in};
+use crate::operation::{self, OperationKind, refusal_in};
 use crate::pb::v1;
 use crate::pb::v1::operation_result::Response;
 use crate::pb::v1::transact_answer::Answer as PartResponse;
@@ -27,24 +27,24 @@ macro_rules! define_parts {
     ) => {
         /// The decoded response to one operation of a transaction.
         #[derive(Debug, Clone, PartialEq)]
-        pub enum PartAnswer {
+        pub enum DecodedPartResponse {
             $(
                 #[doc = concat!("The response to `", stringify!($name), "`.")]
-                $name(crate::$service::$module::Answer),
+                $name(crate::$service::$module::DecodedResponse),
             )*
         }
 
         /// Returns the operation's kind.
         #[must_use]
-        pub fn kind(part: &Part) -> Kind {
+        pub fn kind(part: &Part) -> OperationKind {
             match part {
-                $(Part::$name(_) => Kind::$name,)*
+                $(Part::$name(_) => OperationKind::$name,)*
             }
         }
 
         /// Encodes an operation, with the MAC of the native token that it presents.
         pub(super) fn encode_request(part: &Part, mac: Option<&Mac>) -> v1::TransactOperation {
-            let header = Header::default().mac(mac);
+            let header = WriteHeader::default().mac(mac);
             let operation = match part {
                 $(Part::$name(command) => {
                     Operation::$name(crate::$service::$module::encode_request(header, command))
@@ -57,7 +57,7 @@ macro_rules! define_parts {
         /// returns the operation's protobuf field name, for use in error messages.
         pub(super) fn decode_request(
             operation: Operation,
-        ) -> (&'static str, Result<Write, Violation>) {
+        ) -> (&'static str, Result<WriteRequest, Violation>) {
             match operation {
                 $(Operation::$name(r) => {
                     let write = check_no_header(&r.tenant, r.request.as_ref())
@@ -69,7 +69,7 @@ macro_rules! define_parts {
 
         /// Encodes the state machine's reply to one operation.
         pub(super) fn encode_response(
-            kind: Kind,
+            kind: OperationKind,
             reply: Reply,
             mac: Option<&Mac>,
         ) -> Result<v1::TransactAnswer, Failure> {
@@ -81,10 +81,12 @@ macro_rules! define_parts {
         }
 
         /// Decodes the response to one operation.
-        pub(super) fn decode_response(answer: PartResponse) -> Result<PartAnswer, Violation> {
+        pub(super) fn decode_response(
+            answer: PartResponse,
+        ) -> Result<DecodedPartResponse, Violation> {
             match answer {
                 $(PartResponse::$name(r) => {
-                    crate::$service::$module::decode_response(r).map(PartAnswer::$name)
+                    crate::$service::$module::decode_response(r).map(DecodedPartResponse::$name)
                 })*
             }
         }

@@ -7,15 +7,15 @@ use std::sync::LazyLock;
 
 use jeton_types::command::{Comparison, Operation, Part, RecordKey, Transact};
 use jeton_types::ids::{Fence, Mac, Position};
-use jeton_types::reply::{self, Done};
+use jeton_types::reply::{self, Success};
 
-use super::part::{self, PartAnswer};
+use super::part::{self, DecodedPartResponse};
 use crate::answer::WriteOutcome;
 use crate::check::{self, Violation};
-use crate::decode::Write;
-use crate::encode::Header;
-use crate::field::{Wire, decode_field, decode_list, prefix_path};
-use crate::operation::Kind;
+use crate::decode::WriteRequest;
+use crate::encode::WriteHeader;
+use crate::field::{ProtoConvert, decode_field, decode_list, prefix_path};
+use crate::operation::OperationKind;
 use crate::pb::v1;
 use crate::pb::v1::refusal::Code;
 use crate::pb::v1::transact_response::Outcome;
@@ -23,7 +23,7 @@ use crate::reply::internal_error;
 use crate::{Failure, refusal};
 
 /// The decoded response.
-pub type Answer = WriteOutcome<Transacted>;
+pub type DecodedResponse = WriteOutcome<Transacted>;
 
 /// The result of a transaction.
 #[derive(Debug, Clone, PartialEq)]
@@ -39,20 +39,20 @@ pub struct Transacted {
 #[derive(Debug, Clone, PartialEq)]
 pub enum BranchResult {
     /// All operations took effect. Contains their responses, in order.
-    Committed(Vec<PartAnswer>),
+    Committed(Vec<DecodedPartResponse>),
     /// None of the transaction's operations took effect, because one operation was refused, or
     /// tried to rotate a superseded token.
     Aborted {
         /// The operation's index in its branch.
         operation: u32,
         /// The operation's response.
-        answer: Box<PartAnswer>,
+        answer: Box<DecodedPartResponse>,
     },
 }
 
 /// Builds the request.
 #[must_use]
-pub fn encode_request(header: Header<'_>, transact: &Transact) -> v1::TransactRequest {
+pub fn encode_request(header: WriteHeader<'_>, transact: &Transact) -> v1::TransactRequest {
     // The header has one optional token MAC per operation. The entries for the `then` branch come
     // first, followed by the entries for the `otherwise` branch.
     let mut macs = header.macs_of_parts().iter();
@@ -69,14 +69,14 @@ pub fn encode_request(header: Header<'_>, transact: &Transact) -> v1::TransactRe
     v1::TransactRequest {
         tenant: header.tenant(),
         request: header.request(),
-        compare: transact.compare.iter().map(Wire::to_wire).collect(),
+        compare: transact.compare.iter().map(ProtoConvert::to_wire).collect(),
         then,
         otherwise,
     }
 }
 
 /// Validates and decodes the request on the server.
-pub(crate) fn decode_request(request: v1::TransactRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(request: v1::TransactRequest) -> Result<WriteRequest, Violation> {
     let compare =
         decode_list(request.compare).map_err(|violation| prefix_path("compare", violation))?;
 
@@ -96,11 +96,11 @@ pub(crate) fn decode_request(request: v1::TransactRequest) -> Result<Write, Viol
     let otherwise = decode_branch("otherwise", request.otherwise)?;
 
     let command = Transact { compare, then, otherwise };
-    let write = Write::new(Operation::Transact(Box::new(command)));
-    Ok(Write { part_macs, ..write })
+    let write = WriteRequest::new(Operation::Transact(Box::new(command)));
+    Ok(WriteRequest { part_macs, ..write })
 }
 
-impl Wire<v1::Comparison> for Comparison {
+impl ProtoConvert<v1::Comparison> for Comparison {
     fn to_wire(&self) -> v1::Comparison {
         use v1::comparison::Holds;
         let holds = match self {
@@ -155,7 +155,7 @@ impl Wire<v1::Comparison> for Comparison {
 
 fn decode_part(pb: v1::TransactOperation) -> Result<(Part, Option<Mac>), Violation> {
     let (field, write) = part::decode_request(check::required("operation", pb.operation)?);
-    let result = write.and_then(|Write { command, mac, .. }| {
+    let result = write.and_then(|WriteRequest { command, mac, .. }| {
         command.operation.check()?;
         let part = Part::try_from(command.operation);
         Ok((part.map_err(|error| Violation::new("operation", error.to_string()))?, mac))
@@ -167,7 +167,7 @@ fn decode_part(pb: v1::TransactOperation) -> Result<(Part, Option<Mac>), Violati
 /// operations, so call [`encode_response_with_parts`] instead. This function exists because the
 /// table of operations requires it for every write.
 pub(crate) fn encode_response(
-    _: Done,
+    _: Success,
     _issued_token_mac: Option<&Mac>,
 ) -> Result<v1::TransactResponse, Failure> {
     Err(internal_error("cannot encode a transaction's response without its operations"))
@@ -181,7 +181,7 @@ pub(crate) fn encode_response(
 pub fn encode_response_with_parts(
     position: Position,
     done: reply::Transacted,
-    kinds: &[Kind],
+    kinds: &[OperationKind],
     macs: &[Option<Mac>],
 ) -> Result<v1::TransactResponse, Failure> {
     let encode_part = |index: usize, answer, mac: Option<&Mac>| {
@@ -233,7 +233,7 @@ pub(crate) fn refusal(response: &v1::TransactResponse) -> Option<&v1::Refusal> {
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn decode_response(response: v1::TransactResponse) -> Result<Answer, Violation> {
+pub fn decode_response(response: v1::TransactResponse) -> Result<DecodedResponse, Violation> {
     let decode_part_response = |answer: Option<v1::TransactAnswer>| {
         part::decode_response(check::required("answer", answer.and_then(|pb| pb.answer))?)
     };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jeton_core::level::Level;
 use jeton_storage::disk::{Disk, RealDisk};
-use jeton_tls::{IncomingConnection, Port};
+use jeton_tls::{IncomingConnection, TlsPort};
 use tokio::sync::mpsc;
 
 use crate::config::{LARGE_BASE_BYTES, PERMIT_BYTES_MIN};
@@ -14,10 +14,10 @@ use crate::store::state_machine::EventSink;
 use crate::time::clock::{Clock, SystemClock};
 
 /// The incoming peer connections of a simulated node.
-pub type Incoming = mpsc::Receiver<std::io::Result<IncomingConnection>>;
+pub type IncomingPeerConnections = mpsc::Receiver<std::io::Result<IncomingConnection>>;
 
 /// The interfaces to the outside world, replaced in tests and simulation.
-pub struct Seams {
+pub struct NodeDependencies {
     /// The disk.
     pub disk: Arc<dyn Disk>,
     /// The clock.
@@ -27,11 +27,11 @@ pub struct Seams {
     /// An already bound listener for the peer port. If `None`, the node binds `peer_listen`.
     pub peer_listener: Option<tokio::net::TcpListener>,
     /// Simulated incoming peer connections. If set, the node opens no socket for peers.
-    pub peer_connections: Option<Incoming>,
+    pub peer_connections: Option<IncomingPeerConnections>,
     /// Opens connections to peers. If `tls` is set, a TLS connector is used instead.
     pub connector: Arc<dyn Connector>,
     /// The TLS configuration for incoming and outgoing peer connections, if TLS is enabled.
-    pub tls: Option<Arc<Port>>,
+    pub tls: Option<Arc<TlsPort>>,
     /// Resolves the names in `join`.
     pub resolver: Arc<dyn Resolver>,
     /// The highest feature level that this release can read and apply. Tests simulate older and
@@ -45,7 +45,7 @@ pub struct Seams {
     pub permit_bytes_min: u64,
 }
 
-impl Default for Seams {
+impl Default for NodeDependencies {
     /// The real implementations.
     fn default() -> Self {
         Self {

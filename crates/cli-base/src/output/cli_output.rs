@@ -6,7 +6,7 @@ use jeton_core::ids::Position;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 
-use crate::output::terminal::Screen;
+use crate::output::terminal::TerminalCapabilities;
 use crate::output::{duration, escape, table, time};
 
 /// The result of a command, in two forms: as the members of a JSON object, and as the rows of a
@@ -19,7 +19,7 @@ use crate::output::{duration, escape, table, time};
 /// The type doesn't implement `Debug`, because it may contain a token that must not be printed by
 /// accident.
 #[derive(Clone, Default)]
-pub struct Printout {
+pub struct CliOutput {
     json_members: Vec<(&'static str, Json)>,
     headings: Vec<&'static str>,
     /// The table's rows. The first cell of each row is its label.
@@ -36,8 +36,8 @@ pub struct Printout {
 #[serde(untagged)]
 pub enum Json {
     Value(Value),
-    Object(Printout),
-    Array(Vec<Printout>),
+    Object(CliOutput),
+    Array(Vec<CliOutput>),
 }
 
 impl<T: Into<Value>> From<T> for Json {
@@ -46,14 +46,14 @@ impl<T: Into<Value>> From<T> for Json {
     }
 }
 
-impl From<Printout> for Json {
-    fn from(printout: Printout) -> Self {
-        Self::Object(printout)
+impl From<CliOutput> for Json {
+    fn from(output: CliOutput) -> Self {
+        Self::Object(output)
     }
 }
 
-impl FromIterator<Printout> for Json {
-    fn from_iter<I: IntoIterator<Item = Printout>>(items: I) -> Self {
+impl FromIterator<CliOutput> for Json {
+    fn from_iter<I: IntoIterator<Item = CliOutput>>(items: I) -> Self {
         Self::Array(items.into_iter().collect())
     }
 }
@@ -69,8 +69,8 @@ fn cell_text(value: &Value) -> String {
     }
 }
 
-impl Printout {
-    /// Creates a printout with a one-word `result` field.
+impl CliOutput {
+    /// Creates an output with a one-word `result` field.
     pub fn result(result: &'static str) -> Self {
         Self::default().field("result", result)
     }
@@ -97,10 +97,10 @@ impl Printout {
     ) -> Self {
         let items: Vec<Self> = items.into_iter().collect();
         let mut listing = Self::with_headings(headings);
-        for printout in &items {
+        for output in &items {
             listing = listing.cells(headings.map(|heading| {
                 // Each field of an item is a row of two cells: `[label, value]`.
-                let mut fields = printout.rows.iter();
+                let mut fields = output.rows.iter();
                 let field = fields.find(|field| field[0].to_uppercase().starts_with(heading));
                 field.map(|field| field[1].clone()).unwrap_or_default()
             }));
@@ -158,7 +158,7 @@ impl Printout {
 
     /// Adds several table-only rows.
     pub fn rows<T: Into<String>>(self, rows: impl IntoIterator<Item = (T, String)>) -> Self {
-        rows.into_iter().fold(self, |printout, (label, text)| printout.cells([label.into(), text]))
+        rows.into_iter().fold(self, |output, (label, text)| output.cells([label.into(), text]))
     }
 
     /// Adds a table-only row with any number of cells.
@@ -214,7 +214,7 @@ impl Printout {
     }
 
     /// Moves the table content of `other` (rows, terminal-only values and notes) into this
-    /// printout. Returns `other`, which still has its JSON members.
+    /// output. Returns `other`, which still has its JSON members.
     fn take_rows(&mut self, mut other: Self) -> Self {
         self.rows.append(&mut other.rows);
         self.terminal_overrides.append(&mut other.terminal_overrides);
@@ -222,7 +222,7 @@ impl Printout {
         other
     }
 
-    /// Appends the JSON members, rows and notes of `other`. Adopts its legend if this printout has
+    /// Appends the JSON members, rows and notes of `other`. Adopts its legend if this output has
     /// none.
     pub fn and(mut self, other: Self) -> Self {
         let remainder = self.take_rows(other);
@@ -247,7 +247,7 @@ impl Printout {
 
     /// Renders the table, the notes and the legend. Cells and notes were escaped when they were
     /// added, so they contain no terminal control sequences.
-    pub fn render(&self, screen: Screen) -> String {
+    pub fn render(&self, screen: TerminalCapabilities) -> String {
         let is_terminal = screen.columns.is_some();
         let shows_empty_hint = is_terminal && !self.headings.is_empty() && self.rows.is_empty();
 
@@ -292,7 +292,7 @@ impl Printout {
     }
 }
 
-impl Serialize for Printout {
+impl Serialize for CliOutput {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map(self.json_members.iter().map(|(name, value)| (name, value)))
     }
@@ -309,48 +309,49 @@ mod tests {
 
     #[test]
     fn columns_align_without_trailing_spaces() {
-        let table = Printout::with_headings(["NODE", "ROLE"])
+        let table = CliOutput::with_headings(["NODE", "ROLE"])
             .row("1", "leader")
             .row("200000", String::new())
             .note("2 nodes");
         assert_eq!(
-            table.render(Screen::default()),
+            table.render(TerminalCapabilities::default()),
             "NODE    ROLE\n1       leader\n200000\n2 nodes\n"
         );
     }
 
     #[test]
     fn fields_render_as_label_and_value_rows_without_a_heading_line() {
-        let table = Printout::default().field("family", "ab").field("head", 3);
-        assert_eq!(table.render(Screen::default()), "family  ab\nhead    3\n");
+        let table = CliOutput::default().field("family", "ab").field("head", 3);
+        assert_eq!(table.render(TerminalCapabilities::default()), "family  ab\nhead    3\n");
     }
 
     #[test]
     fn terminal_only_text_does_not_appear_in_piped_output() {
-        let terminal_only_printout = Printout::default().at_terminal("user", "a\nb");
-        let printout = Printout::result("UNKNOWN")
+        let terminal_only_output = CliOutput::default().at_terminal("user", "a\nb");
+        let output = CliOutput::result("UNKNOWN")
             .at_terminal("result", "NOT FOUND")
-            .and(terminal_only_printout);
-        let terminal = Screen { columns: Some(80), ..Screen::default() };
+            .and(terminal_only_output);
+        let terminal =
+            TerminalCapabilities { columns: Some(80), ..TerminalCapabilities::default() };
 
-        assert_eq!(printout.render(terminal), "result  NOT FOUND\nuser    a\\nb\n");
-        assert_eq!(printout.render(Screen::default()), "result  UNKNOWN\n");
+        assert_eq!(output.render(terminal), "result  NOT FOUND\nuser    a\\nb\n");
+        assert_eq!(output.render(TerminalCapabilities::default()), "result  UNKNOWN\n");
     }
 
     #[test]
     fn cells_and_notes_are_escaped() {
-        let table = Printout::default()
+        let table = CliOutput::default()
             .field("agent", "x\u{1b}[31m\nstate  DEAD")
             .note("\nDead: a\u{202e}b\n.");
         assert_eq!(
-            table.render(Screen::default()),
+            table.render(TerminalCapabilities::default()),
             "agent  x\\u{1b}[31m\\nstate  DEAD\n\nDead: a\\u{202e}b\\n.\n"
         );
     }
 
     #[test]
     fn positions_are_strings_in_json() {
-        let page = Printout::default().next_page(None, Position(u64::MAX));
+        let page = CliOutput::default().next_page(None, Position(u64::MAX));
         let json = serde_json::to_string(&page).unwrap();
         assert_eq!(json, r#"{"next_page":null,"position":"18446744073709551615"}"#);
     }

@@ -3,11 +3,11 @@
 //! compile until it is classified. Other modules use these classes instead of keeping their own
 //! lists of operations:
 //!
-//! | this class and stronger ones | consequence |
+//! | this [`InvalidationKind`] and stronger ones | consequence |
 //! |---|---|
-//! | [`Ending::Use`] | an operator who skips the command is warned |
-//! | [`Ending::Removal`] | applied, but not acknowledged, while an older cluster is detected |
-//! | [`Ending::Revocation`] | the command has priority in every queue, even on a full disk |
+//! | `Use` | an operator who skips the command is warned |
+//! | `Removal` | applied, but not acknowledged, while an older cluster is detected |
+//! | `Revocation` | the command has priority in every queue, even on a full disk |
 //!
 //! If a command invalidates something that nodes check locally, its reply is delayed until no local
 //! check can miss the change.
@@ -18,7 +18,7 @@ use crate::ids::RecordKind;
 /// The way in which an operation can invalidate a login, a credential or a permission. The variants
 /// are ordered from weakest to strongest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Ending {
+pub enum InvalidationKind {
     /// The operation takes no access away: it only adds or restores something, or it is maintenance
     /// that the nodes repeat automatically.
     Nothing,
@@ -55,23 +55,24 @@ pub enum LocalImpact<'a> {
 impl Operation {
     /// Returns the way in which the operation can invalidate a login, a credential or a permission.
     #[must_use]
-    pub fn ending(&self) -> Ending {
-        let (ending, _) = self.classify();
-        ending
+    pub fn invalidation_kind(&self) -> InvalidationKind {
+        let (invalidation_kind, _) = self.classify();
+        invalidation_kind
     }
 
-    /// Returns whether [`Self::ending`] is [`Ending::Revocation`]. For a transaction, that is never
-    /// true, so this method avoids the cost of cloning and classifying the transaction's
-    /// operations.
+    /// Returns whether [`Self::invalidation_kind`] is [`InvalidationKind::Revocation`]. For a
+    /// transaction, that is never true, so this method avoids the cost of cloning and classifying
+    /// the transaction's operations.
     #[must_use]
     pub fn is_revocation(&self) -> bool {
-        !matches!(self, Self::Transact(_)) && self.ending() == Ending::Revocation
+        !matches!(self, Self::Transact(_))
+            && self.invalidation_kind() == InvalidationKind::Revocation
     }
 
-    /// Returns how the operation can take access away ([`Ending`]), and whether it can change the
-    /// result of checks that nodes answer from their own state.
-    pub fn classify(&self) -> (Ending, LocalImpact<'_>) {
-        use Ending::{Nothing, Overwrite, Removal, Revocation, Use};
+    /// Returns how the operation can take access away ([`InvalidationKind`]), and whether it can
+    /// change the result of checks that nodes answer from their own state.
+    pub fn classify(&self) -> (InvalidationKind, LocalImpact<'_>) {
+        use InvalidationKind::{Nothing, Overwrite, Removal, Revocation, Use};
         use LocalImpact::{Always, ByReply, Never, Records};
 
         match self {
@@ -123,11 +124,12 @@ impl Operation {
             | Self::SendSignal(_) => (Use, Never),
 
             Self::Transact(transact) => {
-                let strongest_effect = transact.parts().map(Part::ending).max().unwrap_or(Nothing);
+                let strongest_effect =
+                    transact.parts().map(Part::invalidation_kind).max().unwrap_or(Nothing);
                 let has_rotation = transact.parts().any(|part| matches!(part, Part::Rotate(_)));
 
-                // A transaction gets the strongest `Ending` among its operations, but at most
-                // `Removal`. A transaction with a rotation and no revocation gets at most
+                // A transaction gets the strongest `InvalidationKind` among its operations, but at
+                // most `Removal`. A transaction with a rotation and no revocation gets at most
                 // `Overwrite`, because a deletion in it only removes the access token that the
                 // refresh replaces.
                 let max_effect =
@@ -158,8 +160,8 @@ impl Operation {
 }
 
 impl Part {
-    fn ending(&self) -> Ending {
-        Operation::from(self.clone()).ending()
+    fn invalidation_kind(&self) -> InvalidationKind {
+        Operation::from(self.clone()).invalidation_kind()
     }
 }
 
@@ -196,11 +198,14 @@ mod tests {
                 then: vec![touch_session_operation(None)],
                 otherwise,
             };
-            Operation::Transact(Box::new(transact)).ending()
+            Operation::Transact(Box::new(transact)).invalidation_kind()
         };
         let revoke = RevokeFamily { family: FamilyId([1; 16]), reason: None, reused_from: None };
 
-        assert_eq!(classify_transaction(vec![Part::RevokeFamily(revoke)]), Ending::Removal);
-        assert_eq!(classify_transaction(Vec::new()), Ending::Nothing);
+        assert_eq!(
+            classify_transaction(vec![Part::RevokeFamily(revoke)]),
+            InvalidationKind::Removal
+        );
+        assert_eq!(classify_transaction(Vec::new()), InvalidationKind::Nothing);
     }
 }

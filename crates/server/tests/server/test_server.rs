@@ -10,7 +10,7 @@ use jeton_client::ApiKey;
 use jeton_core::ids::TenantId;
 use jeton_core::level::Level;
 use jeton_core::token::Secret;
-use jeton_server::config::Layers;
+use jeton_server::config::ConfigLayers;
 use jeton_server::{App, Config, RunError};
 use jeton_storage::disk::{Disk, RealDisk};
 use jeton_wire::pb::admin_v1 as admin;
@@ -44,11 +44,11 @@ pub fn config(dir: &Path) -> Config {
         ("log-segment-bytes", "1048576"),
     ];
     let flags = flags.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-    Layers { flags, ..Layers::default() }.load().expect("a valid configuration")
+    ConfigLayers { flags, ..ConfigLayers::default() }.load().expect("a valid configuration")
 }
 
 /// A single-node server that runs inside the test process, with a gRPC channel to it.
-pub struct Rig {
+pub struct TestServer {
     pub addr: SocketAddr,
     pub channel: Channel,
     pub dir: TempDir,
@@ -58,13 +58,13 @@ pub struct Rig {
     server_task: JoinHandle<Result<(), RunError>>,
 }
 
-impl Rig {
+impl TestServer {
     /// Starts a server, waits until it is ready, and creates [`TENANT`].
     pub async fn start() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let rig = Self::start_in(dir).await;
-        rig.create_tenant().await;
-        rig
+        let server = Self::start_in(dir).await;
+        server.create_tenant().await;
+        server
     }
 
     /// Creates [`TENANT`].
@@ -119,9 +119,9 @@ impl Rig {
 
         let endpoint = Endpoint::from_shared(format!("http://{addr}")).expect("a valid address");
         let channel = endpoint.connect().await.expect("a connection");
-        let rig = Self { addr, channel, dir, key, stop_sender: Some(stop), server_task };
-        rig.wait_until_ready().await;
-        rig
+        let server = Self { addr, channel, dir, key, stop_sender: Some(stop), server_task };
+        server.wait_until_ready().await;
+        server
     }
 
     async fn wait_until_ready(&self) {

@@ -1,18 +1,18 @@
-//! Problems with a node's host, disk or certificates, which only that node can detect. The node
-//! sends them to its leader with each report, and the leader sends them to all members. So any node
-//! can report them.
+//! Alarms: problems with a node's host, disk or certificates, which only that node can detect. The
+//! node sends them to its leader with each report, and the leader sends them to all members. So any
+//! node can report them.
 
 use std::fmt;
 
 use super::severity::Severity;
 
-/// The kind of a node-local problem.
+/// The kind of an alarm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TroubleKind {
+pub enum AlarmKind {
     /// A certificate has expired: no client or peer can connect any more.
-    CertificateEnded,
+    CertificateExpired,
     /// A certificate expires soon.
-    CertificateEnds,
+    CertificateExpiring,
     /// A certificate does not contain the node's advertised address.
     CertificateAddress,
     /// An older cluster exists at this cluster's addresses, so this cluster reports that it is not
@@ -48,11 +48,11 @@ pub enum TroubleKind {
     SledUnusable,
 }
 
-impl TroubleKind {
+impl AlarmKind {
     /// All kinds that this release knows.
     pub const ALL: [Self; 18] = [
-        Self::CertificateEnded,
-        Self::CertificateEnds,
+        Self::CertificateExpired,
+        Self::CertificateExpiring,
         Self::CertificateAddress,
         Self::OlderCluster,
         Self::OtherCluster,
@@ -75,8 +75,8 @@ impl TroubleKind {
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Self::CertificateEnded => "certificate_ended",
-            Self::CertificateEnds => "certificate_ends",
+            Self::CertificateExpired => "certificate_ended",
+            Self::CertificateExpiring => "certificate_ends",
             Self::CertificateAddress => "certificate_address",
             Self::OlderCluster => "older_cluster",
             Self::OtherCluster => "other_cluster",
@@ -98,38 +98,40 @@ impl TroubleKind {
 
     pub(crate) fn severity(self) -> Severity {
         match self {
-            Self::CertificateEnded | Self::OlderCluster | Self::BackupMissing => Severity::Critical,
+            Self::CertificateExpired | Self::OlderCluster | Self::BackupMissing => {
+                Severity::Critical
+            }
             _ => Severity::Warning,
         }
     }
 }
 
-/// A problem, as described by the affected node.
+/// A problem that a node has detected in itself, and reports to the other members.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Trouble {
+pub struct Alarm {
     /// The kind of problem.
-    pub kind: TroubleKind,
+    pub kind: AlarmKind,
     /// A description of the problem.
     pub description: String,
     /// The recommended action for the operator.
     pub advice: String,
 }
 
-impl Trouble {
+impl Alarm {
     /// Creates a problem report for this node.
     #[must_use]
-    pub fn new(kind: TroubleKind, description: String, advice: &str) -> Self {
+    pub fn new(kind: AlarmKind, description: String, advice: &str) -> Self {
         Self { kind, description, advice: advice.to_owned() }
     }
 
     /// Parses a problem received from a peer. Returns `None` if this release doesn't know the kind.
     pub(crate) fn from_peer(kind: &str, description: String, advice: String) -> Option<Self> {
-        let kind = TroubleKind::ALL.into_iter().find(|known| known.name() == kind)?;
+        let kind = AlarmKind::ALL.into_iter().find(|known| known.name() == kind)?;
         Some(Self { kind, description, advice })
     }
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for Alarm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.description)
     }
