@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_server::{App, Config};
-use jeton_tls::Mode;
+use jeton_tls::TlsMode;
 use jeton_wire::pb::admin_v1::browse_service_client::BrowseServiceClient;
 use jeton_wire::pb::admin_v1::cluster_service_client::ClusterServiceClient;
 use jeton_wire::pb::admin_v1::{CheckpointRequest, GetOverviewRequest};
@@ -19,7 +19,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair,
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use crate::rig::{Rig, config, with_grpc_timeout};
+use crate::test_server::{TestServer, config, with_grpc_timeout};
 
 type Authority = CertifiedIssuer<'static, KeyPair>;
 
@@ -42,18 +42,18 @@ fn issue(dir: &Path, authority: &Authority, usages: &[ExtendedKeyUsagePurpose]) 
 }
 
 /// Starts a node. Also returns a function that acts like SIGHUP.
-async fn start(dir: TempDir, config: Config) -> (Rig, impl Fn()) {
+async fn start(dir: TempDir, config: Config) -> (TestServer, impl Fn()) {
     let mut app = App::build(config.clone()).await.unwrap();
     app.enable_restart_check(Arc::new(move || Ok(config.clone())));
     let reload = app.reloader();
-    (Rig::run(app, dir, None).await, move || reload(None))
+    (TestServer::run(app, dir, None).await, move || reload(None))
 }
 
 /// Waits until the text of the node's problems meets `condition`.
-async fn wait_for_problems(rig: &Rig, condition: impl Fn(&str) -> bool) {
+async fn wait_for_problems(server: &TestServer, condition: impl Fn(&str) -> bool) {
     let deadline = Instant::now() + Duration::from_secs(25);
     loop {
-        let problems = format!("{:?}", rig.status().await.problems);
+        let problems = format!("{:?}", server.status().await.problems);
         if condition(&problems) {
             return;
         }
@@ -71,24 +71,24 @@ async fn expired_ca_and_renewal_that_members_would_refuse_are_reported() {
     issue(dir.path(), &expired_ca, &[ServerAuth, ClientAuth]);
 
     let mut config = config(&dir.path().join("data"));
-    config.peer_tls = Mode::Require;
+    config.peer_tls = TlsMode::Require;
     config.peer_tls_certificate = dir.path().join("cert.pem");
     config.peer_tls_key = dir.path().join("key.pem");
     config.peer_tls_authorities = dir.path().join("ca.pem");
-    let (rig, reload) = start(dir, config).await;
-    wait_for_problems(&rig, |problems| problems.contains("certificate_ended")).await;
+    let (server, reload) = start(dir, config).await;
+    wait_for_problems(&server, |problems| problems.contains("certificate_ended")).await;
 
     for usage in [ServerAuth, ClientAuth] {
         // The expired CA is still trusted, but the node no longer depends on it.
-        issue(rig.dir.path(), &valid_ca, &[ServerAuth, ClientAuth]);
+        issue(server.dir.path(), &valid_ca, &[ServerAuth, ClientAuth]);
         reload();
-        wait_for_problems(&rig, |problems| !problems.contains("certificate")).await;
+        wait_for_problems(&server, |problems| !problems.contains("certificate")).await;
 
-        issue(rig.dir.path(), &valid_ca, &[usage]);
+        issue(server.dir.path(), &valid_ca, &[usage]);
         reload();
-        wait_for_problems(&rig, |problems| problems.contains("refused by other members")).await;
+        wait_for_problems(&server, |problems| problems.contains("refused by other members")).await;
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -98,20 +98,20 @@ async fn overwritten_key_or_file_of_the_data_directory_is_reported_until_it_is_p
     fs::write(&key_file, "a".repeat(40)).unwrap();
     let mut config = config(&dir.path().join("data"));
     config.encryption_keys = vec![format!("file:{}", key_file.display())];
-    let (rig, reload) = start(dir, config).await;
+    let (server, reload) = start(dir, config).await;
 
     for name in ["disk.key", "data/STAMP", "data/KEYS", "data/state/OWNER"] {
-        let path = rig.dir.path().join(name);
+        let path = server.dir.path().join(name);
         let content = fs::read(&path).unwrap();
         fs::write(&path, "b".repeat(40)).unwrap();
         reload();
-        wait_for_problems(&rig, |problems| problems.contains("restart_fails")).await;
+        wait_for_problems(&server, |problems| problems.contains("restart_fails")).await;
 
         fs::write(&path, content).unwrap();
         reload();
-        wait_for_problems(&rig, |problems| !problems.contains("restart_fails")).await;
+        wait_for_problems(&server, |problems| !problems.contains("restart_fails")).await;
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -121,11 +121,11 @@ async fn misspelled_data_dir_is_reported() {
     let next_config = config(&dir.path().join("dtaa"));
     app.enable_restart_check(Arc::new(move || Ok(next_config.clone())));
     let reload = app.reloader();
-    let rig = Rig::run(app, dir, None).await;
+    let server = TestServer::run(app, dir, None).await;
 
     reload(None);
-    wait_for_problems(&rig, |problems| problems.contains("dtaa, but its data is in")).await;
-    rig.stop().await;
+    wait_for_problems(&server, |problems| problems.contains("dtaa, but its data is in")).await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -137,23 +137,23 @@ async fn occupied_new_address_is_reported() {
     config.client_listen = listener.local_addr().unwrap();
     app.enable_restart_check(Arc::new(move || Ok(config.clone())));
     let reload = app.reloader();
-    let rig = Rig::run(app, dir, None).await;
+    let server = TestServer::run(app, dir, None).await;
 
     reload(None);
-    wait_for_problems(&rig, |problems| problems.contains("client_listen is now")).await;
-    rig.stop().await;
+    wait_for_problems(&server, |problems| problems.contains("client_listen is now")).await;
+    server.stop().await;
 }
 
-async fn get_overview(rig: &Rig, check_restart: bool) {
+async fn get_overview(server: &TestServer, check_restart: bool) {
     let request = with_grpc_timeout(GetOverviewRequest { check_restart }, "60S");
-    BrowseServiceClient::new(rig.channel.clone()).get_overview(request).await.unwrap();
+    BrowseServiceClient::new(server.channel.clone()).get_overview(request).await.unwrap();
 }
 
 /// Fails unless the node starts again on its files.
-async fn restart(rig: Rig) {
-    let dir = rig.stop().await;
+async fn restart(server: TestServer) {
+    let dir = server.stop().await;
     let config = config(&dir.path().join("data"));
-    Rig::start_with(dir, config).await.stop().await;
+    TestServer::start_with(dir, config).await.stop().await;
 }
 
 fn damage(path: &Path, offset: u64) {
@@ -165,39 +165,39 @@ fn damage(path: &Path, offset: u64) {
 async fn damaged_log_is_found_on_request_and_purged() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(&dir.path().join("data"));
-    let (rig, _reload) = start(dir, config).await;
-    rig.create_tenant().await;
-    let segment = rig.dir.path().join("data/log/log-0000000000000001");
+    let (server, _reload) = start(dir, config).await;
+    server.create_tenant().await;
+    let segment = server.dir.path().join("data/log/log-0000000000000001");
     damage(&segment, 300);
 
-    get_overview(&rig, false).await;
-    assert!(!format!("{:?}", rig.status().await.problems).contains("restart_fails"));
+    get_overview(&server, false).await;
+    assert!(!format!("{:?}", server.status().await.problems).contains("restart_fails"));
 
-    get_overview(&rig, true).await;
-    let is_reported = format!("{:?}", rig.status().await.problems).contains("restart_fails");
+    get_overview(&server, true).await;
+    let is_reported = format!("{:?}", server.status().await.problems).contains("restart_fails");
     assert!(is_reported || !segment.exists());
 
-    wait_for_problems(&rig, |problems| !problems.contains("restart_fails")).await;
-    restart(rig).await;
+    wait_for_problems(&server, |problems| !problems.contains("restart_fails")).await;
+    restart(server).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_base_file_is_repaired_on_request() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(&dir.path().join("data"));
-    let (rig, _reload) = start(dir, config).await;
-    rig.create_tenant().await;
+    let (server, _reload) = start(dir, config).await;
+    server.create_tenant().await;
     let request = with_grpc_timeout(CheckpointRequest { base: true }, "60S");
-    ClusterServiceClient::new(rig.channel.clone()).checkpoint(request).await.unwrap();
+    ClusterServiceClient::new(server.channel.clone()).checkpoint(request).await.unwrap();
 
-    let files = fs::read_dir(rig.dir.path().join("data/state")).unwrap();
+    let files = fs::read_dir(server.dir.path().join("data/state")).unwrap();
     let mut paths = files.map(|file| file.unwrap().path());
     let base = paths.find(|path| path.to_string_lossy().contains("/base-0")).unwrap();
     damage(&base, fs::metadata(&base).unwrap().len() / 2);
     let damaged_content = fs::read(&base).unwrap();
 
-    get_overview(&rig, true).await;
+    get_overview(&server, true).await;
     assert_ne!(fs::read(&base).ok(), Some(damaged_content));
-    assert!(!format!("{:?}", rig.status().await.problems).contains("restart_fails"));
-    restart(rig).await;
+    assert!(!format!("{:?}", server.status().await.problems).contains("restart_fails"));
+    restart(server).await;
 }
