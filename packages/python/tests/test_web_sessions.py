@@ -131,6 +131,10 @@ def django_answer(request: Any, action: str) -> JsonResponse:
         session.get(SESSION_KEY)
         session.flush()
         return JsonResponse({})
+    if "cycle" in requested:
+        session.cycle_key()
+    if "create" in requested and not session.exists(session.session_key):
+        session.create()
     return JsonResponse(act(session, SESSION_KEY, action, requested))
 
 
@@ -343,6 +347,44 @@ def test_suspended_session_survives_writes_and_a_refused_login(site: Site, nodes
         assert "set-cookie" not in site.ask(f"/login?as={name}", browser).headers
         client.tenant("acme").resume(subject=name)
     assert site.visit("/me", browser) == before
+
+
+@pytest.mark.parametrize("middleware", ["jeton.django", "django.contrib.sessions.middleware"])
+def test_django_new_key_replaces_a_suspended_cookie_only_at_a_login(
+    nodes: Cluster, monkeypatch: pytest.MonkeyPatch, middleware: str
+) -> None:
+    with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
+        acme = client.tenant("acme").strict()
+        django_app(acme)
+        monkeypatch.setattr(settings, "MIDDLEWARE", [f"{middleware}.SessionMiddleware"])
+        site = ThreadedSite(WSGIHandler())
+        browser: dict[str, str] = {}
+        name = jeton.OpaqueToken().expose()
+        before = site.visit(f"/login?as={name}", browser)
+        copy = dict(browser)
+
+        acme.suspend(subject=name)
+        for url in ("/me?cycle=1", "/note?create=1&text=first", "/note?cycle=1&text=second"):
+            site.visit(url, browser)
+            assert browser == copy, url
+        assert site.visit("/me", browser) == {"note": "second"}
+        acme.resume(subject=name)
+        assert site.visit("/me", browser) == before
+
+        acme.suspend(subject=name)
+        site.visit("/me?cycle=1", browser)
+        site.visit("/login?as=bob", browser)
+        acme.resume(subject=name)
+        assert user(site.visit("/me", browser)) == "bob"
+        assert site.visit("/me", dict(copy)) == {}
+
+        # The login has replaced the cookie. A late request needs a new one only for new values.
+        late = dict(copy)
+        site.visit("/me?cycle=1", late)
+        assert late == copy
+        site.visit("/note?cycle=1&text=private", late)
+        assert site.visit("/me", late) == {"note": "private"}
+        assert site.visit("/me", copy) == {}
 
 
 @pytest.mark.parametrize("has_ended", [True, False])

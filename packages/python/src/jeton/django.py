@@ -31,7 +31,7 @@ from django.http import HttpRequest, HttpResponse
 
 from jeton._adapters import origin_of
 from jeton._authentication import REQUEST_KEY
-from jeton._owners import Owners
+from jeton._owners import Owners, usual_users
 from jeton._transport.blocking import run
 from jeton._web_sessions import Parts, Session, Sessions
 from jeton.model import Refusal, RefusalCode, Refused
@@ -147,6 +147,10 @@ class SessionStore(SessionBase):
 
     def create(self) -> None:
         """Creates a session with a new key."""
+        key = self.session_key
+        if key and not (self._loaded_session or self._missing_key or self.exists(key)):
+            # The request hasn't read its session, which may only be suspended.
+            self._missing_key = key
         self._session_key = self._get_new_session_key()  # type: ignore[attr-defined]
         self.save(must_create=True)
         self.modified = True
@@ -185,6 +189,7 @@ class SessionStore(SessionBase):
                 self.load()
             if self._missing_key and self._is_logged_out:
                 self.delete(self._missing_key)
+            self._discard_needless_key(data)
 
         if self.session_key is None or self._is_guest:
             key = self._missing_key
@@ -198,6 +203,25 @@ class SessionStore(SessionBase):
         if self._missing_key and SESSION_KEY in data:
             run(self._sessions.retire(self._missing_key))
             self._missing_key = None
+
+    def _discard_needless_key(self, data: dict[str, Any]) -> None:
+        """Returns to a reserved cookie if the request has taken a new key, but logged nobody in.
+
+        `cycle_key` can't decide that, because Django's `login` calls it before it stores the user.
+        """
+        cookie = self._missing_key
+        key = self.session_key
+        if not cookie or not key or self._is_guest or SESSION_KEY in data or usual_users(data):
+            return
+        if not self._keeps_cookie(cookie):
+            return
+        guest = self._sessions.guest
+        has_changes = self._encode(data) != (guest.parts if guest else {})
+        # Anyone can obtain a replaced cookie and plant it, so new values need the new key there.
+        if not (has_changes and run(self._sessions.has_ended(cookie))):
+            run(self._sessions.end(key))
+            self._session_key = cookie
+            self._loaded_session = None
 
     def _keeps_cookie(self, key: str) -> bool:
         return not self._is_logged_out and run(self._sessions.is_reserved(key))
