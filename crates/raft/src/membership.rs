@@ -4,6 +4,7 @@
 pub(crate) mod certificate_names;
 mod changes;
 pub(crate) mod introductions;
+mod old_address;
 pub(crate) mod resume_changes;
 
 use std::sync::atomic::{AtomicBool, Ordering};

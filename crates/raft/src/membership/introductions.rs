@@ -16,8 +16,9 @@
 //!
 //! A node trusts the first directory that it sees for a member, and later accepts only that
 //! directory. This doesn't detect a copy made since the latest start. Such a copy is refused if the
-//! original still responds at its address. Otherwise a leader detects the copy if it lacks an entry
-//! that the original has acknowledged to that leader: see [`Introductions::stop_as_outdated`].
+//! original still responds at its address ([`super::old_address`]). Otherwise a leader detects the
+//! copy if it lacks an entry that the original has acknowledged to that leader: see
+//! [`Introductions::stop_as_outdated`].
 //!
 //! An introduction is also how a removed member learns of its removal. Only a leader that a quorum
 //! has just confirmed gives that response.
@@ -31,12 +32,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jeton_core::planted::PlantedFault;
-use jeton_storage::boot_history::{BootHistory, PeerBoot};
+use jeton_storage::boot_history::{self, BootHistory, PeerBoot};
 use jeton_storage::data_dir::{DataDir, Incarnation};
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
+use super::old_address::{OldAddress, OldAddressProbes};
 use crate::host::worker;
 use crate::peer::handler::{
     CallError, Introduction, IntroductionResponse, IntroductionResult, NodeIdentity, ReportResponse,
@@ -57,8 +59,6 @@ const CONTACT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const INTRODUCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for confirming leadership with a quorum.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for checking whether a member that reports a new address still runs at its old address.
-const OLD_ADDRESS_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A leader has lost its quorum if no majority has acknowledged it for this multiple of
 /// `election_max`.
@@ -75,12 +75,21 @@ pub(crate) struct Introductions {
     /// The id that distinguishes this node's data directory from all other directories.
     incarnation: Incarnation,
     boot_history: Mutex<BootHistory>,
+    old_addresses: OldAddressProbes,
     /// The data directory. The reference is weak, so that it doesn't keep the directory locked
     /// after the node has stopped.
     dir: Weak<DataDir>,
     /// Whether the leader has accepted this node's last health report, and knows this node's
     /// current address.
     known_to_leader: AtomicBool,
+}
+
+/// Why a node that claims to be a member is not accepted.
+enum PeerRefusal {
+    /// The node is not that member.
+    Impostor(String),
+    /// Another process may be that member.
+    Undecided(String),
 }
 
 impl Introductions {
@@ -101,6 +110,7 @@ impl Introductions {
             own_member: join_handler.member().clone(),
             incarnation: incarnation.unwrap_or(Incarnation([0; 16])),
             boot_history: Mutex::new(boot_history),
+            old_addresses: OldAddressProbes::default(),
             dir: Arc::downgrade(join_handler.dir()),
             known_to_leader: AtomicBool::new(false),
         })
@@ -134,13 +144,9 @@ impl Introductions {
         boot_history.peers.get(&node).is_none_or(|known| known.incarnation == incarnation)
     }
 
-    /// Returns the boot id (the random id of one process start) that this node has on record for
-    /// `peer`, if `peer` now reports a different one. Returns `None` if the ids are equal or none
-    /// is on record.
-    fn previous_boot_id(&self, peer: &Introduction) -> Option<u64> {
-        let boot_history = self.boot_history.lock();
-        let known_peer = boot_history.peers.get(&peer.identity.node)?;
-        (peer.boot_ids.last() != Some(&known_peer.boot_id)).then_some(known_peer.boot_id)
+    /// Returns the latest boot id (the random id of one process start) on record for `node`.
+    fn known_boot_id(&self, node: NodeId) -> Option<u64> {
+        self.boot_history.lock().peers.get(&node).map(|peer| peer.boot_id)
     }
 
     /// Verifies that the peer runs on the member's current data directory, and records its boot id.
@@ -183,6 +189,19 @@ impl Introductions {
         if let Err(error) = write_result.and_then(|written| written) {
             tracing::debug!(%error, "the incarnations of the members were not written");
         }
+    }
+
+    /// Writes the boot history again if its file is missing or damaged. Without the file, the other
+    /// members would refuse this node after its next start. Blocks.
+    pub(crate) fn repair_boot_history(&self) -> std::io::Result<()> {
+        let Some(dir) = self.dir.upgrade() else { return Ok(()) };
+        if let Ok(Some(_)) = boot_history::read(&dir) {
+            return Ok(());
+        }
+        let boot_history = self.boot_history.lock().clone();
+        boot_history.write(&dir)?;
+        tracing::warn!("the file LIVES was missing or damaged, and was written again");
+        Ok(())
     }
 
     fn introduction(&self) -> Introduction {
@@ -285,7 +304,10 @@ impl Introductions {
         let reason = match result {
             IntroductionResult::Accepted(peer) => match self.accept_peer(&peer).await {
                 Ok(()) => return,
-                Err(reason) => format!("{} is not a member: {reason}", peer.member.peer_addr),
+                Err(PeerRefusal::Undecided(reason)) => reason,
+                Err(PeerRefusal::Impostor(reason)) => {
+                    format!("{} is not a member: {reason}", peer.member.peer_addr)
+                }
             },
             IntroductionResult::Removed => return self.mark_as_removed().await,
             IntroductionResult::Impostor(why) => {
@@ -303,31 +325,24 @@ impl Introductions {
 
     /// Verifies that `peer` is the member that it claims to be, and records its address. Fails with
     /// the reason otherwise.
-    async fn accept_peer(&self, peer: &Introduction) -> Result<(), String> {
+    async fn accept_peer(&self, peer: &Introduction) -> Result<(), PeerRefusal> {
         let NodeIdentity { cluster, node } = peer.identity;
         let member = &peer.member;
         if cluster != self.replica.cluster() {
-            return Err(format!("it belongs to cluster {cluster}"));
+            return Err(PeerRefusal::Impostor(format!("it belongs to cluster {cluster}")));
         }
         if node == self.replica.id() {
             return Ok(());
         }
 
-        // If a member has started at a new address while its previous process still runs at the old
-        // address, the new process must be using a copy of the member's data directory. Refuse it.
         let previous_addresses = self.replica.peers().addresses().get(node);
         let moved_from =
             previous_addresses.filter(|previous| previous.peer_addr != member.peer_addr);
-        if let (Some(boot_id), Some(previous)) = (self.previous_boot_id(peer), &moved_from)
-            && self.is_still_running(previous, boot_id).await
-        {
-            return Err(format!(
-                "node {node} still runs at {}: this is a copy of its data directory",
-                previous.peer_addr
-            ));
+        if let Some(previous) = &moved_from {
+            self.check_move(peer, previous).await?;
         }
 
-        if self.verify_and_record_boot(peer)? {
+        if self.verify_and_record_boot(peer).map_err(PeerRefusal::Impostor)? {
             self.persist_boot_history().await;
         }
 
@@ -342,11 +357,28 @@ impl Introductions {
         Ok(())
     }
 
-    /// Returns whether the member still responds at its old address with this boot id.
-    async fn is_still_running(&self, previous: &Member, boot_id: u64) -> bool {
-        let response =
-            self.new_client().probe(&previous.peer_addr, OLD_ADDRESS_PROBE_TIMEOUT).await;
-        response.is_ok_and(|response| response.boot_id == boot_id)
+    /// Fails unless the member has left its `previous` address. If it still runs there, `peer` uses
+    /// a copy of its data directory.
+    async fn check_move(&self, peer: &Introduction, previous: &Member) -> Result<(), PeerRefusal> {
+        let node = peer.identity.node;
+        let address = &previous.peer_addr;
+        let client = self.new_client();
+        match self.old_addresses.probe(&client, self.replica.peers(), peer, previous).await {
+            OldAddress::Vacated => Ok(()),
+            OldAddress::Occupied { boot_id } if self.known_boot_id(node) == Some(boot_id) => {
+                Err(PeerRefusal::Impostor(format!(
+                    "node {node} still runs at {address}: this is a copy of its data directory"
+                )))
+            }
+            // This node knows neither process, perhaps because it is an old copy itself.
+            OldAddress::Occupied { .. } => Err(PeerRefusal::Undecided(format!(
+                "node {node} runs at {address}, too, with a copy of the same data directory: stop \
+                 one of them"
+            ))),
+            OldAddress::Unknown => {
+                Err(PeerRefusal::Undecided(format!("node {node} may still run at {address}")))
+            }
+        }
     }
 
     /// Handles the introduction of a node that claims to be a member.
@@ -401,7 +433,8 @@ impl Introductions {
 
         match self.accept_peer(caller).await {
             Ok(()) => IntroductionResult::Accepted(introduction),
-            Err(reason) => IntroductionResult::Impostor(reason),
+            Err(PeerRefusal::Impostor(reason)) => IntroductionResult::Impostor(reason),
+            Err(PeerRefusal::Undecided(reason)) => IntroductionResult::RetryLater(reason),
         }
     }
 

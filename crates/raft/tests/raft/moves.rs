@@ -1,6 +1,7 @@
 //! Tests of members that change their address, and of copied data directories.
 
 use std::path::Path;
+use std::time::Duration;
 
 use jeton_core::ids::Generation;
 use jeton_raft::{Consistency, Node, NodeHealth, StartError};
@@ -9,6 +10,7 @@ use tokio::net::TcpListener;
 use crate::harness::{
     Cluster, create_tenant_and_family, poll_delay, propose_with_retry, read, test_deadline,
 };
+use crate::network::Network;
 
 impl Cluster {
     /// Stops a node, and assigns it a new address.
@@ -169,6 +171,61 @@ async fn copied_data_directory_cannot_replace_its_node() {
     cluster.restart(index).await;
     cluster.nodes[index].wait_ready(test_deadline()).await.unwrap();
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_cannot_replace_a_running_node_that_responds_late() {
+    let network = Network::new(Duration::ZERO);
+    let mut cluster = start_on(&network).await;
+    let family = create_tenant_and_family(&cluster.nodes[0]).await;
+    let index = (cluster.leader().await + 1) % 3;
+
+    cluster.nodes[index].shutdown().await;
+    let scratch = tempfile::TempDir::new().unwrap();
+    copy_dir(&cluster.slots[index].config().data_dir, scratch.path());
+    cluster.restart(index).await;
+    cluster.nodes[index].wait_ready(test_deadline()).await.unwrap();
+    // With the current boot history, the copy looks as if it was made from the running node.
+    let boot_history = cluster.slots[index].config().data_dir.join("LIVES");
+    std::fs::copy(boot_history, scratch.path().join("LIVES")).unwrap();
+
+    let addresses = cluster.peer_addresses();
+    network.block(addresses.iter().map(|from| (from.as_str(), addresses[index].as_str())));
+    let heal = async {
+        // The length of the fault.
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+        network.heal();
+    };
+    tokio::join!(copy_failure_reason(&cluster, scratch.path()), heal);
+
+    cluster.wait_for_address_updates().await;
+    propose_with_retry(&cluster.nodes[index], family.rotate().0).await;
+    assert_eq!(cluster.nodes[index].status().health, NodeHealth::Serving);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_can_leave_an_address_that_stays_silent() {
+    let network = Network::new(Duration::ZERO);
+    let mut cluster = start_on(&network).await;
+    let family = create_tenant_and_family(&cluster.nodes[0]).await;
+    let index = (cluster.leader().await + 1) % 3;
+
+    let addresses = cluster.peer_addresses();
+    network.block(addresses.iter().map(|from| (from.as_str(), addresses[index].as_str())));
+    let listener = cluster.stop_and_change_address(index).await;
+    cluster.start_at_new_address(index, listener, &addresses).await;
+
+    cluster.wait_for_address_updates().await;
+    read(&cluster.nodes[index], &family, Consistency::Linearizable).await.unwrap();
+    cluster.stop().await;
+}
+
+async fn start_on(network: &Network) -> Cluster {
+    Cluster::start_with_config(3, |_, config, dependencies| {
+        network.attach(&config.peer_addr, dependencies);
+    })
+    .await
 }
 
 /// A node of another cluster listens at a member's former address.
