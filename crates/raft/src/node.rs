@@ -430,6 +430,14 @@ impl Node {
         self.inner.components.replica.log().incomplete_segment()
     }
 
+    /// Writes the file `LIVES` again if it is missing or damaged. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the file needs a repair, and can't be written.
+    pub fn repair_boot_history(&self) -> std::io::Result<()> {
+        self.inner.components.introductions.repair_boot_history()
+    }
+
     /// Reads all files of the log and the state at a low priority, and repairs what it can. The
     /// damage that remains appears in [`NodeStatus::problems`].
     ///

@@ -84,9 +84,9 @@ pub enum RunError {
     Serve(#[source] tonic::transport::Error),
     /// The node had to stop: its disk or log failed.
     #[error(
-        "the node failed and stopped: {reason}. Check its disk and log. Then restart the node, \
-         which repairs damaged state files. If it fails again because of its data, replace the \
-         node (see docs/operate/members.md#replace-a-node)"
+        "the node failed and stopped: {reason}. If its disk or a file is the cause, check the \
+         disk and restart the node, which repairs damaged state files. If it fails again because \
+         of its data, replace the node (see docs/operate/members.md#replace-a-node)"
     )]
     Node {
         /// The cause of the failure.

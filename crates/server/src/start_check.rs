@@ -16,13 +16,14 @@ use jeton_raft::StartError as NodeError;
 use jeton_server_base::connections::accept;
 use jeton_server_oauth::jwt::verify::TokenVerifier;
 use jeton_storage::boot_history;
-use jeton_storage::data_dir::{DataDir, DataDirError};
+use jeton_storage::data_dir::{DataDir, DataDirError, ENTRIES_OPENED_AT_START};
 use jeton_storage::disk::RealDisk;
 use jeton_storage::encryption::{self, OperatorKeys};
 use jeton_storage::ownership::NodeDirs;
 use jeton_tls::TlsMode;
 use jeton_tls::waiting::run_detached;
 use rustix::fs::{Access, access};
+use rustix::io::Errno;
 
 use crate::backups::Backups;
 use crate::certificates::Certificates;
@@ -155,6 +156,7 @@ fn check_data_dir(path: &Path, keys: Option<&OperatorKeys>) -> Result<(), NodeEr
         return Ok(());
     }
 
+    check_file_permissions(path).map_err(|error| NodeError::DataDir(error.into()))?;
     let dir = DataDir::open_to_read(Arc::new(RealDisk), path)
         .map_err(|error| NodeError::DataDir(error.into()))?;
     if dir.is_outdated().map_err(|error| NodeError::DataDir(error.into()))? {
@@ -173,6 +175,20 @@ fn check_data_dir(path: &Path, keys: Option<&OperatorKeys>) -> Result<(), NodeEr
     boot_history::read(&dir).map_err(|error| NodeError::DataDir(error.into()))?;
     let node_dirs = NodeDirs { dir: &dir, log: &path.join("log"), state: &path.join("state") };
     node_dirs.check_unopened().map_err(|error| NodeError::Ownership(error.into()))
+}
+
+/// Checks that this user may open the node's own files, which a run as root may have taken over.
+fn check_file_permissions(data_dir: &Path) -> Result<(), DataDirError> {
+    for name in ENTRIES_OPENED_AT_START {
+        let path = data_dir.join(name);
+        match access(&path, Access::READ_OK | Access::WRITE_OK) {
+            Ok(()) | Err(Errno::NOENT) => {}
+            Err(error) => {
+                return Err(DataDirError::Io { operation: "open", path, source: error.into() });
+            }
+        }
+    }
+    Ok(())
 }
 
 fn check_audit_log(file: &Path) -> Result<(), StartError> {

@@ -4,7 +4,7 @@
 //! monitor adds each finding to the node's status as an `Alarm`: a problem with advice.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,6 +109,7 @@ impl RestartCheck {
                 if let Ok(next) = &loaded {
                     alarms.extend(check_new_address("client_listen", next.client_listen, &running));
                     alarms.extend(check_new_address("peer_listen", next.peer_listen, &running));
+                    alarms.extend(check_new_advertised_address(next, &running));
                     peer_port = load_changed_peer_port(&running, next);
                 }
                 (loaded, alarms, peer_port)
@@ -157,6 +158,9 @@ fn check_data(node: &Node, data_dir: &Path, next_config: Option<&Config>) -> Vec
         let reason = format!("{} is missing or damaged", file.display());
         let advice = "don't restart the node while it repairs its log; if this lasts, replace it";
         alarms.push(restart_fails(&reason, advice));
+    } else if let Err(error) = node.repair_boot_history() {
+        let reason = format!("its file LIVES is missing or damaged, and can't be written: {error}");
+        alarms.push(restart_fails(&reason, "check its disk, and the permissions of data_dir"));
     }
     alarms
 }
@@ -177,6 +181,27 @@ fn check_new_address(key: &str, address: SocketAddr, running: &Config) -> Option
     }
     let reason = format!("{key} is now {address}, on which it can't listen: {error}");
     Some(restart_fails(&reason, "free that address, or configure another one"))
+}
+
+/// Checks a changed `peer_advertise`. If the listen address stays the same, the advertised address
+/// must already lead to this node. A timeout proves nothing, as a host may not reach itself there.
+fn check_new_advertised_address(next: &Config, running: &Config) -> Option<Alarm> {
+    let address = &next.peer_advertise;
+    let is_new = !address.is_empty() && *address != running.peer_advertise;
+    if !is_new || next.peer_listen != running.peer_listen {
+        return None;
+    }
+
+    let is_refused = |target: SocketAddr| {
+        let result = TcpStream::connect_timeout(&target, HANDSHAKE_TIMEOUT);
+        result.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+    };
+    let cause = match address.to_socket_addrs() {
+        Ok(mut targets) => targets.all(is_refused).then(|| "nothing listens there".to_owned())?,
+        Err(error) => error.to_string(),
+    };
+    let reason = format!("peer_advertise is now {address}, which doesn't lead to it: {cause}");
+    Some(restart_fails(&reason, "correct peer_advertise"))
 }
 
 /// Loads the peer certificate of the next start, if its settings have changed. The node tests the

@@ -144,6 +144,38 @@ async fn occupied_new_address_is_reported() {
     server.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn advertised_address_that_leads_nowhere_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = config(&dir.path().join("data"));
+    let mut app = App::build(config.clone()).await.unwrap();
+    config.peer_advertise = "127.0.0.1:1".to_owned();
+    app.enable_restart_check(Arc::new(move || Ok(config.clone())));
+    let server = TestServer::run(app, dir, None).await;
+
+    get_overview(&server, true).await;
+    wait_for_problems(&server, |problems| problems.contains("nothing listens there")).await;
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn missing_or_damaged_boot_history_is_written_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = config(&dir.path().join("data"));
+    let (server, _reload) = start(dir, config).await;
+    let file = server.dir.path().join("data/LIVES");
+    let content = fs::read(&file).unwrap();
+
+    fs::remove_file(&file).unwrap();
+    get_overview(&server, true).await;
+    assert_eq!(fs::read(&file).unwrap(), content);
+
+    damage(&file, 12);
+    get_overview(&server, true).await;
+    assert_eq!(fs::read(&file).unwrap(), content);
+    server.stop().await;
+}
+
 async fn get_overview(server: &TestServer, check_restart: bool) {
     let request = with_grpc_timeout(GetOverviewRequest { check_restart }, "60S");
     BrowseServiceClient::new(server.channel.clone()).get_overview(request).await.unwrap();
