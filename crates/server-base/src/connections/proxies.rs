@@ -272,7 +272,7 @@ mod tests {
         }
 
         let v2_header = v2::Builder::with_addresses(
-            v2::Version::Resp2 | v2::Command::Proxy,
+            v2::Version::Two | v2::Command::Proxy,
             v2::Protocol::Stream,
             (caller, SocketAddr::from(([10, 0, 0, 1], 7_401))),
         );
