@@ -313,17 +313,61 @@ def test_concurrent_exchanges_of_a_code_store_one_login(nodes: Cluster) -> None:
     assert found.matched.records == 1
 
 
-def test_revocation_by_address_ends_an_unused_code(private_nodes: Cluster) -> None:
+def test_revocation_by_address_ends_an_unused_code(nodes: Cluster) -> None:
+    nodes.expect("tenant", "create", "addresses")
     with answering(upstream) as other:
-        server = replica("http://127.0.0.1:1", ",".join(private_nodes.endpoints), other, user=True)
+        shared = "http://127.0.0.1:1", ",".join(nodes.endpoints), other
+        server = replica(*shared, tenant="addresses", user=True)
         with serving(server.http_app()) as url, httpx.Client(base_url=url, timeout=60) as web:
             client = register(web)
             login = Login(web, client)
             sent = {"code": "slow", "state": login.sent["state"]}
             form = login.form(parameters(web.get("/auth/callback", params=sent))["code"])
-            private_nodes.expect("revoke", "--tenant", "acme", "--ip", "127.0.0.1")
+            nodes.expect("revoke", "--tenant", "addresses", "--ip", "127.0.0.1")
             assert post(web, "/token", client, **form).json()["error"] == "invalid_grant"
             assert refresh(web, client, log_in(web, client, "slow"))["access_token"]
+
+
+def test_suspension_and_revocation_of_a_client_reach_only_its_logins(nodes: Cluster) -> None:
+    with answering(upstream) as other, jeton.sync.Client(nodes.endpoints, timeout=60) as operator:
+        acme = operator.tenant("acme").strict()
+        shared = "http://127.0.0.1:1", ",".join(nodes.endpoints), other
+        with (
+            serving(replica(*shared).http_app()) as first,
+            serving(replica(*shared, user=True).http_app(stateless_http=True)) as second,
+            httpx.Client(base_url=first, timeout=60) as before,
+            httpx.Client(base_url=second, timeout=60) as web,
+        ):
+            client = register(before)
+            bystander = register(before)
+            older = log_in(before, client, "alice")
+            unused = log_in(before, client, "alice")
+            newer = log_in(web, client, "alice")
+            kept = log_in(before, bystander, "alice")
+
+            acme.suspend(client=client["client_id"])
+            assert call(web, older).status_code == call(web, newer).status_code == 401
+            acme.resume(client=client["client_id"])
+            older = refresh(web, client, older)
+            assert "alice" in call(web, newer).text
+
+            acme.revoke_where(client=client["client_id"])
+            for token in (older, unused, newer):
+                form = {"grant_type": "refresh_token", "refresh_token": token["refresh_token"]}
+                assert post(web, "/token", client, **form).json()["error"] == "invalid_grant"
+                assert call(web, token).status_code == 401
+            assert "alice" in call(web, kept).text
+            assert "alice" in call(web, log_in(web, client, "alice")).text
+
+
+def test_client_with_an_overlong_id_can_log_in(nodes: Cluster) -> None:
+    with answering(upstream) as other:
+        server = replica("http://127.0.0.1:1", ",".join(nodes.endpoints), other, user=True)
+        with serving(server.http_app()) as url, httpx.Client(base_url=url, timeout=60) as web:
+            with patch("mcp.server.auth.handlers.register.uuid4", return_value="c" * 257):
+                client = register(web)
+            assert len(client["client_id"]) == 257
+            refresh(web, client, log_in(web, client, "alice"))
 
 
 def test_expiring_client_survives_a_logout_of_all_users(nodes: Cluster) -> None:

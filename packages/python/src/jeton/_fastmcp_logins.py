@@ -1,4 +1,4 @@
-"""Gives the logins of FastMCP's OAuth proxy an owner.
+"""Gives the logins of FastMCP's OAuth proxy their roots: the owner and the OAuth client.
 
 Every token that the proxy issues refers to a set of upstream tokens, and is refused once that set
 is gone. So the set's record stands for the login. The user enters their credentials at the upstream
@@ -11,6 +11,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from contextvars import ContextVar
+from dataclasses import replace
 from typing import Any
 
 from fastmcp.server.auth.oauth_proxy.models import UpstreamTokenSet
@@ -31,6 +32,8 @@ _PENDING_KIND = "fastmcp/pending"
 
 Such a record is encrypted with the login's former tokens, so it is unreadable once the login ends.
 """
+_CLIENT_BYTES_MAX = 256
+"""Maximum size of an OAuth client's ID in the cluster."""
 _refreshed_set: ContextVar[str | None] = ContextVar("jeton.fastmcp.set", default=None)
 """The token set that the current request has read under the refresh lock, as JSON."""
 _authenticated_at: ContextVar[int | None] = ContextVar("jeton.fastmcp.login", default=None)
@@ -107,16 +110,16 @@ class _Logins:
             )
 
     async def _read(self, key: str, collection: str) -> dict[str, Any] | None:
-        """Returns a value. A token set that has no owner first gets one."""
+        """Returns a value. A token set first gets the roots that it lacks."""
         with RecordFailures():
             while entry := await self._store._find(collection, key, {}):
-                if collection != TOKEN_SETS or entry.record.roots.subject:
+                if collection != TOKEN_SETS:
                     return entry.value
-                owner = await self._find_owner(entry.value)
-                if not owner:
+                roots = await self._complete_roots(entry.record.roots, entry.value)
+                if roots == entry.record.roots:
                     return entry.value
 
-                written = await self._store._rewrite(collection, key, entry, Roots(subject=owner))
+                written = await self._store._rewrite(collection, key, entry, roots)
                 if isinstance(written, Refusal):
                     if written.code is RefusalCode.REVOKED:
                         await self._store.delete(key, collection=collection)
@@ -147,7 +150,7 @@ class _Logins:
                 value,
                 ttl,
                 authenticated_at=position,
-                roots=Roots(subject=await self._find_owner(value), device=origin.device),
+                roots=await self._complete_roots(Roots(device=origin.device), value),
                 login=RecordLogin(ip=origin.ip),
                 # A revocation by address reaches the login only through its code.
                 made_from=None if code is None else self._store._location(CODES, code),
@@ -162,6 +165,14 @@ class _Logins:
             # Older versions of FastMCP delete a code before they store its token set.
             _unspent_code.set(None)
         return await self._store._delete(collection, key, _reused_from.get())
+
+    async def _complete_roots(self, roots: Roots, value: Mapping[str, Any]) -> Roots:
+        """Returns `roots` with a token set's owner and OAuth client, as far as they are known."""
+        client = value["client_id"]
+        # A client's ID may be any URL. The cluster would refuse the login of an overlong one.
+        is_valid = len(client.encode()) <= _CLIENT_BYTES_MAX and client.isprintable()
+        owner = roots.subject or await self._find_owner(value)
+        return replace(roots, subject=owner, client=client if is_valid else "")
 
     async def _find_owner(self, value: Mapping[str, Any]) -> str:
         """Verifies a set's upstream token, and returns its user, or "" if the user is unknown."""

@@ -159,7 +159,8 @@ def refresh_once(
 
     * `user`: the owner of each login, by which `tenant.log_out` finds it. True means the `sub` of
       the verified upstream token. You can also pass the name of a claim, a function of that token,
-      or False to store no IDs. By default, logins have no owner, and a warning is logged.
+      or False to store no IDs. With an owner, a login also ends with its OAuth client. By default,
+      logins have no owner, and a warning is logged.
     * `origin`: whether a login with an owner stores the MCP client's address, or a function from
       the request to a `jeton.Origin`.
     """
