@@ -51,7 +51,7 @@ type NewFamily struct {
 	// Session binds the family to a session. Ending the session also ends the family.
 	Session string
 	// Grant is an application-defined name for one consent; see [WhereGrant]. If it is empty, the family inherits the
-	// grant of the record in the field Code.
+	// grant of the authorization code, if Code is set.
 	Grant string
 	// Binding identifies the keys that the family's tokens are bound to.
 	Binding Binding

@@ -44,7 +44,7 @@ func putLoginRecord(record NewRecord, login RecordLogin) step[StoredVersion] {
 
 // MarkUndelivered reports that the successor of a spent token never reached the OAuth client. Call it if your server
 // fails after [Tenant.Refresh]. The spent token then gets the same successor until that successor is used, even after
-// the grace. You can ignore its refusals. Clusters before release 0.4.0 refuse it with [ErrSpent].
+// the grace. You can ignore a refusal of this call. Clusters before release 0.4.0 return [ErrSpent].
 func (t *Tenant) MarkUndelivered(ctx context.Context, spent Token) error {
 	_, err := execute(ctx, t, amendRequest(touch(spent), func(request *pb.TouchRequest) { request.Undelivered = true }))
 	return err

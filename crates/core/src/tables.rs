@@ -45,7 +45,7 @@ pub trait ReadTables {
         rows_max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, TablesError>;
 
-    /// Returns the budget that reads are charged to, if they are [metered](crate::tables::Metered).
+    /// Returns the budget that reads are charged to, if they are [metered](MeteredTables).
     fn budget(&self) -> Option<&Budget> {
         None
     }

@@ -251,8 +251,8 @@ impl Peers {
     /// Requests a read index from the leader.
     ///
     /// Normally the leader first confirms its leadership with a quorum. If this node obtains that
-    /// confirmation itself, it passes the leadership that it is confirming as `counted`. The leader
-    /// then skips its own check, provided that `counted` is still the current leadership.
+    /// confirmation itself, `counted` names the leader and term that it is confirming. The leader
+    /// then skips its own check, provided that it still leads in that term.
     pub async fn read_index(
         &self,
         to: NodeId,

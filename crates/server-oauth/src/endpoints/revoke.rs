@@ -35,6 +35,7 @@ use super::{ClientRequest, reference_tokens};
 pub(super) async fn revoke(request: &ClientRequest) -> Result<Response, OAuthError> {
     let token = request.token()?;
     let stored_revocation = async {
+        // `None` means that the text can't be one of this tenant's stored tokens.
         let Some(token) = token else { return Ok(false) };
         revoke_stored(request, token).await
     };
@@ -78,6 +79,7 @@ async fn revoke_stored(
 
     let owner = match request.client.revoke {
         Reach::Any => family_owner(request, &token).await?,
+        // Admission has already refused a client that may revoke nothing.
         Reach::Own | Reach::None => None,
     };
 

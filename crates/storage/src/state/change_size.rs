@@ -70,7 +70,7 @@ struct CheckpointSize {
 
 impl ChangeSizeTracker {
     /// Adds the size of a write to the total. If the write replaces a row that is newer than the
-    /// base file, subtracts the old row's size from the checkpoint that wrote it.
+    /// base file, subtracts the old row's size from the total of the checkpoint that wrote it.
     pub(super) fn add(&mut self, key: &[u8], value: Option<&[u8]>, replaced: Option<ReplacedRow>) {
         self.size_since_checkpoint.increase(ChangeSize::from_row(key, value.map(<[u8]>::len)));
 

@@ -40,7 +40,7 @@ class Authentication:
         _running.set([ref(self), *_running.get([])][:_RUNNING_MAX])
 
     async def begin(self) -> None:
-        """Reads the position, unless it is known. A failure is raised only if a user logs in."""
+        """Reads the position, unless it is known. Keeps a failure, to raise it at a login."""
         try:
             self.position = self.position or await self._tenant.position()
         except Error as error:

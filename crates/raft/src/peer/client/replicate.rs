@@ -2,9 +2,8 @@
 //! arrive in order.
 //!
 //! Sending and receiving both happen in one stream, which only openraft's replication task polls.
-//! So once that stream is dropped, no further request is taken from openraft. If the transport
-//! polled openraft's requests directly, it would continue until the connection noticed the end, and
-//! could consume entries that belong to the next replication session.
+//! So once that stream is dropped, no further request is taken from openraft. A separate sending
+//! task could outlive the stream, and consume entries of the next replication session.
 //!
 //! The stream ends after the first response that is not a success, and at the first error. openraft
 //! then starts another session from the last acknowledged entry.

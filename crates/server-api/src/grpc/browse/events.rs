@@ -75,10 +75,10 @@ async fn list_thefts(
     for event in history.events.iter().rev().filter(|event| event.position < before_position) {
         // The page token is a log position, so events with the same position must stay on one page.
         // End a full page only when the next event has a lower position.
-        if let Some(last) = list.events.get(PAGE_ITEMS - 1)
-            && last.position > event.position
+        if let Some(page_end) = list.events.get(PAGE_ITEMS - 1)
+            && page_end.position > event.position
         {
-            list.next_page_token = last.position.to_string();
+            list.next_page_token = page_end.position.to_string();
             break;
         }
         if let Some(Kind::Reused(reuse)) = &event.kind {
@@ -100,8 +100,8 @@ async fn with_affected_login(
 
     let now = reader.now;
     let tenant = &reader.tenant;
-    // If the stolen login is a record, its subject is stored separately. Otherwise the login is a
-    // family, which is looked up below.
+    // An adapter may store a login as a record, and report its theft. The event's family id then
+    // leads only to a row with the subject. A real family is looked up below.
     let victim = reader.read_step(|rows, _| Ok(browse::theft_victim(rows, tenant, family)?));
     if let Some(subject) = victim.await? {
         return Ok(EventSummary {

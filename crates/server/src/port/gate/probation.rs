@@ -80,7 +80,7 @@ pub(super) async fn handle(
 
     if stream_memory_guard.is_some() {
         // Move the guard into the response body, so that the HTTP/2 stream counts towards the
-        // connection's memory limit until the body is dropped.
+        // connection's memory limit until the body is dropped. The callback only owns the guard.
         let hold_stream = move || {
             let _guard = &stream_memory_guard;
         };

@@ -516,9 +516,9 @@ class Families(RequestSender):
     ) -> Updated | Refusal:
         """Updates a family that is still at `version`, and returns `Updated` or a `Refusal`.
 
-        Arguments that are None leave their fields unchanged. `grace_until_used=False` alone changes
-        nothing: to turn the option off, pass `grace`. True without `grace` also sets the grace
-        period to 30 s.
+        Arguments that are None leave their fields unchanged. `grace` and `grace_until_used` are
+        changed together. So pass `grace` to turn `grace_until_used` off. If you turn it on without
+        `grace`, the grace period becomes 30 s.
 
         * `family`: the family's ID.
         * `attributes`: application-defined names and values.
