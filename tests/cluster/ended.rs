@@ -38,20 +38,20 @@ macro_rules! event_tests {
 }
 
 event_tests! {
-    it_stays_ended_after_a_late_write: LateWrite,
-    it_stays_ended_after_a_restart: Restart,
-    it_stays_ended_after_a_restore: Restore,
-    it_stays_ended_after_a_restore_that_ends_credentials: RestoreWithoutCredentials,
-    it_stays_ended_after_a_restore_that_keeps_logins: RestoreAndKeep,
-    it_stays_ended_after_a_restore_of_one_tenant: RestoreTenant,
-    it_stays_ended_after_a_recovery: Recover,
-    it_stays_ended_after_an_erasure: Erasure,
-    it_stays_ended_after_a_resume: Resume,
-    it_stays_ended_after_an_import: Import,
-    it_stays_ended_after_a_clock_jump_is_undone: ClockSetBack,
-    it_stays_ended_after_a_skewed_clock_is_corrected: ClockWasWrong,
-    it_stays_ended_after_its_login_is_forgotten: DaysPass,
-    it_stays_ended_after_its_revocation_is_forgotten: YearsPass,
+    access_stays_ended_after_a_late_write: LateWrite,
+    access_stays_ended_after_a_restart: Restart,
+    access_stays_ended_after_a_restore: Restore,
+    access_stays_ended_after_a_restore_that_ends_credentials: RestoreWithoutCredentials,
+    access_stays_ended_after_a_restore_that_keeps_logins: RestoreAndKeep,
+    access_stays_ended_after_a_restore_of_one_tenant: RestoreTenant,
+    access_stays_ended_after_a_recovery: Recover,
+    access_stays_ended_after_an_erasure: Erasure,
+    access_stays_ended_after_a_resume: Resume,
+    access_stays_ended_after_an_import: Import,
+    access_stays_ended_after_a_clock_jump_is_undone: ClockSetBack,
+    access_stays_ended_after_a_skewed_clock_is_corrected: ClockWasWrong,
+    access_stays_ended_after_its_login_is_purged: DaysPass,
+    access_stays_ended_after_its_revocation_is_purged: YearsPass,
 }
 
 #[tokio::test]
@@ -61,13 +61,13 @@ async fn with_local_checks_every_revocation_waits_for_an_unreachable_member() ->
 
 #[tokio::test]
 #[ignore = "needs the released binaries in JETON_RELEASES"]
-async fn it_stays_ended_after_an_upgrade() -> Result<()> {
+async fn access_stays_ended_after_an_upgrade() -> Result<()> {
     check_matrix(Event::Upgrade, released::binary(released::LATEST)?).await
 }
 
 #[tokio::test]
 #[ignore = "needs the released binaries in JETON_RELEASES"]
-async fn it_stays_ended_after_an_upgrade_from_release_0_2() -> Result<()> {
+async fn access_stays_ended_after_an_upgrade_from_release_0_2() -> Result<()> {
     check_matrix(Event::Upgrade, released::binary("0.2.0")?).await
 }
 

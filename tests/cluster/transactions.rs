@@ -212,7 +212,7 @@ async fn concurrent_transactions_that_rotate_one_token_all_commit_with_the_same_
 }
 
 #[tokio::test]
-async fn request_id_applies_to_the_whole_transaction() -> Result<()> {
+async fn transaction_is_deduplicated_by_one_request_id_for_all_its_steps() -> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let tenants = tenants(&world)?;
     let send = |nth: usize, value: &'static str| {

@@ -619,7 +619,7 @@ fn with_unique_key_names_a_revoked_session_cannot_switch_back_to_its_previous_us
 }
 
 #[test]
-fn revoked_unique_key_named_after_its_user_stays_blocked() {
+fn revoked_session_with_the_user_in_its_unique_key_cannot_be_saved_a_day_later() {
     let mut app = App::new(UNIQUE_NAME_RULES);
     app.run("SET s:alice:7f3a @alice");
     app.revoke();
@@ -712,7 +712,7 @@ fn redis_key_stays_blocked_for_each_of_its_revoked_users() {
 }
 
 #[test]
-fn reusable_redis_key_is_writable_ten_seconds_after_an_erasure() {
+fn redis_key_with_a_reusable_name_is_writable_ten_seconds_after_its_user_is_erased() {
     let reusable_name_rules: &[&str] = &["prefix=s names=reused id"];
     for (old_rules, new_rules, name) in [
         (PLAIN_RULES, PLAIN_RULES, "s"),

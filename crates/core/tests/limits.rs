@@ -574,7 +574,7 @@ fn oauth_client_secret_count_is_limited() {
 }
 
 #[test]
-fn issuers_and_streams_have_limits() {
+fn issuers_and_event_streams_that_exceed_a_limit_are_refused() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(jeton_core::level::Level::KNOWN)).unwrap();
 
@@ -730,7 +730,7 @@ fn numbers_of_identities_oauth_clients_members_and_audit_logs_are_limited() {
 }
 
 #[test]
-fn keys_of_the_redis_protocol_have_limits() {
+fn redis_commands_that_exceed_a_limit_are_refused() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
     let mut run = |db, age, line: &str| {

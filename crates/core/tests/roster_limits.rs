@@ -62,7 +62,7 @@ fn exceeded_limit(outcome: Result<Success, Refusal>) -> String {
 }
 
 #[test]
-fn login_with_a_cap_evicts_a_limited_number_of_families() {
+fn login_with_a_cap_evicts_old_families_but_is_refused_if_there_are_too_many() {
     let mut logins = LoginFixture::new();
     logins.create_uncapped(limits::ROSTER_MEMBERS_MAX + 1);
     assert_eq!(exceeded_limit(logins.create_capped(CapPolicy::EvictOldest)), "ROSTER_MEMBERS_MAX");

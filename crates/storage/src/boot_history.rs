@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_reported() {
+    fn damaged_boot_history_file_causes_an_error_that_names_it() {
         let disk = MemDisk::new();
         let dir = open(&disk);
         BootHistory::record_boot(&dir, 1).unwrap();

@@ -71,7 +71,7 @@ mod tests {
     use crate::names::SubjectAltNames;
 
     #[test]
-    fn caller_is_remembered_until_it_renews_or_leaves() {
+    fn caller_certificate_expiry_is_tracked_until_it_is_renewed_or_no_longer_used() {
         let certificate = |not_after| Certificate {
             names: SubjectAltNames {
                 dns: vec!["web.example".to_owned()],

@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn key_file_is_kept_if_the_key_may_be_registered() {
+    async fn key_file_is_kept_if_the_outcome_of_registering_the_key_is_unknown() {
         for outcome_unknown in [false, true] {
             let dir = tempfile::tempdir().unwrap();
             let file = dir.path().join("web.key");

@@ -423,7 +423,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keep_flag_requires_exact_acknowledgement() {
+    fn keeping_logins_in_a_restore_requires_the_exact_risk_acknowledgement() {
         let parse = |phrase: &str| parse_kept_tenants(&[format!("acme={phrase}")]);
         assert_eq!(parse(RISK_ACKNOWLEDGEMENT).unwrap().len(), 1);
         assert!(parse("yes").unwrap_err().to_string().contains(RISK_ACKNOWLEDGEMENT));

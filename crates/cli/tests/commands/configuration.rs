@@ -143,7 +143,7 @@ async fn jeton_dev_applies_the_settings_given_with_the_set_flag() {
 }
 
 #[tokio::test]
-async fn unusable_file_is_a_note_and_fails_only_a_strict_check() {
+async fn config_check_warns_of_unusable_files_and_fails_only_in_strict_mode() {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().join("data");
     let variables = [("JETON_DATA_DIR", data_dir.to_str().unwrap())];

@@ -14,7 +14,7 @@ async fn rows_contain(kind: &str, name: &str, dir: &str) -> bool {
 }
 
 #[tokio::test]
-async fn backup_names_an_erased_user_only_in_a_revocation() {
+async fn backup_contains_an_erased_users_name_only_in_the_revocation_row() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create acme", &endpoints).await;

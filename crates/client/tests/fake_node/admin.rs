@@ -351,7 +351,7 @@ async fn client_discovers_a_leader_that_is_not_among_its_endpoints() {
 }
 
 #[tokio::test]
-async fn read_tries_each_endpoint_once_if_a_release_lacks_its_method() {
+async fn read_fails_after_trying_each_endpoint_once_if_no_node_offers_its_method() {
     let nodes = [start_node().await, start_node().await];
     let admin = Client::connect(config(&nodes).prefer_leader(false)).await.unwrap().admin();
     let message = "/jeton.admin.v1.ClusterService/GetStatus is not available to any client";

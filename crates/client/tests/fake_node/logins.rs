@@ -21,7 +21,7 @@ async fn recording_node() -> FakeNode {
 }
 
 #[tokio::test]
-async fn theft_is_reported_whether_or_not_its_origin_is_known() {
+async fn token_reuse_is_reported_with_or_without_a_device_and_ip_address() {
     let node = recording_node().await;
     let acme = node.acme().await;
     let known = ReuseOrigin::new().device("phone").ip("192.0.2.7");
@@ -40,7 +40,7 @@ async fn theft_is_reported_whether_or_not_its_origin_is_known() {
 }
 
 #[tokio::test]
-async fn theft_with_an_invalid_device_is_not_sent() {
+async fn token_reuse_report_with_an_invalid_device_is_rejected_before_sending() {
     let node = recording_node().await;
     let acme = node.acme().await;
     let origin = ReuseOrigin::new().device("");
@@ -51,7 +51,7 @@ async fn theft_with_an_invalid_device_is_not_sent() {
 }
 
 #[tokio::test]
-async fn anonymous_session_is_marked() {
+async fn anonymous_session_is_sent_with_the_anonymous_flag() {
     let node = recording_node().await;
     let session = NewRecord::new("session", digest("a")).anonymous();
     node.acme().await.put_record(session, CALL_TIMEOUT).await.unwrap();

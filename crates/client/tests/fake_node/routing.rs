@@ -139,7 +139,7 @@ async fn unreachable_endpoints_are_skipped() {
 }
 
 #[tokio::test]
-async fn redis_connection_passes_over_a_frozen_node() {
+async fn redis_connection_skips_an_unresponsive_node() {
     let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let healthy = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoints = [&frozen, &healthy].map(|node| node.local_addr().unwrap().to_string());

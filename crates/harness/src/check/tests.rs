@@ -277,7 +277,7 @@ fn family_revoked_without_a_matching_revocation_call_is_a_violation() {
 }
 
 #[test]
-fn cutoff_does_not_cover_families_created_later() {
+fn revoking_a_subject_must_not_end_families_created_later() {
     let mut scenario = Scenario::new();
     let revoked_at = scenario.revoke(subject_target("alice"));
 

@@ -531,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn no_advice_erases_data() {
+    fn advice_for_health_problems_never_suggests_deleting_data() {
         for advice in one_of_each().iter().map(HealthProblem::advice) {
             for verb in ["empty", "delete", "erase", "wipe"] {
                 assert!(!advice.contains(verb), "{advice}");

@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn lag_continues_under_a_new_leader_but_restarts_after_an_outage() {
+    fn measured_lag_is_kept_across_a_leader_change_but_reset_after_an_outage() {
         let mut observer = Observer::new();
         observer.tick(7, Some(1));
         assert_eq!(observer.tick(8, None), 1);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_a_new_leader_has_discarded_are_no_lag() {
+    fn entries_that_a_new_leader_has_discarded_do_not_count_as_lag() {
         let mut observer = Observer::new();
         observer.tick(20, Some(10));
         assert_eq!(observer.tick(11, Some(0)), 0);

@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refused_base_is_verified_again_only_if_it_changed_or_much_later() {
+    fn intact_base_file_is_verified_again_only_if_it_changed_or_its_last_check_is_old() {
         let now = Instant::now();
         let base = IntactBase { index: Some(7), verified_at: now };
         assert!(base.covers(Some(7), now + VERIFICATION_PAUSE_MAX));

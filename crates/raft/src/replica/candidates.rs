@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn voter_that_reaches_all_others_ranks_above_the_centre_behind_a_cut_link() {
+    fn fully_connected_voter_is_preferred_as_leader_to_a_faster_one_with_a_broken_link() {
         let mut voters = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[2, 1, 1]);
         report_mut(&mut voters, 1).round_trips.retain(|link| link.node_id != 3);
         report_mut(&mut voters, 3).round_trips.retain(|link| link.node_id != 1);
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn voter_that_stalled_as_leader_is_passed_over() {
+    fn voter_that_stalled_as_leader_is_not_preferred_as_the_next_leader() {
         let mut voters = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[2, 1, 1]);
         report_mut(&mut voters, 1).backing_off = true;
         assert!(better_leaders(&voters, 2).is_empty());
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn last_two_voters_rank_equally_as_leader_candidates() {
+    fn neither_voter_is_preferred_as_leader_when_only_two_remain() {
         let two_voters = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 3]).without(1);
         assert!(
             better_leaders(&two_voters, 3).is_empty() && two_voters.rank(2) == two_voters.rank(3)

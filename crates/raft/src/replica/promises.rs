@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn ineligible_member_may_not_commit_before_the_leader() {
+    fn learner_or_lagging_follower_may_not_commit_before_the_leader() {
         assert_eq!(promised_index(&[9, 5, 5], 2), None);
         assert_eq!(promised_index(&[11 + PROMISE_LAG_MAX, 10, 10], 2), None);
         assert_eq!(

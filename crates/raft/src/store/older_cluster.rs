@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn double_is_recognised_after_a_restart() {
+    async fn id_of_a_duplicate_cluster_is_remembered_after_a_restart() {
         let disk = MemDisk::new();
         reopen_after_power_cut(&disk, &[]).unwrap().remember_double(OLDER).await;
         let state = reopen_after_power_cut(&disk, &[]).unwrap();

@@ -211,7 +211,7 @@ async fn log_with_uncommitted_tail() -> (StoreResources, LogStore) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn peer_base_removes_only_contradicting_entries_and_never_lowers_the_vote() {
+async fn snapshot_from_a_peer_truncates_only_conflicting_entries_and_never_lowers_the_term() {
     let own_vote = vote(4, 4, false);
     for (base_id, last_index, expected_vote) in [
         (log_id(1, 1, 1), 3, own_vote),
@@ -227,7 +227,7 @@ async fn peer_base_removes_only_contradicting_entries_and_never_lowers_the_vote(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn peer_base_is_refused_if_it_contradicts_a_commit_or_reveals_a_lost_vote() {
+async fn snapshot_is_refused_if_it_conflicts_with_committed_entries_or_the_nodes_own_vote() {
     let (_guard, mut log) = log_with_uncommitted_tail().await;
     for base_id in [log_id(5, 5, 1), log_id(7, 7, 9)] {
         log.prepare_for_base(base_id, 7).await.unwrap_err();

@@ -602,7 +602,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_without_cluster_time_waits_for_clock_reports() {
+    fn restarted_leader_issues_no_timestamp_until_a_voter_reports_the_cluster_time() {
         let mut cluster = TestCluster::new(3);
         let previous_timestamp = cluster.stamp_entry();
         cluster.set_skew(&[1, 2, 3], 3_600_000);
@@ -650,7 +650,7 @@ mod tests {
     }
 
     #[test]
-    fn earlier_clock_wins_when_only_two_voters_report() {
+    fn earlier_wall_clock_is_used_when_only_two_voters_report_their_time() {
         let (_, stamps) = single_node();
         let now = Instant::now();
         stamps.record_wall_clock(1, UnixMs(1_000_000), now);

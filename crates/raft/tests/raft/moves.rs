@@ -174,7 +174,7 @@ async fn copied_data_directory_cannot_replace_its_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn copy_cannot_replace_a_running_node_that_responds_late() {
+async fn copied_data_directory_cannot_replace_a_node_that_is_briefly_unreachable() {
     let network = Network::new(Duration::ZERO);
     let mut cluster = start_on(&network).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
@@ -205,7 +205,7 @@ async fn copy_cannot_replace_a_running_node_that_responds_late() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_can_leave_an_address_that_stays_silent() {
+async fn node_can_move_to_a_new_address_while_its_old_address_drops_all_packets() {
     let network = Network::new(Duration::ZERO);
     let mut cluster = start_on(&network).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
@@ -230,7 +230,7 @@ async fn start_on(network: &Network) -> Cluster {
 
 /// A node of another cluster listens at a member's former address.
 #[tokio::test(flavor = "multi_thread")]
-async fn address_reuse_by_another_cluster_is_harmless() {
+async fn moved_node_keeps_serving_when_another_cluster_reuses_its_old_address() {
     let mut cluster = Cluster::start(3).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
     let moved_index = (cluster.leader().await + 1) % 3;

@@ -90,7 +90,7 @@ async fn duplicate_cluster_keeps_refusing_logins_while_a_member_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn older_cluster_at_the_host_name_of_a_member_is_only_reported() {
+async fn older_cluster_at_a_members_host_name_raises_an_alarm_but_logins_continue() {
     let (slot, stranger) = start_single_node().await;
     create_tenant_and_family(&stranger).await;
     stranger.shutdown().await;
@@ -126,7 +126,7 @@ impl Clock for LaterClock {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn established_cluster_yields_only_once_the_older_cluster_names_it_too() {
+async fn established_cluster_reports_a_conflict_only_if_both_join_lists_name_the_other() {
     let mut older = Cluster::start(1).await;
     let mut younger = Cluster::start(1).await;
     create_tenant_and_family(&older.nodes[0]).await;
@@ -151,7 +151,7 @@ async fn established_cluster_yields_only_once_the_older_cluster_names_it_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn established_copy_yields_to_its_original_that_does_not_name_it() {
+async fn recovered_cluster_reports_a_conflict_when_it_finds_its_original_still_running() {
     let (original_slot, original) = start_single_node().await;
     create_tenant_and_family(&original).await;
     original.shutdown().await;

@@ -68,7 +68,7 @@ async fn wait_for_link_count(node: &Node, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_whose_large_packets_are_lost_hands_over() {
+async fn leader_whose_large_packets_are_lost_transfers_leadership() {
     let network = Network::new(Duration::ZERO);
     let cluster = start_on_network(&network).await;
     let leader = cluster.leader().await;
@@ -88,7 +88,7 @@ async fn leader_whose_large_packets_are_lost_hands_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_whose_disk_hangs_hands_over_and_forwards_its_writes() {
+async fn leader_whose_disk_hangs_transfers_leadership_and_forwards_its_writes() {
     let disks: [_; 3] = std::array::from_fn(|_| HangingDisk::new());
     let cluster = start_on_disks(&disks).await;
     let leader_index = cluster.leader().await;
@@ -111,7 +111,7 @@ async fn leader_whose_disk_hangs_hands_over_and_forwards_its_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_stays_if_all_disks_hang() {
+async fn leader_keeps_leadership_if_the_disks_of_all_nodes_hang() {
     let disks: [_; 3] = std::array::from_fn(|_| HangingDisk::new());
     let cluster = start_on_disks(&disks).await;
     let leader = &cluster.nodes[cluster.leader().await];
@@ -150,7 +150,7 @@ async fn follower_behind_a_slow_link_catches_up() {
 
 /// Of five voters, the one with the highest priority can't reach one of the others.
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_does_not_move_behind_a_cut_link() {
+async fn leadership_is_not_transferred_to_a_voter_that_cannot_reach_all_others() {
     let network = Network::new(Duration::ZERO);
     let cluster = Cluster::start_with_config(5, |index, config, dependencies| {
         lengthen_election_timeouts(config);
@@ -171,7 +171,7 @@ async fn leadership_does_not_move_behind_a_cut_link() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn follower_that_went_back_in_time_stops_and_does_not_start_again() {
+async fn follower_whose_disk_was_rolled_back_stops_and_refuses_to_restart() {
     let disks: [_; 3] = std::array::from_fn(|_| MemDisk::new());
     let mut cluster = Cluster::start_with_config(3, |index, config, dependencies| {
         config.timers = Timers::REGIONS;

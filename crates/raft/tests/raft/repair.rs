@@ -128,7 +128,7 @@ async fn running_leader_repairs_its_only_base_file_from_a_follower() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn starting_node_fetches_a_lost_state_and_stays_a_voter() {
+async fn node_that_lost_its_state_fetches_it_from_a_peer_at_startup_and_stays_a_voter() {
     let mut cluster = Cluster::start(3).await;
     let mut family = create_tenant_and_family(&cluster.nodes[0]).await;
     let damaged = cluster.leader().await;

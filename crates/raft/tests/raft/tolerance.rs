@@ -111,7 +111,7 @@ async fn followers_behind_a_slow_link_and_a_small_mtu_are_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cut_link_between_followers_leaves_no_tolerance() {
+async fn broken_link_between_followers_lowers_the_reported_failure_tolerance_to_zero() {
     let network = Network::new(Duration::ZERO);
     let cluster = Cluster::start_with_config(3, |_, config, dependencies| {
         network.attach(&config.peer_addr, dependencies);

@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waiting_for_all_nodes_is_a_read() {
+    fn wait_for_all_method_is_classified_as_a_read() {
         assert!(is_read(jeton_wire::pb::v1::WaitForAllRequest::PATH));
         assert!(!is_read(pb::CreateTenantRequest::PATH));
     }

@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn each_gap_line_counts_only_its_own_lost_lines() {
+    fn audit_log_reports_only_the_lines_lost_since_its_previous_report() {
         let disk = MemDisk::new();
         let path = Path::new("/logs/audit.jsonl");
         let (mut log, shared) = open_log(&disk, path);

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn setting_differs_only_between_nodes_that_report_it() {
+    fn comparison_of_settings_ignores_nodes_that_do_not_report_the_setting() {
         let mut nodes = BTreeMap::from([(1, access_control("true")), (2, access_control("true"))]);
         nodes.insert(3, SharedSettings::default());
         assert_eq!(compare(&nodes), []);

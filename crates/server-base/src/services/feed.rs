@@ -292,7 +292,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_cursor_leaves_the_cache_only_after_a_snapshot() {
+    fn feed_cache_is_reset_only_after_the_node_installs_a_snapshot() {
         let tables = jeton_core::tables::MemTables::new();
         let clock_at = |clock: UnixMs| {
             let meta = jeton_core::machine::StateMeta { clock, ..Default::default() };

@@ -268,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn last_attempt_has_no_backoff() {
+    fn trace_export_does_not_back_off_after_its_last_attempt() {
         assert_eq!(backoff_after(1, None), Some(Duration::from_secs(2)));
         assert_eq!(backoff_after(0, Some(Duration::MAX)), Some(EXPORT_BACKOFF_MAX));
         assert_eq!(backoff_after(EXPORT_ATTEMPTS_MAX - 1, None), None);

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn refusal_waits_for_the_request_body() {
+    async fn refusal_is_sent_only_after_the_request_body_arrives_or_times_out() {
         for delay in [DISCARD_TIMEOUT / 5, DISCARD_TIMEOUT * 5] {
             let body = StreamBody::new(stream::once(async move {
                 sleep(delay).await;

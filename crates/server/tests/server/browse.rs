@@ -159,7 +159,7 @@ async fn clients_of_a_deleted_tenant_do_not_fall_back_to_another_tenant() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn login_record_is_listed_and_its_theft_names_the_owner_until_an_erasure() {
+async fn login_record_is_listed_and_its_theft_event_shows_the_user_until_erased() {
     let server = TestServer::start().await;
     let key = "AQEBAQEBAQEBAQEBAQEBAQ==";
     let alice = json!({ "subject": "alice" });

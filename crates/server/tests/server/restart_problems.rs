@@ -63,7 +63,7 @@ async fn wait_for_problems(server: &TestServer, condition: impl Fn(&str) -> bool
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn expired_ca_and_renewal_that_members_would_refuse_are_reported() {
+async fn node_reports_an_expired_ca_and_a_new_certificate_that_members_would_refuse() {
     let dir = tempfile::tempdir().unwrap();
     let expired_ca = authority(2001);
     let valid_ca = authority(2999);
@@ -92,7 +92,7 @@ async fn expired_ca_and_renewal_that_members_would_refuse_are_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn overwritten_key_or_file_of_the_data_directory_is_reported_until_it_is_put_back() {
+async fn overwritten_encryption_key_or_metadata_file_is_reported_until_it_is_restored() {
     let dir = tempfile::tempdir().unwrap();
     let key_file = dir.path().join("disk.key");
     fs::write(&key_file, "a".repeat(40)).unwrap();
@@ -129,7 +129,7 @@ async fn misspelled_data_dir_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn occupied_new_address_is_reported() {
+async fn changing_the_listen_address_to_a_port_in_use_is_reported_as_a_problem() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = config(&dir.path().join("data"));
     let mut app = App::build(config.clone()).await.unwrap();
@@ -145,7 +145,7 @@ async fn occupied_new_address_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn advertised_address_that_leads_nowhere_is_reported() {
+async fn advertised_address_where_nothing_listens_is_reported_as_a_problem() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = config(&dir.path().join("data"));
     let mut app = App::build(config.clone()).await.unwrap();
@@ -194,7 +194,7 @@ fn damage(path: &Path, offset: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_log_is_found_on_request_and_purged() {
+async fn requested_file_check_finds_and_purges_a_damaged_log_segment() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(&dir.path().join("data"));
     let (server, _reload) = start(dir, config).await;
@@ -214,7 +214,7 @@ async fn damaged_log_is_found_on_request_and_purged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_base_file_is_repaired_on_request() {
+async fn requested_file_check_repairs_a_damaged_base_file() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(&dir.path().join("data"));
     let (server, _reload) = start(dir, config).await;

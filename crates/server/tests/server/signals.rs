@@ -1001,7 +1001,7 @@ async fn events_can_be_acknowledged_in_any_order_without_fetching_more() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cutoff_with_exceptions_sends_one_event_per_revoked_session() {
+async fn revoking_a_user_except_some_sessions_sends_one_event_per_revoked_session() {
     let server = start().await;
     let id = create_stream(&server, json!({})).await;
     for session in ["desk", "phone"] {

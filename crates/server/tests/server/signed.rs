@@ -201,7 +201,7 @@ async fn token_with_a_trusted_key_but_another_issuer_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stored_record_decides_which_client_may_revoke_a_jwt() {
+async fn client_named_in_a_jwts_stored_record_may_revoke_it_despite_the_jwts_claims() {
     let signer = Signer::new("1", Algorithm::ES384);
     let (server, _keys) = start(&[&signer]).await;
 

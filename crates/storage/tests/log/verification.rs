@@ -10,7 +10,7 @@ use super::{dir, open, run_encrypted, wait};
 type Fault = fn(&MemDisk, &Path);
 
 #[test]
-fn lost_segment_is_reported_until_it_is_purged() {
+fn verification_fails_until_a_damaged_or_missing_segment_is_purged() {
     // Each fault, and whether it spares the segment's header.
     let faults: [(Fault, bool); 4] = [
         (|disk, path| disk.flip_bit(path, 8 * 20), false),
@@ -43,6 +43,6 @@ fn lost_segment_is_reported_until_it_is_purged() {
 }
 
 #[test]
-fn lost_segment_is_reported_with_encryption() {
-    run_encrypted(lost_segment_is_reported_until_it_is_purged);
+fn verification_of_an_encrypted_log_fails_for_a_damaged_or_missing_segment() {
+    run_encrypted(verification_fails_until_a_damaged_or_missing_segment_is_purged);
 }

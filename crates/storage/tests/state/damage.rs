@@ -246,7 +246,7 @@ fn received_base_that_is_not_newer_than_the_state_is_refused() {
 }
 
 #[test]
-fn second_base_file_is_due_after_installing_a_snapshot() {
+fn first_write_after_installing_a_snapshot_requests_a_second_base_file() {
     let log = log();
     let (other, state) = populated_world(&log, &[4]);
     let base = other.disk.content(&state.base().unwrap().path).unwrap();
@@ -309,7 +309,7 @@ fn state_opens_after_the_loss_of_any_one_file() {
 }
 
 #[test]
-fn open_state_repairs_its_base_and_its_fallback() {
+fn damaged_base_file_and_its_fallback_files_are_repaired_without_a_restart() {
     let log = log();
     for name in [format!("base-{:020}", 1), format!("redo-{:020}", 2), format!("base-{:020}", 3)] {
         for fault in FILE_FAULTS {
@@ -332,11 +332,11 @@ fn open_state_repairs_its_base_and_its_fallback() {
 }
 
 #[test]
-fn lost_files_are_repaired_with_encryption() {
+fn lost_files_of_an_encrypted_state_are_repaired() {
     run_encrypted(state_opens_after_the_loss_of_any_one_file);
-    run_encrypted(open_state_repairs_its_base_and_its_fallback);
-    run_encrypted(open_state_replaces_a_redo_file_from_memory);
-    run_encrypted(open_state_replaces_its_only_base_with_help_from_a_peer);
+    run_encrypted(damaged_base_file_and_its_fallback_files_are_repaired_without_a_restart);
+    run_encrypted(damaged_redo_file_is_replaced_from_memory_without_a_restart);
+    run_encrypted(only_base_file_is_rebuilt_from_a_peers_copy_without_a_restart);
 }
 
 #[test]
@@ -392,7 +392,7 @@ fn assert_repaired(world: &SimulatedMachine, state: State, log: &Log) {
 }
 
 #[test]
-fn open_state_replaces_a_redo_file_from_memory() {
+fn damaged_redo_file_is_replaced_from_memory_without_a_restart() {
     let mut log = log();
     // More rows than are copied at a time.
     log.push((0..600_u16).map(|n| (format!("P{n}").into_bytes(), Some(vec![1]))).collect());
@@ -439,7 +439,7 @@ fn download_base(world: &SimulatedMachine, log: &Log, index: u64) -> PathBuf {
 }
 
 #[test]
-fn open_state_replaces_its_only_base_with_help_from_a_peer() {
+fn only_base_file_is_rebuilt_from_a_peers_copy_without_a_restart() {
     let log = log();
     for peer_index in 2..=4 {
         let (world, state) = world_with_lost_base(&log);
@@ -451,7 +451,7 @@ fn open_state_replaces_its_only_base_with_help_from_a_peer() {
 }
 
 #[test]
-fn peer_base_that_lacks_rows_replaces_nothing() {
+fn repair_refuses_an_outdated_base_file_from_a_peer_and_changes_no_files() {
     let log = log();
     let (world, state) = world_with_lost_base(&log);
     let path = download_base(&world, &log, 1);

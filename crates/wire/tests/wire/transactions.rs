@@ -84,7 +84,7 @@ fn every_transaction_operation_round_trips() {
 }
 
 #[test]
-fn transaction_lists_only_its_native_tokens_as_presented() {
+fn only_native_tokens_of_a_transaction_are_listed_for_mac_verification() {
     let CheckedRequest::Write(write) = sample_transaction() else { panic!("expected a write") };
     let presented_tokens: Vec<_> = write.presented_tokens().collect();
     assert_eq!(

@@ -68,14 +68,14 @@ mod tests {
     };
 
     #[test]
-    fn established_cluster_yields_to_a_cluster_that_leads_back_to_it() {
+    fn established_clusters_count_as_duplicates_only_if_they_keep_finding_each_other() {
         assert_eq!(Evidence { is_mutual: false, ..LASTING }.relation(), Relation::Unrelated);
         assert_eq!(Evidence { searches: 1, ..LASTING }.relation(), Relation::ProbableDouble);
         assert_eq!(LASTING.relation(), Relation::Double);
     }
 
     #[test]
-    fn reused_address_does_not_stop_a_new_cluster() {
+    fn new_cluster_treats_another_cluster_at_a_members_address_as_unrelated() {
         let new = Evidence { is_new_cluster: true, searches: 1, ..LASTING };
         assert_eq!(Evidence { is_mutual: false, ..new }.relation(), Relation::Double);
         for address in [AddressOwner::Member, AddressOwner::FormerMember] {

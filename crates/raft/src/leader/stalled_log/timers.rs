@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_waiting_work_without_any_progress_is_a_stall() {
+    fn stall_timer_runs_only_while_work_is_pending_and_makes_no_progress() {
         let mut timer = StallTimer::default();
         for (started, finished, stalled_samples) in [
             (5, 5, 0),
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_waits_only_while_enough_voters_catch_up() {
+    fn stalled_leader_keeps_waiting_only_while_a_majority_of_voters_makes_progress() {
         let voters = BTreeSet::from([1, 2, 3, 4, 5]);
         // Node 1 leads, and nodes 4 and 5 receive nothing.
         for (is_second_stuck, third_speed, waits) in

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn older_release_is_distinguished_from_an_outage() {
+    fn fetching_a_base_file_from_an_older_release_fails_as_unsupported() {
         let kind = |status: tonic::Status| fetch_error("one:7402", &status).kind();
         assert_eq!(kind(tonic::Status::unimplemented("")), io::ErrorKind::Unsupported);
         assert_eq!(kind(tonic::Status::unavailable("")), io::ErrorKind::Other);

@@ -47,7 +47,7 @@ async fn pipelined_requests_get_responses_in_order() {
 
 /// An older release sends no hint. That must not look like the hint of an empty log.
 #[test]
-fn conflict_keeps_its_hint_on_the_wire() {
+fn log_conflict_response_keeps_its_hint_after_encoding_and_decoding() {
     for log_ids in [None, Some(vec![]), Some(vec![log_id(1, 2, 4), log_id(2, 1, 7)])] {
         let hint = log_ids.map(ConflictHint::new);
         let conflict = Err(AppendError::Conflict { log_id: log_id(3, 1, 9), hint });
@@ -56,7 +56,7 @@ fn conflict_keeps_its_hint_on_the_wire() {
 }
 
 #[test]
-fn append_near_the_highest_index_is_malformed() {
+fn append_request_with_an_index_near_u64_max_is_rejected() {
     let mut high_commit = append_request(1, 1);
     high_commit.leader_commit = Some(log_id(3, CLIENT, u64::MAX));
     for request in [append_request(u64::MAX - 1, 1), append_request(u64::MAX, 1), high_commit] {
@@ -66,7 +66,7 @@ fn append_near_the_highest_index_is_malformed() {
 }
 
 #[tokio::test]
-async fn transfer_to_an_older_release_counts_as_requested_by_the_current_leader() {
+async fn vote_request_with_only_the_old_transfer_flag_is_treated_as_a_leadership_transfer() {
     let fixture = TestServer::with_running_node(0).await;
     *fixture.handler.vote.lock() = Some(leader_vote());
     let peers = peers();

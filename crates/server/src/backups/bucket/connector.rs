@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_backups_are_exempt_from_the_size_limit() {
+    fn only_backup_objects_are_exempt_from_the_response_size_limit() {
         for (uri, is_backup) in [
             ("/bucket/a.backup", true),
             ("/bucket/a%2Ebackup", true),

@@ -315,7 +315,7 @@ fn corrupt_file(path: &std::path::Path) {
 }
 
 #[test]
-fn filling_sled_repairs_a_corrupt_base_and_skips_no_row() {
+fn copying_rows_into_sled_repairs_a_corrupt_base_file_and_skips_no_row() {
     let mut node = Node::new(Native, MANY_ROWS);
     node.restart(Sled);
     corrupt_file(&node.state.base().unwrap().path);
@@ -326,7 +326,7 @@ fn filling_sled_repairs_a_corrupt_base_and_skips_no_row() {
 }
 
 #[test]
-fn base_and_redo_files_are_repaired_while_sled_serves() {
+fn base_and_redo_files_are_repaired_while_the_sled_engine_is_in_use() {
     let mut node = Node::new(Sled, 100);
     corrupt_file(&node.state.base().unwrap().path);
     node.state.verify_and_repair().unwrap();
