@@ -1,4 +1,4 @@
-"""Configuration errors that must stop an additional server from starting."""
+"""Configuration errors that must keep an additional server from serving."""
 
 import secrets
 
@@ -9,26 +9,32 @@ from servers.deployment import STARTED
 from runner.story import expect, story
 
 
-def refusal(site, name, tenant, advice):
-    """Starts a server that has a new secret."""
+def start_with_new_secret(site, name, tenant):
+    """Returns the server, and its secret."""
     stage = site.deployment.stage
     settings = {"tenant": tenant, "secret": secrets.token_hex()}
-    server = stage.deployment(name).kc(stage.extended, ["start"], settings)
-    has_started = server.reaches(lambda: STARTED in server.log())
-    server.stop()
-    yield expect("it starts", has_started, False)
-    yield expect(f"the log contains {advice!r}", advice in server.log(), True)
-    yield expect("the log contains the secret", settings["secret"] in server.log(), False)
+    return stage.deployment(name).kc(stage.extended, ["start"], settings), settings["secret"]
 
 
 @story()
-def missing_tenant(site):
-    yield from refusal(site, "missing-tenant", "never-created", "jeton tenant create")
+def tenant_created_after_the_start(site):
+    server, _ = start_with_new_secret(site, "late-tenant", "created-later")
+    yield expect("it starts", server.reaches(lambda: STARTED in server.log()), True)
+    yield expect("the log has the remedy", "jeton tenant create" in server.log(), True)
+    site.deployment.stage.nodes.jeton("tenant", "create", "created-later")
+    is_ready = server.reaches(lambda: "Sessions are stored in Jeton" in server.log())
+    server.stop()
+    yield expect("it becomes ready", is_ready, True)
 
 
 @story()
 def wrong_secret(site):
     shop = Realm(site).shop
     tokens = shop.log_in()
-    yield from refusal(site, "wrong-secret", site.deployment.name, "another secret")
+    server, secret = start_with_new_secret(site, "wrong-secret", site.deployment.name)
+    has_started = server.reaches(lambda: STARTED in server.log())
+    server.stop()
+    yield expect("it starts", has_started, False)
+    yield expect("the log has the cause", "another secret" in server.log(), True)
+    yield expect("the log contains the secret", secret in server.log(), False)
     yield expect("refresh at the running server", shop.refresh(tokens).outcome, OK)

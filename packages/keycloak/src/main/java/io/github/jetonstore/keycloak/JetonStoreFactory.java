@@ -144,7 +144,7 @@ public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
 
   /**
    * Runs the startup check of the cluster, and throws if it finds a permanent problem. If the
-   * cluster is merely unreachable, Keycloak starts, but reports that it is not ready.
+   * cluster is unreachable or lacks the tenant, Keycloak starts, but reports that it is not ready.
    */
   private void checkOnce(KeycloakSessionFactory keycloak) {
     if (!isChecked.get() && !isChecked.getAndSet(true) && !check.run(keycloak)) {
@@ -181,6 +181,10 @@ public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
     // The startup check may not have run yet: an import that replaces a realm already uses the
     // store before the server starts, to remove the realm's sessions.
     checkOnce(session.getKeycloakSessionFactory());
+    if (check.isTenantMissing()) {
+      // A script may create the tenant and log in before the next periodic check.
+      check.run(session.getKeycloakSessionFactory());
+    }
     JetonStore store = new JetonStore(records, new Route(session)::onlyEndsLogins);
     session.getTransactionManager().enlistPrepare(store);
     return store;

@@ -30,6 +30,7 @@ final class StoreCheck {
   private final Keyring keyring;
   private volatile String problem = "the cluster has not answered yet";
   private volatile boolean isFeatureLevelVerified;
+  private volatile boolean isTenantMissing;
 
   StoreCheck(JetonClient client, Tenant tenant, Settings settings, Keyring keyring) {
     this.client = client;
@@ -43,6 +44,11 @@ final class StoreCheck {
     return problem;
   }
 
+  /** Returns whether the last check found that the tenant doesn't exist. */
+  boolean isTenantMissing() {
+    return isTenantMissing;
+  }
+
   /** Runs the check. Returns false if it finds a permanent problem. */
   boolean run(KeycloakSessionFactory keycloak) {
     try {
@@ -52,13 +58,16 @@ final class StoreCheck {
       }
 
       keyring.load(() -> oldestSecret(keycloak));
+      isTenantMissing = false;
       report(null);
       return true;
     } catch (JetonException e) {
       String create = "the tenant doesn't exist: run \"jeton tenant create " + tenant.name() + "\"";
-      report(e.reason().equals("TENANT_UNKNOWN") ? create : e.getMessage());
-      return e.retriable();
+      isTenantMissing = e.reason().equals("TENANT_UNKNOWN");
+      report(isTenantMissing ? create : e.getMessage());
+      return isTenantMissing || e.retriable();
     } catch (RuntimeException e) {
+      isTenantMissing = false;
       report(Objects.toString(e.getMessage(), e.toString()));
       return e instanceof RefusedException refused
           && refused.refusal().code() == Refusal.Code.SUSPENDED;
