@@ -13,7 +13,7 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
 
-func TestAResponseWithoutItsOutcomeIsMalformed(t *testing.T) {
+func TestResponseWithMissingOrUnexpectedResultIsAnError(t *testing.T) {
 	fake := newFakeNode(t)
 	client, err := New(Config{Endpoints: []string{fake.address}})
 	if err != nil {
@@ -53,7 +53,7 @@ func TestReadWithAtLeastAndMaxAgeIsLinearizable(t *testing.T) {
 	}
 }
 
-func TestVaultEntryDropsUnencodableMembers(t *testing.T) {
+func TestVaultEntryOmitsFieldsThatJSONCannotEncode(t *testing.T) {
 	text, err := json.Marshal(newVaultEntry(&Grant{RefreshToken: "r", Rest: map[string]any{"odd": math.NaN(), "scope": "all"}}, 1))
 	if string(text) != `{"refreshToken":"r","fence":"1","rest":{"scope":"all"}}` {
 		t.Error(string(text), err)

@@ -11,7 +11,7 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
 
-func TestARevocationCountsRecordsAndRedisKeys(t *testing.T) {
+func TestRevokeWhereReportsTheNumbersOfMatchingRecordsAndRedisKeys(t *testing.T) {
 	node := newFakeNode(t)
 	tenant := newTestTenant(t, Config{Endpoints: []string{node.address}})
 	for _, exact := range []bool{false, true} {
@@ -29,7 +29,7 @@ func TestARevocationCountsRecordsAndRedisKeys(t *testing.T) {
 	}
 }
 
-func TestARequiredRootMustNotBeEmpty(t *testing.T) {
+func TestWriteWithoutItsRequiredSessionOrSubjectIsRejected(t *testing.T) {
 	node := newFakeNode(t)
 	node.setHandler(acceptPut)
 	tenant := newTestTenant(t, Config{Endpoints: []string{node.address}})

@@ -81,7 +81,7 @@ func TestRenewedKeysAndCertificatesAreUsed(t *testing.T) {
 	}
 }
 
-func TestRefreshResultIsStoredAfterTimeout(t *testing.T) {
+func TestVaultStoresRefreshedTokensEvenAfterTheRefreshTimesOut(t *testing.T) {
 	defer func(before time.Duration) { refreshTimeout = before }(refreshTimeout)
 	refreshTimeout = 50 * time.Millisecond
 

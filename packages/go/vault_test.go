@@ -10,7 +10,7 @@ import (
 	"github.com/jeton-store/jeton/packages/go/jetontest"
 )
 
-func TestRevocationDuringFirstRefreshEndsGrant(t *testing.T) {
+func TestVaultGetFailsIfTheGrantIsRevokedDuringItsFirstRefresh(t *testing.T) {
 	client := must[*jeton.Client](t)(jeton.New(jeton.Config{Endpoints: []string{jetontest.Dev(t)}}))
 	defer client.Close()
 	tenant := client.Tenant("default")

@@ -13,7 +13,7 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
 
-func TestFreshReportsConnectionError(t *testing.T) {
+func TestWaitingForAFreshViewReportsTheConnectionError(t *testing.T) {
 	view := newTestTenant(t, Config{Endpoints: []string{"127.0.0.1:1"}}).View(ViewOptions{})
 	defer view.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -30,7 +30,7 @@ func TestViewRejectsUnpairedSurrogate(t *testing.T) {
 	}
 }
 
-func TestSuspendingZeroFamilyDoesNotSuspendTenant(t *testing.T) {
+func TestSuspendingAnAllZeroFamilyIDDoesNotSuspendTheTenant(t *testing.T) {
 	zeros := &pb.SuspendedRoot{Root: &pb.SuspendedRoot_FamilyId{FamilyId: make([]byte, 16)}}
 	index := revocationIndex{entries: map[revocationKey]revocationEntry{}}
 	index.apply(&pb.RevocationEvent{Changes: []*pb.RevocationChange{{Change: &pb.RevocationChange_Suspended{Suspended: zeros}}}})
@@ -180,7 +180,7 @@ func TestWatchStartsOnCurrentNode(t *testing.T) {
 	}
 }
 
-func TestViewPrunesByClusterClock(t *testing.T) {
+func TestViewDropsExpiredRevocationsByTheClusterClock(t *testing.T) {
 	ended := &pb.RevocationChange{Change: &pb.RevocationChange_SessionEnded{SessionEnded: "s1"}}
 	event := &pb.RevocationEvent{UntilUnixMs: new(uint64(2000)), Changes: []*pb.RevocationChange{ended}}
 	view := &View{options: ViewOptions{AllowStale: true}}
@@ -197,7 +197,7 @@ func TestViewPrunesByClusterClock(t *testing.T) {
 	}
 }
 
-func TestCutoffRequiresAllCriteriaAndHonoursExceptions(t *testing.T) {
+func TestViewDeniesOnlyTokensThatMatchAllRevocationCriteriaAndNoException(t *testing.T) {
 	cutoff := &pb.CutoffMade{Subject: "alice", Device: "phone", ExceptSessions: []string{"kept"}}
 	index := revocationIndex{entries: map[revocationKey]revocationEntry{}}
 	index.apply(&pb.RevocationEvent{

@@ -8,7 +8,7 @@ import (
 	jeton "github.com/jeton-store/jeton/packages/go"
 )
 
-func TestKeysArePublishedDuringAnOutage(t *testing.T) {
+func TestCachedSigningKeysAreServedDuringAnOutage(t *testing.T) {
 	silent, err := net.Listen("tcp", "127.0.0.1:0") // Accepts connections but never responds.
 	if err != nil {
 		t.Fatal(err)

@@ -29,7 +29,7 @@ func (tokenExchange) GetClientID() string                           { return "we
 func (tokenExchange) GetScopes() []string                           { return nil }
 func (tokenExchange) GetAudience() []string                         { return nil }
 
-func TestLogoutsHold(t *testing.T) {
+func TestLogoutAndRevocationInvalidateTokens(t *testing.T) {
 	endpoint := jetontest.Dev(t)
 	tenant := connectTenant(t, endpoint)
 	provider := start(t, endpoint)

@@ -334,7 +334,7 @@ func TestProviderIssuesAndRevokesTokens(t *testing.T) {
 	})
 }
 
-func TestLoginSurvivesAFailureAfterTheRotation(t *testing.T) {
+func TestRefreshCanBeRetriedIfTheProviderFailsAfterRotatingTheToken(t *testing.T) {
 	grace := 200 * time.Millisecond
 	provider := startWithOptions(t, jetontest.Dev(t), opstorage.Options{
 		Secret: []byte("at least 128 random bits"),
@@ -364,7 +364,7 @@ func TestLoginSurvivesAFailureAfterTheRotation(t *testing.T) {
 	}
 }
 
-func TestLoginWithoutAFamilyCanBeRevokedByItsAddress(t *testing.T) {
+func TestLoginWithoutARefreshTokenCanBeRevokedByIPAddress(t *testing.T) {
 	endpoint := jetontest.Dev(t)
 	provider := start(t, endpoint)
 	_, withoutAddress := provider.exchange(t, "web", provider.authorizeFor(t, "web", "anna", "openid"))
@@ -383,7 +383,7 @@ func TestLoginWithoutAFamilyCanBeRevokedByItsAddress(t *testing.T) {
 	}
 }
 
-func TestSecretCanBeRotated(t *testing.T) {
+func TestStoredDataStaysReadableWhileTheSecretIsRotated(t *testing.T) {
 	const old, fresh = "the old one, of 128 random bits", "the new one, of 128 random bits"
 	endpoint := jetontest.Dev(t)
 	first := startWithSecrets(t, endpoint, old)
@@ -495,7 +495,7 @@ func TestLegacySigningKeysArePreserved(t *testing.T) {
 	}
 }
 
-func TestAccessTokenBeyondTenantTTLCanBeRevoked(t *testing.T) {
+func TestAccessTokenThatOutlivesTheTenantsMaximumTTLCanBeRevoked(t *testing.T) {
 	endpoint := jetontest.Dev(t)
 	server := startWithOptions(t, endpoint, opstorage.Options{Secret: make([]byte, 16), AccessLifetime: 48 * time.Hour})
 	_, tokens := server.exchange(t, "web", server.authorize(t, "web", "anna"))
@@ -511,7 +511,7 @@ func TestAccessTokenBeyondTenantTTLCanBeRevoked(t *testing.T) {
 	}
 }
 
-func TestResourceServersDenyAnEndedAccessTokenWithoutAFamily(t *testing.T) {
+func TestResourceServersDenyARevokedAccessTokenThatHasNoRefreshToken(t *testing.T) {
 	endpoint := jetontest.Dev(t)
 	server := start(t, endpoint)
 	logIn := func() (string, map[string]any) {

@@ -108,7 +108,7 @@ def server(nodes: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator
         yield Server([one, other])
 
 
-def test_introspection_describes_a_token(server: Server) -> None:
+def test_introspection_returns_the_subject_client_and_scope_of_a_token(server: Server) -> None:
     token = server.log_in("alice")
     body = server.expect("/introspect", WEB, token=token["access_token"])
     assert (body["sub"], body["client_id"], body["scope"]) == ("alice", "web", "profile")

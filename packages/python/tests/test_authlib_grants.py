@@ -47,7 +47,7 @@ def refresh(store: Store, token: str, *extensions: Any, save_token: Any = None) 
 
 
 @pytest.mark.parametrize("rotates", [True, False])
-def test_code_works_once_if_the_server_saves_its_tokens_elsewhere(
+def test_code_is_exchanged_only_once_even_if_the_server_saves_tokens_in_its_own_database(
     acme: Tenant, rotates: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     store = Store(acme, load_user=lambda _: USER)
@@ -74,7 +74,7 @@ def test_code_works_once_if_the_server_saves_its_tokens_elsewhere(
     assert caplog.text.count("outside Jeton") == 1
 
 
-def test_login_survives_a_failure_after_the_rotation(acme: Tenant) -> None:
+def test_refresh_can_be_retried_if_the_server_fails_after_rotating_the_token(acme: Tenant) -> None:
     def failing_extension(grant: Any) -> None:
         grant.register_hook("after_create_token_response", Mock(side_effect=ConnectionError))
 
@@ -88,7 +88,9 @@ def test_login_survives_a_failure_after_the_rotation(acme: Tenant) -> None:
 
 
 @pytest.mark.parametrize("auth_time", [1_000, None])
-def test_code_keeps_when_and_how_the_user_logged_in(acme: Tenant, auth_time: int | None) -> None:
+def test_authorization_code_preserves_auth_time_acr_and_amr(
+    acme: Tenant, auth_time: int | None
+) -> None:
     store = Store(acme, load_user=lambda _: USER)
     payload = SimpleNamespace(data={}, redirect_uri=None)
     claims = {"auth_time": auth_time, "acr": "mfa", "amr": ["otp"]}
@@ -100,7 +102,7 @@ def test_code_keeps_when_and_how_the_user_logged_in(acme: Tenant, auth_time: int
     assert (code.get_auth_time(), code.get_acr(), code.get_amr()) == (auth_time, "mfa", ["otp"])
 
 
-def test_logout_after_the_read_of_the_web_session_refuses_the_code(
+def test_no_code_is_issued_if_the_user_is_logged_out_during_the_authorization_request(
     acme: Tenant, nodes: Cluster
 ) -> None:
     store = Store(acme, load_user=lambda _: USER)

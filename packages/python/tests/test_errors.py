@@ -156,7 +156,9 @@ def test_strict_tenant_rejects_a_request_id_on_a_transaction_step(nodes: Cluster
 
 @pytest.mark.always
 @pytest.mark.xdist_group("nodes")
-def test_testing_the_dead_attribute_of_a_family_or_session_for_truth_warns(nodes: Cluster) -> None:
+def test_using_the_dead_attribute_as_a_boolean_warns_and_recommends_is_active(
+    nodes: Cluster,
+) -> None:
     with Client(nodes.endpoints, timeout=60) as client:
         acme: Any = client.tenant("acme")
         acme.create_session("flagged", "flora")
@@ -240,7 +242,7 @@ def test_client_works_in_several_event_loops_at_once() -> None:
         assert node.streams == loops
 
 
-def test_log_out_all_users_on_an_old_node_advises_an_upgrade_and_not_whole_tenant() -> None:
+def test_log_out_all_users_on_an_old_node_fails_with_advice_to_upgrade() -> None:
     violations = [{"field": "whole_tenant", "description": "must be set"}]
     old_node = failure(grpc.StatusCode.INVALID_ARGUMENT, "INVALID_REQUEST", violations=violations)
     with (

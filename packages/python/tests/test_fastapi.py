@@ -116,7 +116,9 @@ async def handshake(app: FastAPI, headers: dict[str, str]) -> int:
     return 101 if sent[0]["type"] == "websocket.accept" else int(sent[0]["status"])
 
 
-def test_guard_protects_websockets(nodes: Cluster, issuer: Issuer) -> None:
+def test_guard_refuses_unauthenticated_and_cross_site_websocket_handshakes(
+    nodes: Cluster, issuer: Issuer
+) -> None:
     async def refresh(_: str) -> None:
         raise AssertionError("the new tokens could be lost")
 

@@ -213,7 +213,7 @@ def test_slow_refresh_cannot_undo_a_revocation(private_nodes: Cluster, tmp_path:
 
 
 @pytest.mark.parametrize("is_upstream_token_valid", [True, False])
-def test_older_login_gets_its_owner_and_earlier_logouts(
+def test_revoking_a_user_also_ends_logins_created_before_the_user_option_was_enabled(
     nodes: Cluster, caplog: pytest.LogCaptureFixture, is_upstream_token_valid: bool
 ) -> None:
     def issuing(path: str, body: bytes) -> bytes:
@@ -241,7 +241,9 @@ def test_older_login_gets_its_owner_and_earlier_logouts(
     assert caplog.text.count("logins have no owner") == 1
 
 
-def test_login_survives_a_failure_after_the_rotation(nodes: Cluster) -> None:
+def test_refresh_can_be_retried_if_the_server_fails_after_rotating_the_token(
+    nodes: Cluster,
+) -> None:
     with answering(upstream) as other:
         server: Any = replica("http://127.0.0.1:1", ",".join(nodes.endpoints), other, user=True)
         with (
@@ -279,7 +281,9 @@ def test_login_survives_a_suspension_during_the_upstream_refresh(nodes: Cluster)
     assert presented == ["r0", "r1", "r2"]
 
 
-def test_grace_repeats_no_spent_or_revoked_successor(nodes: Cluster) -> None:
+def test_retry_in_the_grace_period_is_refused_if_the_successor_is_spent_or_revoked(
+    nodes: Cluster,
+) -> None:
     with answering(upstream) as other:
         server = replica("http://127.0.0.1:1", ",".join(nodes.endpoints), other, user=True)
         with serving(server.http_app()) as url, httpx.Client(base_url=url, timeout=60) as web:
@@ -313,7 +317,7 @@ def test_concurrent_exchanges_of_a_code_store_one_login(nodes: Cluster) -> None:
     assert found.matched.records == 1
 
 
-def test_revocation_by_address_ends_an_unused_code(nodes: Cluster) -> None:
+def test_revocation_by_ip_address_invalidates_an_unused_authorization_code(nodes: Cluster) -> None:
     nodes.expect("tenant", "create", "addresses")
     with answering(upstream) as other:
         shared = "http://127.0.0.1:1", ",".join(nodes.endpoints), other
@@ -328,7 +332,9 @@ def test_revocation_by_address_ends_an_unused_code(nodes: Cluster) -> None:
             assert refresh(web, client, log_in(web, client, "slow"))["access_token"]
 
 
-def test_suspension_and_revocation_of_a_client_reach_only_its_logins(nodes: Cluster) -> None:
+def test_suspending_or_revoking_a_client_affects_only_the_logins_of_that_client(
+    nodes: Cluster,
+) -> None:
     with answering(upstream) as other, jeton.sync.Client(nodes.endpoints, timeout=60) as operator:
         acme = operator.tenant("acme").strict()
         shared = "http://127.0.0.1:1", ",".join(nodes.endpoints), other
@@ -370,7 +376,7 @@ def test_client_with_an_overlong_id_can_log_in(nodes: Cluster) -> None:
             refresh(web, client, log_in(web, client, "alice"))
 
 
-def test_expiring_client_survives_a_logout_of_all_users(nodes: Cluster) -> None:
+def test_client_registration_with_a_ttl_survives_a_logout_of_all_users(nodes: Cluster) -> None:
     nodes.expect("tenant", "create", "everybody")
     with answering(upstream) as other:
         shared = "http://127.0.0.1:1", ",".join(nodes.endpoints), other

@@ -22,7 +22,7 @@ import jeton
 
 
 @pytest.mark.skipif(not hasattr(time, "CLOCK_BOOTTIME"), reason="no clock here counts it")
-def test_system_suspend_expires_leases_and_views(
+def test_lease_expires_and_view_becomes_stale_while_the_computer_sleeps(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     read_clock = time.clock_gettime

@@ -120,7 +120,9 @@ def test_asgi_middleware_refreshes_once_across_processes(nodes: Cluster, logins:
     asyncio.run(scenario())
 
 
-def test_asgi_middleware_replays_only_matching_requests(nodes: Cluster, logins: Logins) -> None:
+def test_asgi_middleware_returns_a_stored_response_only_to_a_matching_request(
+    nodes: Cluster, logins: Logins
+) -> None:
     async def post_refresh(token: str, headers: dict[str, str], more: Any = ()) -> Answer:
         app = jeton.asgi.RefreshOnce(
             logins.asgi, client.tenant("acme"), logins.authenticate, grace=5

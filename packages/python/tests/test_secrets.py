@@ -55,7 +55,7 @@ def test_results_redact_their_tokens() -> None:
     assert copy.deepcopy(issued) == issued
 
 
-def test_code_redacts_its_key() -> None:
+def test_repr_of_an_authorization_code_hides_its_secrets() -> None:
     assert (
         repr(jeton.Code("code", SECRET_TEXT, {"client": SECRET_TEXT}, SECRET_TEXT)).count(
             SECRET_TEXT

@@ -93,7 +93,9 @@ def open_browser(acme: Tenant, **options: Any) -> Any:
 @pytest.mark.parametrize(
     ("user", "key"), [(True, "user"), (True, "uid"), ("user_id", "_user_id"), (False, "user_id")]
 )
-def test_planted_cookie_ends_at_the_login(acme: Tenant, user: bool | str, key: str) -> None:
+def test_login_replaces_the_session_id_to_prevent_session_fixation(
+    acme: Tenant, user: bool | str, key: str
+) -> None:
     browser = open_browser(acme, user=user)
     browser.post("/set?language=en")
     planted = browser.get_cookie("session").value
@@ -103,7 +105,9 @@ def test_planted_cookie_ends_at_the_login(acme: Tenant, user: bool | str, key: s
 
 
 @pytest.mark.parametrize("command", ["log_out", "require_reauthentication", "suspend"])
-def test_older_session_gets_its_owner_and_earlier_revocations(acme: Tenant, command: str) -> None:
+def test_revocations_also_apply_to_sessions_created_before_the_user_option_was_enabled(
+    acme: Tenant, command: str
+) -> None:
     name = token_hex()
     browser = open_browser(acme, user=False)
     browser.post(f"/login/{name}")
@@ -118,7 +122,9 @@ def test_older_session_gets_its_owner_and_earlier_revocations(acme: Tenant, comm
     assert record.roots.subject == name if command == "suspend" else not record
 
 
-def test_only_the_request_that_logged_the_user_out_may_log_them_in(acme: Tenant) -> None:
+def test_login_survives_a_logout_by_its_own_request_but_not_by_a_concurrent_request(
+    acme: Tenant,
+) -> None:
     name = token_hex()
     browser = open_browser(acme, user=True)
     for query in ("new_password", "new_password", "only_here"):
@@ -143,7 +149,9 @@ def remember(browser: Any, name: str, is_older: bool = False) -> str:
 
 
 @pytest.mark.parametrize("is_older", [True, False])
-def test_remember_me_cookie_follows_suspensions_and_logouts(acme: Tenant, is_older: bool) -> None:
+def test_remember_me_cookie_is_refused_during_a_suspension_and_after_a_logout(
+    acme: Tenant, is_older: bool
+) -> None:
     name = token_hex()
     browser = open_browser(acme, user=True)
     if not is_older:
@@ -168,7 +176,7 @@ def test_remember_me_cookie_follows_suspensions_and_logouts(acme: Tenant, is_old
 @pytest.mark.parametrize("is_older", [True, False])
 @pytest.mark.parametrize("user", [True, False])
 @pytest.mark.parametrize("logout", ["/logout", "/clear", "/login/another?remember"])
-def test_logout_ends_a_stolen_remember_me_cookie(
+def test_logout_invalidates_stolen_copies_of_the_remember_me_cookie(
     acme: Tenant, logout: str, user: bool, is_older: bool
 ) -> None:
     name = token_hex()
@@ -197,7 +205,7 @@ def test_logout_ends_a_stolen_remember_me_cookie(
         "revoke --subject {} --ip 10.0.0.2",
     ],
 )
-def test_operator_ends_a_remembered_login(
+def test_revocation_by_an_operator_ends_a_remember_me_login(
     acme: Tenant, nodes: Cluster, command: str, is_older: bool
 ) -> None:
     name = token_hex()
@@ -211,7 +219,7 @@ def test_operator_ends_a_remembered_login(
     assert browser.get("/me").text == ""
 
 
-def test_slow_request_cannot_renew_a_remembered_login_after_the_logout(acme: Tenant) -> None:
+def test_slow_request_cannot_renew_a_remember_me_cookie_after_the_logout(acme: Tenant) -> None:
     browser, slow_tab = (open_browser(acme, user=True) for _ in range(2))
     slow_tab.application.config["REMEMBER_COOKIE_REFRESH_EACH_REQUEST"] = True
     slow_tab.application.get("/slow")(lambda: browser.post("/logout").text)
@@ -223,7 +231,9 @@ def test_slow_request_cannot_renew_a_remembered_login_after_the_logout(acme: Ten
     assert slow_tab.get("/me").text == ""
 
 
-def test_strong_protection_keeps_a_suspended_login(acme: Tenant) -> None:
+def test_login_works_again_after_a_suspension_even_with_strong_session_protection(
+    acme: Tenant,
+) -> None:
     name = token_hex()
     browser = open_browser(acme, user=True)
     browser.application.config["SESSION_PROTECTION"] = "strong"
@@ -235,7 +245,7 @@ def test_strong_protection_keeps_a_suspended_login(acme: Tenant) -> None:
     assert browser.get("/me").text == name
 
 
-def test_removing_a_custom_key_ends_a_suspended_session(acme: Tenant) -> None:
+def test_suspended_session_ends_when_the_app_removes_its_custom_user_key(acme: Tenant) -> None:
     name = token_hex()
     browser = open_browser(acme, user=lambda session: session.get("account"))
     browser.post(f"/set?account={name}")
@@ -247,7 +257,7 @@ def test_removing_a_custom_key_ends_a_suspended_session(acme: Tenant) -> None:
     assert not acme.get_record("web/session", cookie)
 
 
-def test_concurrent_logout_ends_a_login_by_get(acme: Tenant) -> None:
+def test_concurrent_logout_also_ends_a_login_made_by_a_get_request(acme: Tenant) -> None:
     name = token_hex()
     browser = open_browser(acme, user=True)
     browser.get(f"/login/{name}?concurrent_logout")
@@ -258,7 +268,7 @@ def test_concurrent_logout_ends_a_login_by_get(acme: Tenant) -> None:
 
 @pytest.mark.parametrize("is_suspended", [False, True])
 @pytest.mark.parametrize("logout", ["/logout", "/clear"])
-def test_late_request_cannot_restore_a_remembered_login(
+def test_late_request_cannot_restore_a_remember_me_login(
     acme: Tenant, logout: str, is_suspended: bool
 ) -> None:
     name = token_hex()
@@ -281,7 +291,9 @@ def test_late_request_cannot_restore_a_remembered_login(
     assert phone.get("/me").text == name
 
 
-def test_refused_login_is_not_remembered(acme: Tenant) -> None:
+def test_remember_me_login_refused_during_a_suspension_stays_invalid_afterwards(
+    acme: Tenant,
+) -> None:
     name = token_hex()
     browser = open_browser(acme, user=True)
     acme.suspend(subject=name)
@@ -290,14 +302,16 @@ def test_refused_login_is_not_remembered(acme: Tenant) -> None:
     assert browser.get("/me").text == ""
 
 
-def test_older_session_with_an_invalid_owner_looks_empty(acme: Tenant) -> None:
+def test_existing_session_with_an_invalid_user_id_is_treated_as_empty(acme: Tenant) -> None:
     browser = open_browser(acme, user=False)
     browser.post(f"/login/{'x' * 257}")
     browser.application.session_interface = JetonSessions(acme, user=True)
     assert browser.get("/me").text == ""
 
 
-def test_removing_the_last_value_keeps_the_values_of_other_tabs(acme: Tenant) -> None:
+def test_emptying_a_session_in_one_tab_keeps_values_that_another_tab_just_wrote(
+    acme: Tenant,
+) -> None:
     browser, other_tab = (open_browser(acme) for _ in range(2))
     browser.post("/set?message=welcome")
     other_tab.set_cookie("session", browser.get_cookie("session").value)
@@ -308,7 +322,7 @@ def test_removing_the_last_value_keeps_the_values_of_other_tabs(acme: Tenant) ->
         assert session == {"cart": "tea"}
 
 
-def test_session_keeps_its_device(acme: Tenant) -> None:
+def test_session_can_still_be_revoked_by_device_after_it_is_updated(acme: Tenant) -> None:
     name = token_hex()
     browser = open_browser(acme, user=True, origin=lambda _: jeton.Origin(device="laptop"))
     browser.post(f"/login/{name}")
@@ -317,12 +331,12 @@ def test_session_keeps_its_device(acme: Tenant) -> None:
     assert browser.get("/me").text == ""
 
 
-def test_unusable_origin_is_dropped() -> None:
+def test_invalid_ip_address_and_overlong_device_name_are_ignored() -> None:
     assert origin_of(lambda _: jeton.Origin("unknown", "x" * 257), object()) == jeton.Origin()
     assert origin_of(lambda _: jeton.Origin("::ffff:10.0.0.1"), object()).ip == "10.0.0.1"
 
 
-def test_owner_is_an_id_or_has_one() -> None:
+def test_user_id_is_read_from_a_plain_value_or_from_an_id_or_sub_field() -> None:
     users = [0, None, {"id": 7}, {"sub": "alice"}]
     assert [Owners(True).find({"user": user}) for user in users] == ["0", "", "7", "alice"]
     with pytest.raises(jeton.InvalidRequest):

@@ -51,7 +51,7 @@ def test_all_invalid_options_are_reported() -> None:
     ]
 
 
-def test_an_api_key_never_travels_in_clear() -> None:
+def test_api_key_is_never_sent_in_plaintext_to_a_remote_host() -> None:
     Client(api_key="k")  # Loopback needs no TLS.
     assert invalid_fields(endpoints=["127.0.0.1", "10.0.0.1"], api_key="k") == ["api_key"]
     assert invalid_fields(endpoints="http://a", tls=True, api_key="k") == ["endpoints[0]"]
@@ -98,7 +98,7 @@ def test_options_accept_common_python_types() -> None:
     ]
 
 
-def test_a_family_may_be_given_in_hexadecimal_digits() -> None:
+def test_family_id_is_accepted_as_a_hex_string() -> None:
     family: Any = bytes(range(16)).hex()
     step = Client().tenant("acme").step
     for call in [

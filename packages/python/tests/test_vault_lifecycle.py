@@ -127,7 +127,7 @@ def test_rotating_the_vault_key_during_concurrent_refreshes_reuses_no_spent_toke
                 get([new_key, KEY], name)
 
 
-def test_vault_entry_ends_when_one_of_its_roots_is_revoked(
+def test_vault_entry_is_revoked_with_the_grant_that_it_belongs_to(
     client: jeton.sync.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Shorten the time for which a failed refresh is cached.

@@ -350,7 +350,7 @@ def test_suspended_session_survives_writes_and_a_refused_login(site: Site, nodes
 
 
 @pytest.mark.parametrize("middleware", ["jeton.django", "django.contrib.sessions.middleware"])
-def test_django_new_key_replaces_a_suspended_cookie_only_at_a_login(
+def test_django_replaces_the_cookie_of_a_suspended_session_only_at_a_login(
     nodes: Cluster, monkeypatch: pytest.MonkeyPatch, middleware: str
 ) -> None:
     with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
@@ -388,7 +388,7 @@ def test_django_new_key_replaces_a_suspended_cookie_only_at_a_login(
 
 
 @pytest.mark.parametrize("has_ended", [True, False])
-def test_late_write_leaves_the_cookie_of_a_newer_login(
+def test_late_write_to_an_old_session_does_not_overwrite_the_cookie_of_a_newer_login(
     site: Site, has_ended: bool, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if request.node.callspec.params["site"] == "django":
@@ -404,7 +404,9 @@ def test_late_write_leaves_the_cookie_of_a_newer_login(
 
 
 @pytest.mark.parametrize("has_new_key", [True, False])
-def test_django_logout_ends_concurrent_rotations(nodes: Cluster, has_new_key: bool) -> None:
+def test_django_logout_also_ends_sessions_created_by_concurrent_cycle_key_calls(
+    nodes: Cluster, has_new_key: bool
+) -> None:
     with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
         django_app(client.tenant("acme"))
         from jeton.django import SessionStore
@@ -424,7 +426,7 @@ def test_django_logout_ends_concurrent_rotations(nodes: Cluster, has_new_key: bo
 
 
 @pytest.mark.parametrize("command", ["log_out", "require_reauthentication", "suspend"])
-def test_django_session_of_the_previous_engine_moves_once_and_follows_earlier_logouts(
+def test_django_migrates_a_session_from_the_previous_engine_once_and_applies_past_logouts(
     nodes: Cluster, command: str
 ) -> None:
     with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
@@ -459,7 +461,9 @@ def test_django_deletes_the_cookie_of_a_missing_session_only_at_a_logout(
         assert "Max-Age=0" in site.ask("/logout", browser).headers["set-cookie"]
 
 
-def test_django_request_may_log_in_after_its_own_logout(nodes: Cluster) -> None:
+def test_django_request_can_log_a_user_out_everywhere_and_then_log_them_in_again(
+    nodes: Cluster,
+) -> None:
     with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
         django_app(client.tenant("acme"))
         from jeton.django import SessionStore
@@ -478,7 +482,7 @@ def test_django_request_may_log_in_after_its_own_logout(nodes: Cluster) -> None:
 
 
 @pytest.mark.parametrize("updates_hash", [True, False])
-def test_django_login_continues_after_its_own_logout_only_with_a_new_hash(
+def test_django_session_survives_logging_out_its_user_only_if_its_auth_hash_is_updated(
     nodes: Cluster, updates_hash: bool
 ) -> None:
     with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
@@ -504,7 +508,7 @@ def test_django_login_continues_after_its_own_logout_only_with_a_new_hash(
         assert SESSION_KEY not in SessionStore(old_key)
 
 
-def test_django_removing_the_user_ends_a_suspended_session(
+def test_django_suspended_session_ends_when_the_app_removes_its_user_id(
     nodes: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
@@ -522,7 +526,7 @@ def test_django_removing_the_user_ends_a_suspended_session(
             assert user(site.visit("/me", browser)) == expected
 
 
-def test_switch_of_users_succeeds_without_the_revoked_users_data(
+def test_switching_users_succeeds_and_drops_the_old_data_if_the_first_user_is_logged_out(
     site: Site, nodes: Cluster
 ) -> None:
     browser: dict[str, str] = {}
