@@ -13,8 +13,9 @@ import java.util.stream.Stream;
  * The claims of an access token whose signature and expiry you have verified. Pass every claim that
  * the token has, because a missing claim matches no revocation.
  *
- * <p>Include the position if possible. Without it, cutoffs are compared with {@code iat}, so a
- * token that was issued a few seconds after a revocation may be denied, too.
+ * <p>Include the position if possible. Without it, the time of a revocation is compared with {@code
+ * iat}, with a margin for clock skew. A token that was issued a few seconds after the revocation
+ * may then be denied, too.
  *
  * @param id {@code jti}, or empty if there is none
  * @param subject {@code sub}, or empty if there is none

@@ -5,8 +5,9 @@ import java.util.List;
 import java.util.Set;
 
 /**
- * The fields of release 0.4.0 without which a write is still correct. Older nodes ignore them in
- * protobuf, but reject them in JSON, so this client resends the write without them.
+ * The optional request fields that release 0.4.0 has added. A write is still correct without them.
+ * Older nodes ignore these fields in protobuf, but reject them in JSON, which this client uses.
+ * After such a rejection, the client resends the write without the fields.
  */
 final class AdvisoryFields {
   private static final Set<String> NAMES = Set.of("login", "reusedFrom", "undelivered");

@@ -16,7 +16,10 @@ final class Caller implements AutoCloseable {
   /** The maximum number of calls in flight, each with its own connection. Further calls wait. */
   private static final int IN_FLIGHT_MAX = 256;
 
-  /** The longest allowed timeout. After this time, the cluster forgets a request id. */
+  /**
+   * The longest allowed timeout. The cluster forgets a request id after this time, so it could not
+   * recognize a later retry.
+   */
   static final Duration TIMEOUT_MAX = Duration.ofMinutes(10);
 
   final Nodes nodes;

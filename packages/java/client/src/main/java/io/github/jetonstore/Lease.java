@@ -14,7 +14,8 @@ import java.util.List;
  *   └─▶ cluster: granted or renewed ────────── ttl ─────────▶ another caller may get it
  * </pre>
  *
- * <p>The holder counts from when it <em>sent</em> the request, by its own monotonic clock.
+ * <p>The holder measures the TTL on its own monotonic clock, from the moment when it <em>sent</em>
+ * the request. Its deadline therefore comes before the cluster's.
  */
 public final class Lease implements AutoCloseable {
   /**

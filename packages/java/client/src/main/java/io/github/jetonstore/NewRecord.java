@@ -141,8 +141,10 @@ public final class NewRecord extends Request<NewRecord> {
   }
 
   /**
-   * Declares that the record is a web session in which nobody is logged in. It must not have a
-   * subject, and doesn't count among the logins without an owner.
+   * Declares that the record is the web session of a visitor who has not logged in. The record must
+   * not have a subject among its {@link Roots}. The console and the CLI warn about login records
+   * that lack a subject, because logging out a user misses them. This mark exempts the record from
+   * that warning.
    *
    * @return this object, for chaining
    */

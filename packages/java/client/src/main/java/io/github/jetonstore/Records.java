@@ -163,7 +163,8 @@ public final class Records {
   }
 
   /**
-   * Deletes a record. The cluster still remembers whether it was consumed.
+   * Deletes a record. If the record was consumed, the cluster still remembers that after the
+   * deletion.
    *
    * @param key the record's kind and key
    * @return whether the record existed, or a refusal with {@code TENANT_UNKNOWN}, {@code

@@ -41,8 +41,8 @@ final class Retry {
 
   /**
    * Starts an attempt, and returns its timeout. The timeout doubles for each earlier attempt that
-   * timed out. Other failures don't raise it, or one unresponsive node could use up the call's
-   * remaining time.
+   * timed out. Other failures leave the timeout unchanged: if they raised it too, a single attempt
+   * at an unresponsive node could use up the call's remaining time.
    */
   long begin(long baseTimeoutMs) {
     attempts++;

@@ -81,8 +81,9 @@ public final class RevocationView implements AutoCloseable {
     if (!isFresh(currentIndex, age)) {
       return new Access.Stale(staleness());
     }
-    // Check the token's age only after looking up its revocations. If its revocation has just been
-    // dropped as expired, the current heartbeat then shows that the token is too old to check.
+    // Check the token's age only after looking up its revocations. The lookup may have missed a
+    // revocation that the view has just dropped as expired. In that case, the heartbeat that is
+    // read here already shows that the token is too old to check.
     if (heartbeat.isTokenTooOldToCheck(claims)) {
       Log.warnOnce(
           "horizon",

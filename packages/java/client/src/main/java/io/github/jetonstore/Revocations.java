@@ -15,8 +15,9 @@ public final class Revocations {
 
   /**
    * {@return a request that revokes all of the tenant's data, including the records that {@link
-   * Tenant#logOutAllUsers} keeps} This method is deliberately outside {@link RevokeWhere}. There,
-   * it could be called by mistake at the end of a builder chain, and would discard the criteria.
+   * Tenant#logOutAllUsers} keeps} This method is deliberately outside {@link RevokeWhere}. As a
+   * static method of that class, it could be called by mistake at the end of a builder chain, and
+   * would discard the chain's criteria.
    */
   public static RevokeWhere wholeTenant() {
     return new RevokeWhere().with("wholeTenant", true);

@@ -115,8 +115,8 @@ public final class Vault {
 
   /**
    * {@return valid tokens, after refreshing them if necessary} Only one caller in all processes
-   * refreshes. The refresh continues if this call times out, and its thread is interrupted after
-   * one minute.
+   * refreshes. If this call times out, the refresh continues in the background. The vault
+   * interrupts a refresh that runs for more than a minute.
    *
    * @param name the entry's name
    * @param refresh the callback that requests new tokens
@@ -381,8 +381,9 @@ public final class Vault {
   }
 
   /**
-   * Throws if the entry is suspended rather than missing. A read reports both cases alike, so this
-   * method sends an update that can't succeed, and inspects the refusal.
+   * Throws if the entry is suspended rather than missing. A read returns {@code NOT_FOUND} in both
+   * cases, but the refusal of an update distinguishes them. So this method sends an update that
+   * can't succeed, and inspects the refusal.
    */
   private void requireMissing(String name) {
     valueIfFound(records.update(new RecordChange(key(name)).ifVersion(1L << 62).value("")));

@@ -30,8 +30,9 @@ record BrowserLogin(
     Authentication authentication,
     Optional<Long> authenticatedAt,
     Optional<String> recordId) {
-  // The values are strings, which every serializer of Spring Session can read. Each ends with its
-  // user's name, so that it never applies to another user's login.
+  // The values of these session attributes are strings, which every serializer of Spring Session
+  // can read. Each value ends with the user's name, so that a leftover value never applies to
+  // another user who logs in with the same session.
   private static final String POSITION_ATTRIBUTE = "jeton.authenticated-at";
   private static final String RECORD_ATTRIBUTE = "jeton.login-record";
 
@@ -64,7 +65,7 @@ record BrowserLogin(
         .map(parts -> parts[0]);
   }
 
-  /** Returns the session's security context, or null if that has a user. */
+  /** Returns the session's security context if no user is logged in with it, and null otherwise. */
   static Object contextWithoutLogin(HttpSession session) {
     Object context = session.getAttribute(SPRING_SECURITY_CONTEXT_KEY);
     return authenticationIn(context).isPresent() ? null : context;
@@ -89,7 +90,10 @@ record BrowserLogin(
     return authentication;
   }
 
-  /** Returns false for a name that the cluster can neither store nor revoke. */
+  /**
+   * Returns whether the cluster accepts this user name as a subject. The cluster can neither store
+   * nor revoke the login of a user with any other name.
+   */
   static boolean isSubject(String user) {
     try {
       AccessClaims.of(user, "");
@@ -99,17 +103,25 @@ record BrowserLogin(
     }
   }
 
-  /** Returns the name of the login's actor. */
+  /**
+   * Returns the name of the user who logged in. During an impersonation, that is the administrator.
+   */
   String user() {
     return actor(authentication).getName();
   }
 
-  /** Returns the names of the login's actor and, during an impersonation, of its target. */
+  /**
+   * Returns the name of the user who logged in, followed by the name of the user whom she
+   * impersonates, if any.
+   */
   List<String> users() {
     return Stream.of(user(), authentication.getName()).distinct().toList();
   }
 
-  /** Returns the claims by which the cluster decides whether one of the users was logged out. */
+  /**
+   * Returns the claims with which to ask the cluster whether {@code user} was logged out since this
+   * login began.
+   */
   AccessClaims claims(String user) {
     AccessClaims claims = AccessClaims.of(user, "");
     return authenticatedAt
@@ -132,7 +144,8 @@ record BrowserLogin(
 
   /** Replaces the session's login with this one. The caller holds the session's mutex. */
   void store() {
-    // The context comes last, so that a parallel request never finds it without its position.
+    // Store the security context last, so that a parallel request that finds the login also finds
+    // the login's position.
     setAttribute(RECORD_ATTRIBUTE, recordId);
     setAttribute(POSITION_ATTRIBUTE, authenticatedAt);
     session.setAttribute(SPRING_SECURITY_CONTEXT_KEY, context);
@@ -144,7 +157,9 @@ record BrowserLogin(
         () -> session.removeAttribute(name));
   }
 
-  /** Adds the position and the record to a login that lacks one of them. */
+  /**
+   * Adds the position, and the record id if one is given, to a login that was stored without them.
+   */
   void complete(long position, Optional<String> id) {
     ifCurrent(
         () -> {
@@ -163,13 +178,16 @@ record BrowserLogin(
         });
   }
 
-  /** Returns the administrator to her own login. */
+  /** Ends the impersonation, so that the administrator is logged in as herself again. */
   void endImpersonation() {
     SecurityContext own = new SecurityContextImpl(actor(authentication));
     ifCurrent(() -> session.setAttribute(SPRING_SECURITY_CONTEXT_KEY, own));
   }
 
-  /** Returns whether a check of the other login, which may be null, also decides this one. */
+  /**
+   * Returns whether both logins have the same users, position and record, so that one check for
+   * revocations covers both. {@code other} may be null.
+   */
   boolean isSameAs(BrowserLogin other) {
     return other != null
         && users().equals(other.users())

@@ -28,8 +28,9 @@ import org.springframework.security.oauth2.server.authorization.settings.Authori
 import org.springframework.util.function.SingletonSupplier;
 
 /**
- * Makes revocations and suspensions reach the {@link BrowserLogin}. Before Spring Security sees a
- * request, the filter checks the session's login, or reads the position for a new login.
+ * Applies revocations and suspensions to the {@link BrowserLogin}. Before Spring Security sees a
+ * request, the filter checks the session's login. If there is no login, the filter reads the
+ * cluster's position instead, so that later revocations apply to a login that the request creates.
  *
  * <p>During an outage, the filter refuses requests that could issue codes or tokens. The
  * application's own pages keep working, except for a logged-in user with an {@link OwnedSession}.
@@ -49,7 +50,9 @@ final class BrowserLoginFilter implements Filter {
   private final Supplier<AuthorizationServerSettings> settings;
   private final Supplier<Optional<SessionRecords>> sessions;
 
-  /** Stands in for a position that can't be read. */
+  /**
+   * The last position that the cluster has reported. It is used if the current one can't be read.
+   */
   private volatile long lastPosition = LoginGuard.OLDEST_POSITION;
 
   // During an outage, only one page view at a time waits for the cluster.
@@ -77,8 +80,9 @@ final class BrowserLoginFilter implements Filter {
   }
 
   /**
-   * Returns a filter that guards the session for the application's filters before this one. It
-   * calls the cluster only if one of those reads or saves the login.
+   * Returns a filter that guards the session while the application's own filters run ahead of this
+   * filter. The returned filter calls the cluster only if an application filter reads or saves the
+   * login.
    */
   Filter forEarlierFilters() {
     OutageFilter outages = new OutageFilter();
@@ -104,7 +108,10 @@ final class BrowserLoginFilter implements Filter {
     }
   }
 
-  /** Decides how long a request waits for the check of its login, which may be null. */
+  /**
+   * Checks a login, which may be null. The kind of request decides how long the check waits for the
+   * cluster, and whether a failed check fails the request.
+   */
   private LoginCheck checkAsNeeded(HttpServletRequest request, BrowserLogin login) {
     boolean isOwned = login != null && sessions.get().isPresent();
     if (isOwned || isAuthorizing(request) || isFor(request, settings.get().getTokenEndpoint())) {
@@ -168,7 +175,9 @@ final class BrowserLoginFilter implements Filter {
     if (decisions.get(0) instanceof Access.Denied denial) {
       if (denial.cause() == RevocationCause.SUSPENSION) {
         owned.ifPresent(session -> session.track(login, login.recordId().orElse(null)));
-        // The cluster itself refuses a suspended user's codes, and a logout must see its user.
+        // Hide a suspended user's login, except at two kinds of endpoint. An authorization request
+        // may see the login, because the cluster will refuse to store the user's code. A logout
+        // must see the login, so that it can end it.
         boolean isRefusedLater = isAuthorizing(request) && !isImpersonating;
         boolean isVisible =
             isRefusedLater || isFor(request, settings.get().getOidcLogoutEndpoint());
@@ -181,7 +190,8 @@ final class BrowserLoginFilter implements Filter {
     }
     if (isImpersonating && !decisions.get(1).isActive()) {
       login.endImpersonation();
-      // The guard checks the administrator's own login next.
+      // Only the impersonation has ended. LoginGuard now finds the administrator's own login in the
+      // session, and checks that login next.
       return new LoginCheck(Status.ENDED, position);
     }
     if (login.authenticatedAt().isEmpty()) {
@@ -201,7 +211,10 @@ final class BrowserLoginFilter implements Filter {
     return position;
   }
 
-  /** Returns false for requests such as health checks, which must not wait for the cluster. */
+  /**
+   * Returns whether a request may log a user in. Other requests, such as health checks, must not
+   * wait for the cluster.
+   */
   private static boolean mayCarryCredentials(HttpServletRequest request) {
     return request.getQueryString() != null
         || request.getCookies() != null
@@ -213,7 +226,7 @@ final class BrowserLoginFilter implements Filter {
         || isFor(request, settings.get().getDeviceVerificationEndpoint());
   }
 
-  /** Returns whether an OAuth client sends the request, and no user logs in with it. */
+  /** Returns whether the request comes directly from an OAuth client, and can't log a user in. */
   private boolean isBackChannel(HttpServletRequest request) {
     if (!request.getMethod().equals("POST") || request.getSession(false) != null) {
       return false;

@@ -49,7 +49,8 @@ final class BrowserRequest extends HttpServletRequestWrapper {
       if (isGuarded(name)) {
         return guard.read(session);
       }
-      // All requests of a session must lock the same object, and each has its own view.
+      // Return the mutex of the underlying session, so that all its requests lock the same object.
+      // Otherwise Spring could lock this view, which belongs to one request only.
       return WebUtils.SESSION_MUTEX_ATTRIBUTE.equals(name)
           ? WebUtils.getSessionMutex(session)
           : session.getAttribute(name);

@@ -6,7 +6,10 @@ import java.util.regex.Pattern;
 import org.springframework.web.context.request.RequestContextHolder;
 import org.springframework.web.context.request.ServletRequestAttributes;
 
-/** The HTTP request that this thread serves. Spring doesn't pass it to its storage. */
+/**
+ * Finds the HTTP request that this thread serves, because Spring doesn't pass the request to the
+ * authorization service or the consent service.
+ */
 final class CurrentRequest {
   private static final Pattern ADDRESS = Pattern.compile("[0-9a-fA-F.:]{2,45}");
 
@@ -19,7 +22,10 @@ final class CurrentRequest {
     return Optional.empty();
   }
 
-  /** Returns the client's address, or "". Behind a proxy, the container may report any text. */
+  /**
+   * Returns the client's IP address, or "" if the container reports anything else. Behind a proxy,
+   * the container may report any text as the address.
+   */
   static String address(HttpServletRequest request) {
     return Optional.ofNullable(request.getRemoteAddr())
         .map(address -> address.replace("[", "").replace("]", ""))

@@ -61,7 +61,8 @@ public final class JetonAuthorizationServerAutoConfiguration {
     var service =
         new JetonOAuth2AuthorizationService(
             tenant, clients, secrets(), properties.grace(), json.mapper());
-    // JetonProperties is a released record, so it can't get another component.
+    // Read this setting from the environment. Adding it to JetonProperties would change the
+    // constructor of that record, which is a released API.
     service.setOrigin(environment.getProperty("jeton.origin", Boolean.class, false));
     return service;
   }
@@ -90,7 +91,10 @@ public final class JetonAuthorizationServerAutoConfiguration {
     return guardEarlierFilters(new FirstRegistration(), logins, Ordered.HIGHEST_PRECEDENCE);
   }
 
-  /** Spring Session's filter replaces the container's session, so its own needs a guard, too. */
+  /**
+   * Registers a second login guard right after Spring Session's filter. That filter replaces the
+   * container's session, which is the only session that the first guard covers.
+   */
   @Bean
   @ConditionalOnSingleCandidate(JetonOAuth2AuthorizationService.class)
   @ConditionalOnClass(name = "org.springframework.session.web.http.SessionRepositoryFilter")
@@ -106,7 +110,8 @@ public final class JetonAuthorizationServerAutoConfiguration {
       FilterRegistrationBean<Filter> registration, BrowserLoginFilter logins, int order) {
     registration.setFilter(logins.forEarlierFilters());
     registration.setOrder(order);
-    // Spring Security also runs for these dispatches, which no other filter of the starter sees.
+    // Guard async and error dispatches, too. Spring Security reads the login in them, and the
+    // starter's other filters don't run for them.
     registration.setDispatcherTypes(
         DispatcherType.REQUEST, DispatcherType.ASYNC, DispatcherType.ERROR);
     return registration;

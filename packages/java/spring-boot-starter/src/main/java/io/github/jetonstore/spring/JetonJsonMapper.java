@@ -16,8 +16,9 @@ import tools.jackson.databind.jsontype.BasicPolymorphicTypeValidator;
 /**
  * The mapper with which authorizations are stored. Define a bean of this type to use your own.
  *
- * <p>A plain {@code JsonMapper} bean would also replace the mapper of your controllers, which must
- * never take class names from a request.
+ * <p>The mapper has this wrapper type because a plain {@code JsonMapper} bean would also replace
+ * the mapper of your controllers. That would be unsafe: this mapper instantiates classes that the
+ * JSON names, which a controller must never do for a request.
  *
  * @param mapper a mapper from {@link #builder}, or any other with Spring Security's modules
  */

@@ -25,8 +25,9 @@ import org.springframework.security.oauth2.server.authorization.OAuth2Authorizat
 import org.springframework.util.Assert;
 
 /**
- * Stores consents, in one record per user and client. Unless you call {@link #setOwned}, the record
- * reveals neither name, and survives a logout everywhere and an erasure.
+ * Stores consents, in one record per user and client. By default, the record contains neither the
+ * user's nor the client's name. It therefore survives when the user is logged out everywhere or her
+ * data is erased. To end consents with their user, call {@link #setOwned}.
  */
 public final class JetonOAuth2AuthorizationConsentService
     implements OAuth2AuthorizationConsentService {
@@ -71,8 +72,9 @@ public final class JetonOAuth2AuthorizationConsentService
 
   /**
    * Sets whether consents belong to their user. An owned consent ends when its user is revoked or
-   * erased, at a restore, and after about a year without use. An older consent gets its owner at
-   * its next read, and earlier revocations apply to it.
+   * erased, when the cluster is restored from a backup, and after about a year without use. A
+   * consent that was stored without an owner gets one at its next read. Revocations of the user
+   * from before that read then apply to the consent, too.
    *
    * @param isOwned whether to store the user's name with each consent
    */
@@ -95,8 +97,10 @@ public final class JetonOAuth2AuthorizationConsentService
 
     String user = consent.getPrincipalName();
     Transaction steps = deletionTransaction(keys);
-    // The first put fails if a revocation has overtaken this request. The second put drops the
-    // authentication again, because a required reauthentication must not end a consent.
+    // Put the record twice. The first put carries the position at which the user authenticated, so
+    // it fails if she was revoked while this request was running. The second put stores the consent
+    // without that position, so that the consent survives if she is later required to
+    // reauthenticate.
     LoginGuard.currentPosition(user)
         .map(position -> record(keys.get(0), user).authenticatedAt(position))
         .ifPresent(guard -> steps.then(Step.putRecord(guard)));
@@ -117,7 +121,8 @@ public final class JetonOAuth2AuthorizationConsentService
     Assert.hasText(registeredClientId, "registeredClientId cannot be empty");
     Assert.hasText(principalName, "principalName cannot be empty");
     List<RecordKey> keys = keys(registeredClientId, principalName);
-    // A suspended user gets no codes anyway, and the application may want to remove her consent.
+    // Include a suspended user's consent, so that the application can remove it. That is safe,
+    // because the cluster refuses her authorization codes anyway.
     StoredRecord found =
         keys.stream()
             .map(tenant.records().includingSuspended()::get)
@@ -136,8 +141,9 @@ public final class JetonOAuth2AuthorizationConsentService
   }
 
   /**
-   * Gives a consent the primary secret's key, its owner and a new lifetime, as needed. After a
-   * conflict, the next read tries again. Returns false if an earlier revocation ends the consent.
+   * Rewrites a consent's record if it is stored under another secret than the first, lacks its
+   * owner, or is due for renewal. If the write conflicts with another, the next read tries again.
+   * Returns false, and deletes the consent, if the write shows that its user was revoked earlier.
    */
   private boolean updateIfOutdated(StoredRecord found, RecordKey key, String user) {
     Instant threshold = Instant.now().plus(RENEWAL_THRESHOLD);

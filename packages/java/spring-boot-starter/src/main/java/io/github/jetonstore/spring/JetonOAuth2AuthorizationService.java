@@ -85,7 +85,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   /** How long an expired token stays readable, so that the client gets the right error. */
   private static final Duration EXPIRED_RETENTION = Duration.ofMinutes(1);
 
-  /** How long a write is retried while it is unknown whether the cluster has stored it. */
+  /** Timeout for retrying a write that the cluster may or may not have stored. */
   private static final Duration WRITE_RETRY_TIMEOUT = Duration.ofSeconds(60);
 
   private static final String WRONG_SECRET_MESSAGE =
@@ -293,16 +293,20 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       authenticatedAt.ifPresent(record::authenticatedAt);
       boolean isNew = readMark.version == 0;
       if (refreshToken == null && isUserLogin(authorization)) {
-        // Without a family, this record stands for the login.
+        // Without a refresh token there is no family to represent the login, so mark this record as
+        // the login.
         record.login(readMark.hasAccessToken ? "" : address);
       } else if (!address.isEmpty() && hasOnlyCode(authorization)) {
-        // Until its exchange, a code ends with a revocation of the browser's address.
+        // Store the browser's IP address with the authorization code, so that revoking that address
+        // also ends a code that has not been exchanged yet.
         record.login(address);
         if (isNew
             && registered
                 .getAuthorizationGrantTypes()
                 .contains(AuthorizationGrantType.REFRESH_TOKEN)) {
-          // The history will list the family. It omits a record that is marked after its creation.
+          // Keep this record out of the user's login history, which will list the same login as a
+          // family once the code is exchanged. The history omits a record that is marked as a login
+          // only after its creation, so first create the record without that mark.
           NewRecord unmarked = record(key, new byte[0], roots, expiresAt(authorization));
           authenticatedAt.ifPresent(unmarked::authenticatedAt);
           steps.then(Step.putRecord(unmarked.ifAbsent()));
@@ -403,8 +407,9 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   }
 
   /**
-   * Runs a transaction, and retries while its outcome is unknown. If a stored refresh or code
-   * exchange were reported as failed, the client's retry could count as theft.
+   * Runs a transaction, and retries while its outcome is unknown. Giving up early could report a
+   * refresh or code exchange as failed although the cluster has stored it. The OAuth client would
+   * then present its spent token or code again, which could count as theft.
    *
    * @param spent the refresh token that the transaction rotates, or null
    */
@@ -553,9 +558,9 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   }
 
   /**
-   * Finds an authorization by a refresh token, or returns null. A spent token is accepted only if
-   * the request revokes it or will rotate it. In a rotation, the cluster then decides whether the
-   * token was reused.
+   * Finds an authorization by a refresh token, or returns null. A spent token finds its
+   * authorization only if the request revokes the token or will rotate it. In a rotation, the
+   * cluster then decides whether the request is a permitted retry or a theft.
    */
   private OAuth2Authorization findByRefreshToken(String token, boolean isRefreshing) {
     Answer<Family> newest = tenant.tokens().validate(token);
@@ -696,8 +701,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   }
 
   /**
-   * Returns whether the request is for the revocation endpoint. Spring's token lookup is the same
-   * as for introspection, so only the path shows the difference.
+   * Returns whether the request is for the revocation endpoint. Spring looks up a token in the same
+   * way for revocation and for introspection, so only the request's path distinguishes the two.
    */
   private static boolean isRevoking() {
     var server = AuthorizationServerContextHolder.getContext();

@@ -11,7 +11,10 @@ record LoginCheck(Status status, Supplier<Long> position) {
   enum Status {
     /** No revocation up to the position applies to the login, or the session has no login. */
     ACTIVE,
-    /** An outage or a suspension may conceal a revocation. The request sees the login. */
+    /**
+     * The login may have been revoked, but an outage or a suspension prevents finding out. The
+     * request still sees the login.
+     */
     UNVERIFIED,
     /** The user is suspended. The login stays in the session, but the request is anonymous. */
     HIDDEN,

@@ -17,12 +17,16 @@ import org.springframework.security.core.context.SecurityContext;
 import org.springframework.web.util.WebUtils;
 
 /**
- * Guards one request's access to the login in its web session. The request never reads a login that
- * it hasn't checked, even if a parallel request has just stored it. Each login that the request
- * saves gets a position from before its credentials were checked.
+ * Guards one request's access to the login in its web session. The request reads a login only after
+ * the guard has checked it for revocations, even if a parallel request has just stored it. Each
+ * login that the request saves gets a cluster position from before its credentials were checked, so
+ * that a revocation in the meantime also ends the login.
  */
 final class LoginGuard {
-  /** Stands in for an unknown position. Every revocation is later. */
+  /**
+   * Stands in for an unknown position. Every revocation is later, and so applies to a login that
+   * has this position.
+   */
   static final long OLDEST_POSITION = 1;
 
   private static final String ATTRIBUTE = LoginGuard.class.getName();
@@ -32,16 +36,25 @@ final class LoginGuard {
   private final Instant requestStartedAt = Instant.now();
   private final ReentrantLock lock = new ReentrantLock();
 
-  /** The position for each user whose login the request has found in the session. */
+  /**
+   * For each user whose login the request has found in the session, the position to store if the
+   * request saves a login of that user.
+   */
   private final Map<String, Long> positions = new HashMap<>();
 
-  /** The users whose login a parallel request has replaced with that of another user. */
+  /**
+   * The users who were logged in during this request, until a parallel request logged in another
+   * user. This request must not save their logins over the newer login.
+   */
   private final Set<String> replacedUsers = new HashSet<>();
 
   private HttpServletRequest request;
   private boolean isBeforeSpringSecurity = true;
 
-  /** The position of the first check, which applies to all other users. It is null until then. */
+  /**
+   * The cluster's position at this request's first check, or null before that check. It applies to
+   * the users who are not in {@link #positions}.
+   */
   private Supplier<Long> firstPosition;
 
   /** The login that the request has last checked or saved, or null. */
@@ -87,7 +100,10 @@ final class LoginGuard {
     return owned;
   }
 
-  /** Returns whether the guard itself accesses the session, and so must see it as it is. */
+  /**
+   * Returns whether this thread is running the guard's own code. The session wrapper then gives
+   * direct access to the session, instead of calling the guard again.
+   */
   boolean isCalling() {
     return lock.isHeldByCurrentThread();
   }
@@ -109,8 +125,10 @@ final class LoginGuard {
     try {
       BrowserLogin login = findChecked(session);
       if (login == null) {
-        // Wait for a login that a parallel request is saving. That request has already changed the
-        // session's id, so a redirect to the login page would give the browser a new session.
+        // A parallel request may be saving a login, so wait for the session's mutex and look again.
+        // Otherwise this request would be redirected to the login page. The parallel request has
+        // already changed the session's id, so that redirect would give the browser a new session,
+        // without the login.
         synchronized (WebUtils.getSessionMutex(session)) {
           login = findChecked(session);
         }
@@ -128,7 +146,8 @@ final class LoginGuard {
   void save(HttpSession session, SecurityContext context) {
     lock.lock();
     try {
-      // The second request of a double click waits here, and then continues the first one's login.
+      // After a double click on the login button, the second request waits here until the first has
+      // stored its login. The second request then reuses that login instead of creating another.
       synchronized (WebUtils.getSessionMutex(session)) {
         findChecked(session);
         store(session, context);
@@ -162,7 +181,11 @@ final class LoginGuard {
     }
   }
 
-  /** Returns whether an early filter restores an older login, which its own time must judge. */
+  /**
+   * Returns whether a filter ahead of Spring Security is saving a login that was authenticated
+   * before this request began. Such a login must not get this request's position, or it would
+   * escape the revocations in between. It is checked by its authentication time instead.
+   */
   private boolean isFromEarlierRequest(Authentication actor) {
     return isBeforeSpringSecurity
         && !positions.containsKey(actor.getName())
@@ -199,7 +222,9 @@ final class LoginGuard {
     known = login;
     hidesLogin = result.status() == Status.HIDDEN || result.status() == Status.ENDED;
     if (result.status() != Status.ENDED) {
-      // A login that may be revoked must never get a newer position.
+      // Advance the position only if the check has confirmed that the login is active. An
+      // unconfirmed login may have been revoked, and saving it with a newer position would undo the
+      // revocation.
       long position =
           result.status() == Status.ACTIVE
               ? result.position().get()

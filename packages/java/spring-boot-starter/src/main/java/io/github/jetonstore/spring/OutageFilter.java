@@ -13,9 +13,10 @@ import org.springframework.core.annotation.Order;
 import org.springframework.security.oauth2.jwt.JwtDecoderInitializationException;
 
 /**
- * Responds with 503 if a token can't be checked, exchanged or stored. Otherwise the request goes to
- * the error page, which demands a login: the caller gets 401, and drops a token that may be valid.
- * If a retry can't help, the status is 500. Resource servers and authorization servers both use it.
+ * Responds with 503 if a token can't be checked, exchanged or stored, or with 500 if a retry can't
+ * help. Without this filter, the request would go to the error page, which demands a login. The
+ * caller would then get 401, and drop a token that may be valid. Resource servers and authorization
+ * servers both use this filter.
  */
 @Order(-103) // Just before BrowserLoginFilter and Spring Security's filters.
 final class OutageFilter implements Filter {

@@ -42,19 +42,22 @@ final class OwnedSession {
     return session;
   }
 
-  /** Sets the request as the filters so far have wrapped it, which may change its address. */
+  /**
+   * Replaces the request with its latest wrapper, because a filter's wrapper may report a different
+   * client address.
+   */
   void setRequest(HttpServletRequest request) {
     this.request = request;
   }
 
-  /** Returns empty unless {@code jeton.owners} is set. */
+  /** Returns the request's instance, which exists only if {@code jeton.owners} is set. */
   static Optional<OwnedSession> find(ServletRequest request) {
     return Optional.ofNullable((OwnedSession) request.getAttribute(ATTRIBUTE));
   }
 
   /**
-   * Returns false if the login's record has ended. A login from before the setting gets its record
-   * now.
+   * Returns whether the login's record is still valid, and renews it. If the login began before
+   * {@code jeton.owners} was set, it has no record yet, and this method creates one.
    *
    * @param position a position at which the login's user was not logged out
    */
@@ -85,15 +88,17 @@ final class OwnedSession {
   }
 
   /**
-   * Stores a new login, and returns its record's id. A login that is saved again keeps its record,
-   * which may have ended.
+   * Stores a record for a new login, and returns the record's id. If the request saves the same
+   * login again, this method returns the existing id, even if that record has ended. Saving again
+   * therefore can't undo a logout.
    */
   String onSave(HttpSession session, Authentication saved, long authenticatedAt) {
     if (!isSameLogin(saved)) {
       onChange();
       String id = OpaqueToken.random().expose();
       RecordKey cookie = actor == null ? restoringCookie : null;
-      // After a refusal, the id has no record, so the next request ends the login.
+      // Keep the id even if the cluster refuses the record. The next request then finds no record
+      // for the id, and ends the login.
       if (records.store(id, request, session, saved.getName(), authenticatedAt, cookie)) {
         loginListeners.forEach(listener -> listener.accept(saved.getName()));
       }
@@ -104,7 +109,8 @@ final class OwnedSession {
   }
 
   private boolean isSameLogin(Authentication saved) {
-    // A remembered user who enters her password no longer depends on the cookie.
+    // If a user who was logged in by a remember-me cookie enters her password, treat that as a new
+    // login, so that it no longer ends with the cookie.
     return recordId != null
         && actor.getName().equals(saved.getName())
         && (saved instanceof RememberMeAuthenticationToken
@@ -125,21 +131,25 @@ final class OwnedSession {
   }
 
   /**
-   * Ends a cookie's other sessions. This one stays: a mistyped password deletes the cookie, too.
+   * Ends the sessions that a remember-me cookie has logged in, except this request's session.
+   * Spring also deletes the cookie after a mistyped password, and that mistake must not log the
+   * user out of her current session.
    */
   void onCookieEnd(Digest cookie) {
     records.endRestored(cookie, Optional.ofNullable(recordId));
   }
 
   /**
-   * Adds a listener that receives the user of each accepted login. If it throws, the login fails.
+   * Adds a listener that is called with the user's name whenever the cluster has accepted a new
+   * login. If the listener throws, the login fails.
    */
   void beforeLogin(Consumer<String> listener) {
     loginListeners.add(listener);
   }
 
   /**
-   * Deletes the record of a login that the request has ended, and not just moved to a new session.
+   * Deletes the record of a login that the request has ended. If the request has only moved the
+   * login to a new session, the record stays.
    */
   void finish(HttpServletRequest finished) {
     String former = formerRecordId;

@@ -99,7 +99,8 @@ final class RememberMeFilter implements Filter, SmartInitializingSingleton {
 
     @Override
     public void sendRedirect(String location) throws IOException {
-      // Spring's logout for OpenID Connect leaves the cookie, which would log the user in again.
+      // Delete the remember-me cookie after an OpenID Connect logout. Spring leaves the cookie in
+      // place, and it would log the user in again.
       if (request.getRequestURI().endsWith(settings.get().getOidcLogoutEndpoint())
           && BrowserLogin.find(request).isEmpty()) {
         installed.forEach(services -> services.loginFail(request, this));

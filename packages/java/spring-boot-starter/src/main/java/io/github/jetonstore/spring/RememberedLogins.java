@@ -18,9 +18,10 @@ import java.util.Optional;
 /**
  * Stores a login record for each of Spring's remember-me cookies, which themselves stay unchanged.
  *
- * <p>A second record, without any personal data, marks the cookie as known. A known cookie without
- * a login record has ended, even after an erasure has removed its user's revocation. An unknown
- * cookie is from an earlier release or an outage, and counts as older than every revocation.
+ * <p>A second record, without any personal data, marks the cookie as known. If a known cookie has
+ * no login record, its login has ended. This holds even after erasing the user's data has removed
+ * her revocation. An unknown cookie was issued under an earlier release or during an outage. Its
+ * age is unknown, so every revocation of its user applies to it.
  */
 final class RememberedLogins {
   private static final String LOGIN_KIND = "spring:remember-me";

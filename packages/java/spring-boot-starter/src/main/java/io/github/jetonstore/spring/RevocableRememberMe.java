@@ -37,7 +37,8 @@ final class RevocableRememberMe implements RememberMeServices {
   RevocableRememberMe(AbstractRememberMeServices services, RememberedLogins logins) {
     this.services = services;
     this.logins = logins;
-    // The accessors are protected. If Spring renames a field, the application fails at startup.
+    // Read the fields by reflection, because their accessors are protected. If Spring renames a
+    // field, the application fails at startup.
     Object target =
         Objects.requireNonNullElse(AopProxyUtils.getSingletonTarget(services), services);
     DirectFieldAccessor fields = new DirectFieldAccessor(target);
@@ -49,7 +50,11 @@ final class RevocableRememberMe implements RememberMeServices {
     return cookieName;
   }
 
-  /** Throws {@link JetonException} during an outage, in which the browser keeps its cookie. */
+  /**
+   * Logs the user in by her remember-me cookie, unless the cookie's login has ended or is
+   * suspended. During an outage, this method throws {@link JetonException} instead of rejecting the
+   * cookie, so that the browser keeps the cookie for a later attempt.
+   */
   @Override
   public Authentication autoLogin(HttpServletRequest request, HttpServletResponse response) {
     request.setAttribute(RESTORING_ATTRIBUTE, true);
@@ -73,8 +78,8 @@ final class RevocableRememberMe implements RememberMeServices {
     }
 
     long origin = login == null ? LoginGuard.OLDEST_POSITION : login.originPosition();
-    // Check before Spring rotates the cookie, or a suspended user's parallel requests look like
-    // theft.
+    // Check the user before Spring rotates the cookie. Otherwise each request of a suspended user
+    // would rotate it, and Spring would treat her parallel requests with the old cookie as theft.
     if (login != null && isDenied(login.roots().subject(), origin, request, response)) {
       return null;
     }
@@ -95,7 +100,10 @@ final class RevocableRememberMe implements RememberMeServices {
     return user;
   }
 
-  /** Returns whether the user is suspended or was logged out. Only a logout deletes the cookie. */
+  /**
+   * Returns whether the user is suspended or was logged out. If she was logged out, this method
+   * also deletes her cookie.
+   */
   private boolean isDenied(
       String user, long origin, HttpServletRequest request, HttpServletResponse response) {
     Access access = logins.check(user, origin);
@@ -117,7 +125,8 @@ final class RevocableRememberMe implements RememberMeServices {
   }
 
   /**
-   * Ends the login of a cookie that Spring deletes or replaces, and stores that of a new cookie.
+   * Handles a remember-me cookie that Spring sets in the response. Stores a login for a new cookie,
+   * and ends the login of the cookie that Spring deletes or replaces.
    *
    * @return false if the new login was refused, so that the browser must keep its former cookie
    */
@@ -125,8 +134,10 @@ final class RevocableRememberMe implements RememberMeServices {
     Authentication user = SecurityContextHolder.getContext().getAuthentication();
     boolean isDeleted = isDeletion(cookie);
     if (request.getAttribute(RESTORING_ATTRIBUTE) != null || (user == null && !isDeleted)) {
-      // autoLogin stores a rotation itself. A cookie that it rejects is no logout: Spring also
-      // rejects the second of two tabs, and the first tab must keep its session.
+      // Ignore the cookies that Spring sets during autoLogin. If Spring rotates the cookie,
+      // autoLogin stores the successor itself. If Spring rejects and deletes the cookie, that is
+      // not a logout: when two tabs present the same cookie, Spring rejects the second, and the
+      // first tab must keep its session.
       return true;
     }
     try {
@@ -142,13 +153,18 @@ final class RevocableRememberMe implements RememberMeServices {
         end(request, presented);
       }
     } catch (JetonException e) {
-      // An exception would skip the rest of Spring's logout, and leave the web session active.
+      // Only log the failure. Throwing would skip the rest of Spring's logout, and leave the web
+      // session active.
       LOG.log(System.Logger.Level.WARNING, "The change of a remember-me cookie was not stored", e);
     }
     return true;
   }
 
-  /** Ends the cookie of the browser's former user, who would return when the new login ends. */
+  /**
+   * Ends the login of the browser's remember-me cookie if the cookie belongs to another user than
+   * the one who is logging in. Otherwise the cookie would log the former user in again once the new
+   * login ends.
+   */
   void onLogin(HttpServletRequest request, String user) {
     Cookie presented = WebUtils.getCookie(request, cookieName);
     if (presented != null) {
@@ -173,7 +189,10 @@ final class RevocableRememberMe implements RememberMeServices {
     return Duration.ofSeconds(seconds > 0 ? seconds : AbstractRememberMeServices.TWO_WEEKS_S);
   }
 
-  /** Identifies a cookie by its series or signature, because Spring accepts several encodings. */
+  /**
+   * Returns a cookie's id, which is the digest of its series or signature. The cookie's raw value
+   * is unsuitable, because Spring accepts several encodings of the same cookie.
+   */
   private Digest id(Cookie cookie) {
     String value = Objects.toString(cookie.getValue(), "");
     try {
@@ -185,7 +204,7 @@ final class RevocableRememberMe implements RememberMeServices {
         value = URLDecoder.decode(parts[parts.length - 1], StandardCharsets.UTF_8);
       }
     } catch (IllegalArgumentException otherFormat) {
-      // The whole value identifies the cookie.
+      // The cookie doesn't have Spring's format, so use its whole value as the id.
     }
     return Digest.of(cookieName + "=" + value);
   }

@@ -22,7 +22,11 @@ import java.util.Optional;
 final class SessionRecords {
   static final String KIND = "spring:web-session";
 
-  /** A session's idle time begins at the end of a request, and its record's at the start. */
+  /**
+   * How much longer a record's idle timeout is than its web session's. The record's idle time
+   * counts from the start of a request, and the session's from the end, so the record would
+   * otherwise expire first.
+   */
   private static final Duration IDLE_MARGIN = Duration.ofMinutes(10);
 
   private final JetonOAuth2AuthorizationService authorizations;
@@ -65,7 +69,8 @@ final class SessionRecords {
     if (!idle.toString().equals(new String(stored.value(), StandardCharsets.UTF_8))) {
       NewRecord changed = record(id, stored.roots().subject(), idle).login("");
       stored.indexKeys().forEach(changed::indexKey);
-      // After a refusal, the next request ends the login or repeats the change.
+      // Ignore a refusal. The next request either finds that the login has ended, or tries this
+      // change again.
       records.put(changed.ifVersion(stored.version()));
     }
     return true;
@@ -86,7 +91,8 @@ final class SessionRecords {
   }
 
   private static NewRecord record(String id, String user, Duration idle) {
-    // A read doesn't return the idle timeout, so the value repeats it.
+    // Also store the idle timeout as the record's value, so that renew can detect a changed
+    // timeout. The cluster doesn't return a record's idle timeout in a read.
     return new NewRecord(key(id))
         .roots(Roots.NONE.withSubject(user))
         .lifetime(JetonOAuth2AuthorizationService.LIFETIME_MAX)

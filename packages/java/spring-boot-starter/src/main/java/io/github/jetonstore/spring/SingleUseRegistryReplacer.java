@@ -15,7 +15,8 @@ import org.springframework.security.oauth2.server.authorization.authentication.O
  *
  * <p>Spring Security 7.2.1 has an {@code OAuth2TokenSingleUseRegistry}, which ends the login if two
  * such requests overlap in one process. {@link JetonOAuth2AuthorizationService} already spends each
- * token atomically for all processes, so its providers get a registry that stores nothing.
+ * token atomically for all processes. So this class gives the authentication providers that use
+ * that service a registry that stores nothing.
  *
  * <p>Providers with another storage keep their registry. Client registration keeps it, too, because
  * Spring creates the OAuth client before it spends the initial access token.

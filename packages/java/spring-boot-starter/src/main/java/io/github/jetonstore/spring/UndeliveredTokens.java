@@ -11,8 +11,9 @@ import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 
 /**
- * Tells the cluster about rotations whose successor never reached the OAuth client. Without that
- * mark, the client's retry would count as theft after the grace period.
+ * Marks a spent refresh token in the cluster as undelivered if its successor never reached the
+ * OAuth client. The client will retry with the spent token. Without the mark, a retry after the
+ * grace period would count as theft.
  */
 final class UndeliveredTokens {
   private static final String ON_FAILURE_ATTRIBUTE = UndeliveredTokens.class.getName();
@@ -29,7 +30,7 @@ final class UndeliveredTokens {
     this.tenant = tenant;
   }
 
-  /** Sends the mark for a spent token in the background, with retries. */
+  /** Marks a spent token as undelivered, in the background and with retries. */
   void mark(String spent) {
     if (pending.size() < PENDING_MAX && pending.add(spent)) {
       long deadlineNs = System.nanoTime() + MARK_TIMEOUT.toNanos();
@@ -37,14 +38,20 @@ final class UndeliveredTokens {
     }
   }
 
-  /** Marks a token that the current request has spent, in case that request fails later. */
+  /**
+   * Remembers a token that the current request has spent, so that the token is marked as
+   * undelivered if the request fails later.
+   */
   void markIfRequestFails(String spent) {
     Runnable onFailure = () -> mark(spent);
     CurrentRequest.get()
         .ifPresent(request -> request.setAttribute(ON_FAILURE_ATTRIBUTE, onFailure));
   }
 
-  /** Marks the token that a failed request has spent. Returns whether there was one. */
+  /**
+   * Marks the token that a failed request has spent as undelivered. Returns whether the request has
+   * spent a token.
+   */
   static boolean markSpentBy(ServletRequest failed) {
     if (failed.getAttribute(ON_FAILURE_ATTRIBUTE) instanceof Runnable onFailure) {
       onFailure.run();

@@ -154,7 +154,7 @@ class AuthorizationServerTest {
 
   @ParameterizedTest
   @ValueSource(strings = {"", "/persistent"})
-  void rememberMeCookieReturnsAfterASuspension(String path) throws Exception {
+  void rememberMeCookieWorksAgainAfterASuspensionIsLifted(String path) throws Exception {
     Login login = rememberedLogin(path, "lena");
     jeton("suspend", "--subject", "lena");
     List<HttpCookie> cookies = login.lastingCookies();
@@ -197,7 +197,7 @@ class AuthorizationServerTest {
 
   @ParameterizedTest
   @ValueSource(strings = {"now", "none"})
-  void earlierFilterLogsInAfterALogoutButRevivesNoLogin(String factor) throws Exception {
+  void earlierFilterCanSaveANewLoginAfterALogoutButNotAnOlderLogin(String factor) throws Exception {
     String beforeLogout = Instant.now().toString();
     Login login = new Login(server, "fay", "web");
     tenant.logOut("fay");
@@ -248,7 +248,7 @@ class AuthorizationServerTest {
   }
 
   @Test
-  void logoutEndsALoginByGetEvenInProgress() throws Exception {
+  void logoutEndsALoginMadeByAGetRequestEvenWhileThatRequestRuns() throws Exception {
     Login login = new Login(server, "dave", "web");
     login.submit("/logout");
     login.open("/pages/callback", "user", "paula", "overtaken", "yes");
@@ -276,7 +276,7 @@ class AuthorizationServerTest {
   }
 
   @Test
-  void failedCheckKeepsALoginAtItsPositionAndIssuesNoCode() throws Exception {
+  void failedRevocationCheckKeepsTheLoginsPositionAndFailsAuthorizationRequests() throws Exception {
     Tenant failing = server.getBean(JetonClient.class).tenant("missing").strict();
     var filter =
         new BrowserLoginFilter(
@@ -346,13 +346,14 @@ class AuthorizationServerTest {
     var session = new MockHttpSession();
     logIn(session, "wanda");
     jeton("subject", "erase", "wanda");
-    // No revocation applies to this position, as if the erasure were forgotten.
+    // Move the login's position past the erasure, so that no revocation applies to the login. This
+    // simulates a cluster that has forgotten the erasure.
     BrowserLogin.find(session).orElseThrow().complete(tenant.position(), Optional.empty());
     assertThat(visit(tenant, session, page -> {})).isEmpty();
   }
 
   @Test
-  void lateSaveDoesNotReplaceAnEndedRecord() throws Exception {
+  void slowRequestDoesNotRestoreALoginWhoseRecordWasDeleted() throws Exception {
     var session = new MockHttpSession();
     RecordKey key = logIn(session, "vera");
     visit(
@@ -367,7 +368,7 @@ class AuthorizationServerTest {
 
   @ParameterizedTest
   @ValueSource(strings = {"gina", "hana"})
-  void lateSaveKeepsANewerLogin(String newUser) throws Exception {
+  void slowRequestDoesNotOverwriteANewerLogin(String newUser) throws Exception {
     var session = new MockHttpSession();
     logIn(session, "gina");
     visit(
@@ -386,7 +387,8 @@ class AuthorizationServerTest {
     var parallel = new AtomicReference<FutureTask<Optional<BrowserLogin>>>();
     var session =
         new MockHttpSession() {
-          // The starter reads the timeout just before it writes the record.
+          // Start the parallel request from this method, because the starter calls it just before
+          // it writes the login's record.
           @Override
           public int getMaxInactiveInterval() {
             var request = new FutureTask<>(() -> visit(tenant, this, second));
@@ -425,7 +427,7 @@ class AuthorizationServerTest {
   }
 
   @Test
-  void parallelRequestDoesNotSeeALoginThatALogoutHasOvertaken() throws Exception {
+  void parallelRequestDoesNotSeeALoginThatWasRevokedBeforeItWasSaved() throws Exception {
     var session = new MockHttpSession();
     visit(
         tenant,
@@ -443,7 +445,7 @@ class AuthorizationServerTest {
   }
 
   @Test
-  void recordFollowsItsSessionsTimeoutAndLogout() throws Exception {
+  void loginRecordGetsItsSessionsTimeoutAndIsDeletedWithTheSession() throws Exception {
     var session = new MockHttpSession();
     RecordKey key = logIn(session, "vera");
     visit(tenant, session, page -> page.setMaxInactiveInterval(7200));
@@ -512,7 +514,8 @@ class AuthorizationServerTest {
 
   @ParameterizedTest
   @ValueSource(strings = {"cleo", "dora"})
-  void refusedLoginKeepsTheRememberedLogin(String suspended) throws Exception {
+  void refusedLoginOfASuspendedUserKeepsTheBrowsersRememberMeLogin(String suspended)
+      throws Exception {
     Login login = rememberedLogin("", "cleo");
     jeton("suspend", "--subject", suspended);
     login.submit("/login", "username", suspended, "password", Login.PASSWORD, "remember-me", "on");
@@ -521,7 +524,7 @@ class AuthorizationServerTest {
   }
 
   @Test
-  void exchangedCodeIsNoEndedLogin() throws Exception {
+  void historyListsALoginOnceAfterItsCodeIsExchanged() throws Exception {
     var service = server.getBean(JetonOAuth2AuthorizationService.class);
     service.setOrigin(true);
     try {
@@ -535,7 +538,7 @@ class AuthorizationServerTest {
   }
 
   @Test
-  void nameThatNoRevocationCanReachGetsNoSession() throws Exception {
+  void loginFailsIfTheUserNameIsNotAValidSubject() throws Exception {
     for (String user : List.of("x".repeat(257), "a\tb")) {
       Login login = new Login(server, user, "web");
       assertEquals(
@@ -573,7 +576,7 @@ class AuthorizationServerTest {
   }
 
   @Test
-  void consentSurvivesAReauthenticationButNoErasure() throws Exception {
+  void consentSurvivesAReauthenticationButEndsWhenItsUserIsErased() throws Exception {
     Login login = new Login(server, "uma", "asking");
     String state = login.authorize().text("state");
     login.submit("/oauth2/authorize", "client_id", "asking", "scope", "notes", "state", state);

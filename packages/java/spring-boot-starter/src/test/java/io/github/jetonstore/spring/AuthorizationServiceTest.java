@@ -457,7 +457,8 @@ class AuthorizationServiceTest {
                 .build();
     Deque<OAuth2Authorization> overtaking = new ArrayDeque<>();
     OAuth2Authorization last = click.get();
-    // The service looks up the client for each read and write. Other clicks overtake it then.
+    // The service looks up the OAuth client for each read and write. Save a competing click during
+    // each lookup, so that those clicks overtake the save of the last click.
     RegisteredClientRepository clients =
         new RegisteredClientRepository() {
           @Override

@@ -59,8 +59,9 @@ class LoginPages {
   }
 
   /**
-   * Logs in the user "early" before the starter's filters. "factor" is "none", "now" or a time.
-   * With "only", the request ends there.
+   * Creates a filter that runs before the starter's filters, and logs in the user whom the request
+   * parameter "early" names. The parameter "factor" gives the authentication time: "none", "now" or
+   * a timestamp. If the parameter "only" is present, the request ends in this filter.
    */
   @Bean
   FilterRegistrationBean<Filter> earlyLogin() {
@@ -106,7 +107,8 @@ class LoginPages {
   }
 
   /**
-   * Logs a user in by GET. With the parameter "overtaken", her logout comes just before the save.
+   * Logs a user in with a GET request. If the parameter "overtaken" is present, she is logged out
+   * everywhere just before the login is saved.
    */
   private static ServerResponse logIn(ServerRequest request, Tenant tenant) {
     String user = request.param("user").orElseThrow();
