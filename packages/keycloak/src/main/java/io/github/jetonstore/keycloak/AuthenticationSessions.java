@@ -73,7 +73,8 @@ public final class AuthenticationSessions implements AuthenticationSessionProvid
   }
 
   /**
-   * Returns a user's logins in progress. Keycloak 26.8 calls this to end them for a disabled user.
+   * Returns a user's logins in progress. Keycloak 26.8 calls this method when the user is disabled,
+   * in order to end those logins.
    */
   public Stream<RootAuthenticationSessionModel> getRootAuthenticationSessionsByAuthenticatedUser(
       RealmModel realm, UserModel user) {

@@ -36,7 +36,10 @@ public final class Cookies extends DefaultCookieProvider {
       return new Cookies(session);
     }
 
-    /** Outranks only Keycloak's default provider. */
+    /**
+     * Returns a priority that outranks only Keycloak's default cookie provider, so that a custom
+     * provider can still take precedence.
+     */
     @Override
     public int order() {
       return 1;
@@ -51,7 +54,11 @@ public final class Cookies extends DefaultCookieProvider {
     }
   }
 
-  /** Ignores the cookie's signature, because keeping a cookie grants nothing. */
+  /**
+   * Returns whether the user whom the identity cookie names is suspended. The cookie's signature is
+   * not verified, because the result only decides whether the browser keeps the cookie, which
+   * grants no access.
+   */
   private boolean isUserSuspended() {
     AccessClaims user;
     try {

@@ -99,7 +99,10 @@ final class Document<T extends Entity> {
     return value;
   }
 
-  /** Returns the entity, or its last state if it was removed. Keycloak reads removed entities. */
+  /**
+   * Returns the entity, or its last state if it was removed. The last state is needed because
+   * Keycloak keeps reading a model after removing it.
+   */
   T lastValue() {
     last = value == null ? last : value;
     return last;
@@ -136,7 +139,10 @@ final class Document<T extends Entity> {
     return create(first);
   }
 
-  /** Changes the entity. After a conflict, the operation runs again on a fresh copy. */
+  /**
+   * Changes the entity. If another request writes the entity first, {@code change} runs again on
+   * the reloaded entity.
+   */
   void change(Consumer<T> change) {
     replace(
         existing -> {

@@ -236,7 +236,9 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
     flush();
   }
 
-  /** Stores all changes: in one transaction if they fit. */
+  /**
+   * Stores all changes. They go into one Jeton transaction if they fit, and otherwise into several.
+   */
   void flush() {
     removals.forEach(removal -> records.write(removal).orElseThrow());
     List<Document<?>> changed = new ArrayList<>(documents.values());

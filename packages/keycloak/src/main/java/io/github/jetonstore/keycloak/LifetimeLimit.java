@@ -7,8 +7,9 @@ import java.time.Duration;
 import java.util.UUID;
 
 /**
- * Finds the tenant's maximum lifetime of sessions and families by binary search, because the role
- * auth-server can't read that setting.
+ * Finds the tenant's maximum lifetime of sessions and families. Keycloak calls the cluster with the
+ * role {@code auth-server}, which can't read that setting. So this class finds the value by binary
+ * search, testing which lifetimes the cluster accepts.
  */
 final class LifetimeLimit {
   private static final long LIFETIME_MAX_S = SealedRecords.LIFETIME_MAX.toSeconds();

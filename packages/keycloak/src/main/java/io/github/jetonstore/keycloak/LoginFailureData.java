@@ -17,8 +17,8 @@ final class LoginFailureData extends Entity {
     if (realm.isPermanentLockout()) {
       return Long.MAX_VALUE / 2;
     }
-    // Count from the end of the current lockout, if there is one. The record then outlasts the
-    // lockout even if the realm's timeouts are shortened.
+    // Count the record's lifetime from the end of the current lockout, if there is one, so that the
+    // record outlasts the lockout even if the realm's timeouts are shortened.
     return Math.max(now(), notBefore)
         + (long) Math.max(realm.getMaxDeltaTimeSeconds(), realm.getMaxFailureWaitSeconds());
   }

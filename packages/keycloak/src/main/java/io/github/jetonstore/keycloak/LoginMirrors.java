@@ -177,9 +177,9 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
     }
     if (login.mirror != null) {
       // The replacement Jeton session gets a new id. An earlier revocation may have exempted the
-      // old id, and would not exempt the new id. So move the login's origin forward to this
-      // request's position, after which earlier revocations no longer apply. That is safe, because
-      // this request has already checked the login against them.
+      // session by its old id, and would now end the login. To prevent that, move the login's
+      // origin forward to this request's position, so that earlier revocations no longer apply.
+      // That is safe, because this request has already checked the login against them.
       login.clients.values().forEach(clientData -> clientData.origin = clientData.origin(login));
       login.origin = Math.max(login.origin, store.origin());
     }
@@ -264,8 +264,8 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
 
   private void endUnusedMirrors(
       UserSessionData before, UserSessionData after, List<Step<?>> steps) {
-    // Report thefts first, because the end of the session would end their families without a
-    // report.
+    // Revoke the families of stolen tokens before ending the session. Ending the session also ends
+    // its families, but doesn't report a theft.
     thefts.forEach(
         (client, reusedFrom) -> {
           UserSessionData.Client stolen = before.clients.get(client);

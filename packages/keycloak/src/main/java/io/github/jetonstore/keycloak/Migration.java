@@ -25,8 +25,9 @@ import org.keycloak.models.utils.KeycloakModelUtils;
 /**
  * Migrates sessions from Keycloak's database to the cluster, in a background sweep or on demand.
  *
- * <p>Each session is stored together with a marker, and only the sweep deletes its database row. A
- * crash may leave the row behind, but the session never migrates twice.
+ * <p>Each session is stored together with a marker which records that it was migrated. Only the
+ * sweep deletes the session's database row. If a crash leaves the row behind, the marker prevents
+ * the session from being migrated twice.
  */
 final class Migration {
   private static final Logger LOG = Logger.getLogger(Migration.class);
@@ -116,9 +117,9 @@ final class Migration {
       AuthenticatedClientSessionModel clientSession = clientSessions.get(index);
       UserSessionData.Client copy = UserSessionData.Client.of(clientSession);
       if (answers.get(index + 1) instanceof Access.Denied) {
-        // This client session is denied, and a reported suspension may hide that it is also
-        // revoked. Give it the lowest origin position, so that every existing revocation still
-        // applies after the migration.
+        // The cluster denies this client session. If it reports a suspension, the session may be
+        // revoked as well, because a check reports only one cause. Give the session the lowest
+        // origin position, so that every existing revocation still applies after the migration.
         copy.origin = 1;
       }
 

@@ -16,8 +16,9 @@ import org.keycloak.models.KeycloakSessionFactory;
 import org.keycloak.models.RealmModel;
 
 /**
- * Watches Jeton's revocations to notify OAuth clients and remove sessions early. Revocations are
- * enforced even without this class.
+ * Watches Jeton's revocations, in order to send back-channel logouts and to remove revoked sessions
+ * before their next use. Revocations are enforced even without this class, because each request
+ * checks the login that it reads.
  */
 final class RevocationWatcher {
   private final KeycloakSessionFactory keycloak;

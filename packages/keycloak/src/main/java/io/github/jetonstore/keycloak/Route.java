@@ -20,7 +20,10 @@ final class Route {
           "DELETE (/admin/realms/[^/]+/(sessions/[^/]+|users/[^/]+/consents/.+)"
               + "|/realms/[^/]+/account/(sessions(/[^/]*)?|applications/.+/consent))");
 
-  /** The endpoints that serve both logins and logouts, so that only the handler shows which. */
+  /**
+   * The endpoints that serve both logins and logouts. At these endpoints, a logout is recognized by
+   * the handler method on the call stack.
+   */
   private static final Pattern SHARED_ENDPOINT =
       Pattern.compile("(GET|POST) /realms/[^/]+/(protocol/saml|broker/[^/]+/endpoint)(/.*)?");
 
@@ -49,8 +52,9 @@ final class Route {
    */
   boolean onlyEndsLogins() {
     hasReachedLogoutHandler |= matches(SHARED_ENDPOINT) && isCalledFrom(LOGOUT_HANDLERS);
-    // A deletion counts only once Keycloak has accepted its bearer token. Until then, Keycloak
-    // reads the caller's own login, and that read does grant access.
+    // Treat a deletion as only ending logins once Keycloak has accepted the request's bearer token.
+    // Before that, Keycloak reads the caller's own login to authenticate the caller, and that read
+    // does grant access.
     return hasReachedLogoutHandler
         || revokesToken()
         || matches(LOGOUT)

@@ -83,7 +83,10 @@ final class TimeoutSweep {
     return failures;
   }
 
-  /** Applies the timeouts to one login. Returns the login if it will be rewritten, or null. */
+  /**
+   * Applies the timeouts to one login. Returns the login if its record will be rewritten, and null
+   * otherwise.
+   */
   private Login update(KeycloakSession job, RealmModel realm, StoredRecord stored) {
     UserSessionData data = records.open(stored, UserSessionData.class);
     long marginS = stored.expiresAt().orElseThrow().getEpochSecond() - data.end(realm);
