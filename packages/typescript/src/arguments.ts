@@ -164,7 +164,8 @@ function isHarmless(name: string, input: object, shape: Shape): boolean {
   if (RESTRICTING_SHAPES.includes(shape)) {
     return false;
   }
-  // A record, family or session that a read has returned can be passed back with all its fields.
+  // Ignore the extra fields of the library's own results, so that a caller can pass back a record,
+  // family or session that a read has returned.
   if ("createdAt" in input && RESULT_FIELDS.includes(name)) {
     return true;
   }

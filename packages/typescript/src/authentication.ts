@@ -9,7 +9,10 @@
 /** A position that precedes every logout. It is the origin of logins whose start is unknown. */
 export const BEFORE_ALL_LOGOUTS = 1n;
 
-/** The longest that an outage delays a page that may not need the cluster at all. */
+/**
+ * Timeout for reading the position for a page view. It limits how long an outage delays a page that
+ * may not need the cluster at all.
+ */
 const PAGE_VIEW_TIMEOUT_MS = 2_000;
 
 /** The part of a tenant that an authentication needs. */
@@ -29,7 +32,7 @@ interface Logout {
 /** For each framework in use, a function that returns the current request's authentication. */
 const locators = new Set<() => Authentication | undefined>();
 
-/** The authentication that one request may perform. */
+/** Tracks when one request began to authenticate its user, and which logouts it has made itself. */
 export class Authentication {
   readonly #tenant: PositionSource;
   readonly #ownLogouts: Logout[] = [];
@@ -45,7 +48,10 @@ export class Authentication {
     this.#start ??= Promise.resolve(position);
   }
 
-  /** Continues an authentication that an earlier request began, as a second factor does. */
+  /**
+   * Continues an authentication that an earlier request began at `position`. For example, this
+   * request checks a second factor, and the earlier request checked the password.
+   */
   continueFrom(position: bigint): void {
     if (position < (this.#earlierStart ?? Infinity)) {
       this.#earlierStart = position;

@@ -53,7 +53,10 @@ const PENDING_SIGN_OUTS_MAX = 1_000;
 /** The sign-in of one request. Its fields are removed when the session is created. */
 interface SignIn {
   authentication?: Authentication | undefined;
-  /** The session that the browser already has. It ends once the new session is stored. */
+  /**
+   * The token of the session that the browser already has. `createSession` ends that session once
+   * the new one is stored.
+   */
   formerToken?: string | undefined;
 }
 
@@ -83,7 +86,7 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
     if (old) {
       await users.deleteSession?.(sessionToken);
     }
-    // Auth.js passes the returned session to its `signOut` event.
+    // Return the ended session, because Auth.js passes it to its `signOut` event.
     return found?.text === undefined ? old?.session : parseSession(found.text);
   };
 
@@ -114,7 +117,8 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
       signIn.authentication = undefined;
       signIn.formerToken = undefined;
 
-      // Auth.js shows its adapter no request, so only a function in `origin` can know the address.
+      // Auth.js doesn't pass the request to its adapter, so there is no address to pass here. Only
+      // a function in the option `origin` can supply the address.
       const login = { authentication, origin: await owners.originOf(undefined, undefined) };
       const { sessionToken, expires } = session;
       const text = JSON.stringify(session);
@@ -133,7 +137,8 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
       if (options.subject && signIn?.authentication !== undefined) {
         signIn.formerToken = sessionToken;
       } else if (options.subject && suspendedText !== undefined) {
-        // After an error, Auth.js also reports no session, but doesn't delete the cookie.
+        // Throw, so that the browser keeps its cookie until the suspension ends. Auth.js then
+        // reports no session. If this method returned `null`, Auth.js would also delete the cookie.
         throw new Error("the session is suspended");
       }
       if (text === undefined || pendingSignOuts.has(sessionToken)) {
@@ -155,13 +160,15 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
     },
     deleteSession: async (sessionToken) => {
       if (signIns.getStore()?.formerToken === sessionToken) {
-        // The sign-in may still be refused, so `createSession` ends this session.
+        // Auth.js is deleting the browser's former session during a sign-in. Keep the session for
+        // now, because the sign-in may still be refused. `createSession` ends it on success.
         return undefined;
       }
       try {
         return await endSession(sessionToken);
       } catch (error) {
-        // Auth.js only logs the error, and deletes the cookie, so the user can't try again.
+        // Retry in the background, because the user can't try again: Auth.js only logs the error,
+        // and deletes the cookie.
         void retrySignOut(sessionToken);
         throw error;
       }
@@ -173,7 +180,8 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
     },
     useVerificationToken: async (presented) => {
       const consumed = await tokens.consume(keyOf(presented));
-      // The sign-in began when the link was sent, so every logout since then applies to it.
+      // Date the sign-in from when the link was sent, so that any logout since then refuses it. If
+      // Jeton doesn't have the link, that moment is unknown, so all earlier logouts apply.
       const sentAt = consumed.outcome === "refused" ? BEFORE_ALL_LOGOUTS : consumed.originPosition;
       if (options.subject) {
         signIns.getStore()?.authentication?.continueFrom(sentAt);
@@ -190,7 +198,10 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
   return adapter;
 }
 
-/** Makes the first adapter call of each sign-in begin the authentication. */
+/**
+ * Wraps the adapter's sign-in methods, so that a sign-in's first call records the current log
+ * position. A logout after that position then refuses the sign-in.
+ */
 function trackSignIns(adapter: Adapter, tenant: Tenant): void {
   for (const name of SIGN_IN_METHODS) {
     const method: ((argument: never) => unknown) | undefined = adapter[name]?.bind(adapter);
@@ -201,7 +212,8 @@ function trackSignIns(adapter: Adapter, tenant: Tenant): void {
       let authentication = signIns.getStore()?.authentication;
       if (authentication === undefined) {
         authentication = new Authentication(tenant);
-        // Before the first `await`, this call also sets the context of the caller.
+        // Call `enterWith` before the first `await`, so that the caller's async context gets the
+        // value, too. The later adapter calls of this sign-in can then find it.
         signIns.enterWith({ authentication });
       }
       await authentication.begin();
@@ -210,7 +222,7 @@ function trackSignIns(adapter: Adapter, tenant: Tenant): void {
   }
 }
 
-/** Presents the sessions in the users' database as a previous store. */
+/** Wraps the users' database as a {@link PreviousStorage}, from which sessions migrate. */
 function databaseSessions(users: Adapter): PreviousStorage {
   const find = async (token: string): Promise<AdapterSession | undefined> =>
     (await users.getSessionAndUser?.(token))?.session;

@@ -12,7 +12,10 @@ export interface FoundSession {
   readonly session: { readonly token: string; readonly userId: string; readonly expiresAt: Date };
 }
 
-/** The storage's decisions about sessions that may come from the database. */
+/**
+ * The checks that the storage applies to a session that better-auth may have read from its
+ * database.
+ */
 export interface SessionChecks {
   /** Returns whether the session is active. Copies it to Jeton if it has never been there. */
   admit(found: FoundSession): Promise<boolean>;
@@ -37,7 +40,8 @@ export function readsDatabase(context: unknown): boolean {
 
 /** Applies `checks` to all reads of sessions through a context of better-auth. */
 export function checkDatabaseSessions(context: object, checks: SessionChecks): void {
-  // better-auth replaces its internal adapter after it has initialized the plugins.
+  // Intercept assignments to `internalAdapter`, because better-auth replaces it after it has
+  // initialized the plugins. The replacement needs the checks, too.
   let reader = withChecks(valueAt(context, "internalAdapter") as SessionReader, checks);
   Object.defineProperty(context, "internalAdapter", {
     get: () => reader,

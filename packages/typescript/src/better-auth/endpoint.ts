@@ -66,7 +66,10 @@ interface StorageHooks {
 /** The field of a call's `context` that holds its authentication. */
 const AUTHENTICATION_FIELD = "jetonAuthentication";
 
-/** Reads an asynchronous context. All copies of better-auth publish them under a global symbol. */
+/**
+ * Returns the current value of one of better-auth's `AsyncLocalStorage` objects. Every loaded copy
+ * of better-auth publishes these objects under the same global symbol.
+ */
 function currentStore(name: string): object | undefined {
   const shared: unknown = Reflect.get(globalThis, Symbol.for("better-auth:global"));
   return (valueAt(shared, `context.${name}`) as AsyncLocalStorage<object> | undefined)?.getStore();
@@ -105,7 +108,10 @@ export function currentWrites(): RequestWrites | undefined {
   return writes;
 }
 
-/** What a call knows about a session. `"requested"` means that it has at least begun a read. */
+/**
+ * What an endpoint call knows about a session. `"requested"` means that the call has begun to read
+ * the session, and hasn't found it suspended or deleted it.
+ */
 type SessionState = "requested" | "suspended" | "deleted";
 
 /** For each call, the sessions whose tokens the caller has presented. */
@@ -128,7 +134,8 @@ export function noteSession(token: string, state: SessionState): void {
  * Removes the headers with which better-auth would delete the cookie of a suspended session, or
  * renew the cookie of an ended one. The renewal could replace the cookie of a newer login.
  *
- * @throws SignOutFailedError if a sign-out has not ended its session. better-auth only logs that.
+ * @throws SignOutFailedError if a sign-out has not ended its session. better-auth itself would only
+ * log the failure.
  */
 async function correctResponse(endpoint: object, storage: StorageHooks): Promise<object> {
   const call = currentAuthentication();

@@ -8,7 +8,10 @@ import { unescape } from "node:querystring";
 
 import { valueAt } from "../storage/owners.js";
 
-/** The endpoints that sign in. Others, such as an impersonation, may return to the former session. */
+/**
+ * The endpoints that sign a user in. Other endpoints that replace the cookie must not end the
+ * former session: after an impersonation, for example, the user returns to it.
+ */
 const SIGN_IN_PATH = /\/(?:sign-in|sign-up|callback|magic-link|verify-authentication)(?:\/|$)/u;
 
 /** The parts of better-auth's context that this module uses. */
@@ -26,7 +29,8 @@ interface AuthContext {
 /** Ends the session in the request's cookie, if this call is a sign-in that replaces the cookie. */
 export async function endReplacedSession(endpoint: object): Promise<void> {
   const context = valueAt(endpoint, "context") as AuthContext;
-  // The cookies of a call through `auth.api`, which has no request, may never reach the browser.
+  // Skip calls through `auth.api`, which have no `request`, because their cookies may never reach
+  // the browser.
   const isSignIn =
     valueAt(endpoint, "request") && SIGN_IN_PATH.test(String(valueAt(endpoint, "path")));
   if (!isSignIn || context.options.plugins?.some(({ id }) => id === "multi-session")) {
@@ -43,7 +47,8 @@ export async function endReplacedSession(endpoint: object): Promise<void> {
     return;
   }
 
-  // The plugin for anonymous users still needs their session, to link the accounts.
+  // Keep an anonymous user's session, because better-auth's plugin for anonymous users still needs
+  // it to link the accounts.
   if (!valueAt(await context.internalAdapter.findSession(token), "user.isAnonymous")) {
     await context.internalAdapter.deleteSession(token);
   }

@@ -63,19 +63,23 @@ interface Batch {
 /** Matches storage keys that are session tokens. All other keys of `better-auth` have a prefix. */
 const SESSION_TOKEN_PATTERN = /^[A-Za-z0-9]{32}$/u;
 /**
- * The prefix of the key in which `better-auth` stores the time of a user's logout of all sessions. It uses the time to
- * reject older sessions that are missing from the user's session list.
+ * The prefix of the key in which `better-auth` stores when a user last logged out of all sessions.
+ * It uses that time to reject older sessions that are missing from the user's session list.
  */
 const LOGOUT_TIME_KEY_PREFIX = "revoked-sessions-before-";
 /**
- * The prefix of a marker that is created anew at each such logout. Its log position shows which
- * sign-ins were in progress. The time can't, because a session is created after its password check.
+ * The prefix of a marker record that is recreated whenever a user logs out of all sessions. A
+ * sign-in that began before the marker's log position is refused. Comparing the session's creation
+ * time with the logout time isn't enough, because the logout may come between the password check
+ * and the session's creation.
  */
 const LOGOUT_MARKER_KEY_PREFIX = "jeton-logout-";
 /**
- * The prefix of a marker which shows that a session has been in Jeton. Without it, the database's
- * copy of an ended session would look like a session from before Jeton. A marker has no owner, and
- * whatever removes it early, such as a logout of all users, also refuses older sessions.
+ * The prefix of a marker record which shows that a session has been in Jeton. Without the marker,
+ * the database's copy of an ended session would look like a session that is yet to be migrated.
+ *
+ * A marker has no owner, so it survives its user's logout. A logout of all users does remove it.
+ * That is safe, because anything that removes a marker early also refuses older sessions.
  */
 const KNOWN_SESSION_KEY_PREFIX = "jeton-known-session-";
 
@@ -176,7 +180,8 @@ export class JetonStorage {
       await this.#writeCutoff(key, value, ttl);
       await this.#markLogout(key.slice(LOGOUT_TIME_KEY_PREFIX.length), value, ttl);
     } else {
-      // A sign-in that waits for a second factor passes its start on to the next request.
+      // The sign-in may continue in a later request, as with a second factor. Store the position at
+      // which the sign-in began with this value, so that a logout in between still refuses it.
       const signIn = isVerificationAt("/sign-in/", key) ? currentAuthentication() : undefined;
       const authenticatedAt = signIn && afterOwnLogout(await signIn.positionFor(""));
       accepted(await this.#records.put(key, value, { ...lifetimeFromTtl(ttl), authenticatedAt }));
@@ -290,7 +295,8 @@ export class JetonStorage {
   }
 
   async #markKnown(token: string, session: Lifetime): Promise<void> {
-    // A request that is running at the logout can extend the database's copy once more.
+    // Keep the marker for twice the session's lifetime, because a request that is running at the
+    // logout can extend the database's copy once more.
     const lifetimeMs = Math.min(2 * (session.lifetimeMs ?? Infinity), LIFETIME_MAX_MS);
     const key = KNOWN_SESSION_KEY_PREFIX + token;
     acceptedOr(await this.#records.put(key, undefined, { lifetimeMs }), "SUSPENDED");
@@ -328,7 +334,8 @@ export class JetonStorage {
       throw new LoginRefusedError();
     }
 
-    // Check after the write, so that a later logout finds the session.
+    // Refuse the sign-in if the user has logged out of all sessions since it began. Check this
+    // after storing the session, so that a logout that comes after the check finds the session.
     const { userId } = (JSON.parse(text) as StoredSession).session;
     if (tracked !== undefined && (await this.#beganBeforeLogout(tracked, userId))) {
       await this.delete(token);
@@ -337,8 +344,12 @@ export class JetonStorage {
   }
 
   /**
-   * Ends the sessions of all sign-ins that other requests have begun by now. A sign-in stores its
-   * session and then reads the marker, and this method does the reverse. So one of them sees the other.
+   * Writes the user's logout marker, and ends the sessions of sign-ins that other requests have
+   * begun by now.
+   *
+   * A sign-in stores its session, and then reads the marker. This method writes the marker, and
+   * then reads the sessions. So either the sign-in sees the marker, or this method sees the
+   * session.
    */
   async #markLogout(userId: string, time: string, ttl: number | undefined): Promise<void> {
     const own = currentWrites();
@@ -352,7 +363,8 @@ export class JetonStorage {
     }
     own.logouts.set(userId, put.position);
 
-    // better-auth deletes only the sessions that it listed earlier, before its database transaction.
+    // End the sessions that were stored during this logout. better-auth misses them, because it
+    // deletes only the sessions that it listed before its database transaction.
     const endIfOlder = async (token: string): Promise<void> => {
       const stored = own.sessions.has(token) ? undefined : await this.#records.findToEnd(token);
       if (stored?.text !== undefined && stored.record.originPosition < put.position) {
@@ -371,13 +383,15 @@ export class JetonStorage {
   }
 
   /**
-   * Ends the suspended sessions of a user who was updated. Each session contains a copy of its user,
-   * and can't be written during a suspension. It would otherwise resume with the user's former role.
+   * Ends a user's suspended sessions after an update of that user. Each session contains a copy of
+   * the user, which can't be updated during a suspension. If the session stayed, it would resume
+   * with outdated data, such as the user's former role.
    */
   async #endSuspendedSessions(userId: string): Promise<void> {
     const list = await this.#readList(sessionListKey(userId));
     const endIfSuspended = async (token: string): Promise<void> => {
-      // In this order, a session that is created between the two reads doesn't look suspended.
+      // A session is suspended if `findToEnd` finds it, but an ordinary read doesn't. Call
+      // `findToEnd` first, so that a session created between the reads doesn't look suspended.
       const stored = await this.#records.findToEnd(token);
       const { text, suspendedText } = await this.#sessions.read(token);
       if (text === undefined && (suspendedText ?? stored) !== undefined) {
@@ -430,10 +444,12 @@ export class JetonStorage {
   }
 
   /**
-   * Stores the time at which a user logged out of all sessions. A suspended tenant refuses the
-   * write, but the logout must succeed, so the time then goes to the previous storage. That is
-   * enough: the time serves only to reject sessions that are missing from the user's session list,
-   * and only the previous storage can hold such sessions.
+   * Stores the time at which a user logged out of all sessions.
+   *
+   * If the tenant is suspended, Jeton refuses the write. The logout must still succeed, so this
+   * method then writes the time to the previous storage. That is enough, because the time serves
+   * only to reject sessions that are missing from the user's session list. Only the previous
+   * storage can hold such sessions.
    */
   async #writeCutoff(key: string, value: string, ttl: number | undefined): Promise<void> {
     const previous: (PreviousStorage & Partial<Pick<JetonStorage, "set">>) | undefined =
@@ -505,8 +521,10 @@ export class JetonStorage {
 }
 
 /**
- * Moves the start of a sign-in to the position at which its own request has ended all sessions of
- * the user, or of any user if `userId` is omitted.
+ * Returns the position from which logouts apply to a sign-in that began at `start`. If the current
+ * request has itself ended all of the user's sessions since then, returns the position of that
+ * logout, so that the logout doesn't refuse the sign-in. Without `userId`, the request's logouts of
+ * any user count.
  */
 function afterOwnLogout(start: bigint, userId?: string): bigint {
   let latest = start;
@@ -518,7 +536,10 @@ function afterOwnLogout(start: bigint, userId?: string): bigint {
   return latest;
 }
 
-/** Derives the start of the current call's authentication from a read. */
+/**
+ * Uses a read's position as the start of the current call's authentication. If the call continues a
+ * sign-in, with a second factor or a magic link, the earlier request's start applies.
+ */
 function noteRead(key: string, { text, found, position }: CurrentValue): void {
   currentAuthentication()?.beginAt(position);
   const continuesSignIn =
@@ -528,7 +549,10 @@ function noteRead(key: string, { text, found, position }: CurrentValue): void {
   }
 }
 
-/** Returns whether a key holds a one-time value of a call to an endpoint under `pathPrefix`. */
+/**
+ * Returns whether `key` names a one-time value, and the current endpoint's path begins with
+ * `pathPrefix`.
+ */
 function isVerificationAt(pathPrefix: string, key: string): boolean {
   const endpoint = currentEndpoint();
   const isAtPath = String(valueAt(endpoint, "path")).startsWith(pathPrefix);

@@ -16,7 +16,7 @@ import { Writable } from "node:stream";
 
 /** Returns whether a cookie may be sent. It must not reject. */
 type CookieCheck = () => Promise<boolean>;
-/** The checks of one response, by a text that occurs in their cookie's value. */
+/** The checks of one response. Each key is a substring that identifies the cookie to check. */
 type CookieChecks = Map<string, CookieCheck>;
 
 interface PendingWrite {
@@ -67,7 +67,7 @@ function guardHttp1(response: ServerResponse, checks: CookieChecks): void {
   response.prependOnceListener("finish", restore);
 
   const inspect = (writes: readonly PendingWrite[], proceed: () => void): void => {
-    // Informational responses, such as early hints, precede the headers.
+    // Skip informational (1xx) responses, such as early hints, which precede the final headers.
     const first = writes.find(({ chunk }) => !String(chunk).startsWith("HTTP/1.1 1"));
     if (first !== undefined) {
       restore();

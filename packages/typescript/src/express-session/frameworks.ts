@@ -89,8 +89,9 @@ function keepCookies(
 }
 
 /**
- * Moves a request's session to a new id, and returns that id. Returns `undefined` if the response
- * can't carry another cookie: Fastify chooses the cookie before it calls the store.
+ * Moves an Express request's session to a new id, and returns that id. Returns `undefined` if it is
+ * too late to change the cookie: Express has sent the headers, or the request belongs to Fastify,
+ * which chooses the cookie before it calls the store.
  */
 export function changeId(session: SessionData): string | undefined {
   const request = Reflect.get(session, "req") as ExpressRequest | undefined;
@@ -103,8 +104,9 @@ export function changeId(session: SessionData): string | undefined {
 }
 
 /**
- * Gives a Fastify session that is being regenerated a store id and a cookie of its own, as a new
- * session has them. Returns that id, or `undefined` if this version of Fastify doesn't allow it.
+ * Gives a regenerated Fastify session its own store id and a matching cookie, as if the session
+ * were new. `regenerate()` alone keeps the former store id. Returns the new id, or `undefined` if
+ * this version of Fastify doesn't allow the change.
  */
 export function detachFromStoreId(session: SessionData): string | undefined {
   const id = valueAt(session, "sessionId");

@@ -91,9 +91,15 @@ export class JetonStore extends Store {
   readonly #previous: PreviousStorage | undefined;
   readonly #authentications = new WeakMap<SessionRequest, Authentication>();
   readonly #responses = new WeakMap<SessionRequest, unknown>();
-  /** The session that each request has read or stored. A request may last for hours. */
+  /**
+   * The session that each request has read or stored. It is kept here for the whole request, which
+   * may last for hours, because `#sessions` forgets old reads.
+   */
   readonly #reads = new WeakMap<object, { id: string; read: SessionRead | undefined }>();
-  /** The session objects whose cookie was generated in their own request, and so can't be planted. */
+  /**
+   * The sessions whose cookie was generated during the current request. A user may log in to them,
+   * because an attacker can't have planted that cookie (session fixation).
+   */
   readonly #freshSessions = new WeakSet<SessionData>();
 
   /**
@@ -236,15 +242,17 @@ export class JetonStore extends Store {
     guardExpressCookie(request, id, () =>
       saved.then(
         async () => (await this.#sessions.exists(id)) ?? true,
-        // Unless the write was refused, it may have happened nevertheless.
+        // Withhold the cookie only if the cluster refused the write. After any other error, the
+        // session may have been stored.
         (error: unknown) => !(error instanceof RefusedError),
       ),
     );
   }
 
   /**
-   * Waits for a save, and checks the session again if the response leaves later. Without `rolling`,
-   * Fastify sends the cookie of a session that the route has saved, and doesn't ask the store again.
+   * Waits for a save. If the response is sent later, checks at that time that the session still
+   * exists, and withholds the cookie otherwise. The check is needed because, without `rolling`,
+   * Fastify sends the cookie of a session that the route has saved without calling the store again.
    */
   async #guardFastifyCookie(session: SessionData, saving: Promise<void>): Promise<void> {
     await saving;
@@ -309,7 +317,8 @@ export class JetonStore extends Store {
       this.#reportRefusal(session, await this.#create(id, session));
     } else {
       const wasSuspended = isSuspended(session);
-      // Express sends the cookie as soon as `set` returns, so no `await` may precede this line.
+      // Change the id before any `await`, because Express sends the cookie as soon as `set`
+      // returns.
       Reflect.deleteProperty(session, "jetonSuspended");
       Reflect.deleteProperty(session, REMOVED_FIELDS);
       const newId = changeId(session);
@@ -321,7 +330,8 @@ export class JetonStore extends Store {
         await this.#end(id);
       }
       const put = await this.#create(newId, session);
-      // A refused login leaves the browser its suspended session.
+      // End the suspended session only if the new login was stored. After a refused login, the
+      // browser keeps the suspended session.
       if (wasSuspended && put.outcome === "put") {
         await this.#end(id);
       }
@@ -330,8 +340,8 @@ export class JetonStore extends Store {
   }
 
   /**
-   * Throws if a suspension has refused a new session, and the response can still report it. After
-   * the headers, Express would react to an error by closing the connection.
+   * Throws if the cluster has refused a new session because of a suspension. Stays silent once the
+   * headers are sent, because Express would then react to an error by closing the connection.
    */
   #reportRefusal(session: SessionData, put: Put | Refused): void {
     const canReport =
@@ -359,8 +369,9 @@ export class JetonStore extends Store {
         found,
       } = await this.#sessions.readEvenIfSuspended(id);
       const stored = activeText ?? suspendedText;
-      // After a revocation, the request may begin an empty session, as for a switch of users. Only
-      // the request that made the revocation, as for a password change, may keep the user.
+      // If the stored session has ended, `regenerate()` may store a new one in two cases. Either
+      // this request made the revocation itself, as in a password change, and may keep its user. Or
+      // the record is gone and the new session has no user, as in a switch of users.
       const authentication = this.#authenticationOf(session);
       const mayRestart =
         authentication !== undefined &&
@@ -412,11 +423,13 @@ export class JetonStore extends Store {
   }
 
   /**
-   * Stores a session under its own id, because another request has regenerated it first, as at a
-   * double click. Refuses if the request's session had an owner, whose ended login could return.
+   * Stores a regenerated session under a new store id. This is needed if another request has
+   * regenerated the same session first, as after a double click. Throws if the former session had a
+   * user, because this request could otherwise restore a login that the other request has ended.
    */
   async #regenerateSeparately(session: SessionData): Promise<void> {
-    // Fastify replaces the request's session only after the regenerated one is stored.
+    // The request still has the former session, because Fastify replaces it only after the
+    // regenerated one is stored.
     const former = requestOf(session)?.session;
     const wasAnonymous =
       this.#authenticationOf(session) !== undefined &&
@@ -459,7 +472,10 @@ export class JetonStore extends Store {
     }
   }
 
-  /** Replaces the record `found`. Without one, stores an ownerless session of the previous store. */
+  /**
+   * Replaces the record `found` with the session. If `found` is omitted, the session has no owner
+   * and comes from the previous store, so this method creates its record.
+   */
   async #rewrite(id: string, session: SessionData, found?: StoredValue): Promise<Put | Refused> {
     const text = JSON.stringify(session);
     const lifetime = this.#lifetimeOf(session);
@@ -478,7 +494,10 @@ export class JetonStore extends Store {
     });
   }
 
-  /** Stores a session in a new record, with its request's start and origin. */
+  /**
+   * Stores a session in a new record, with the position at which its request began, and the
+   * request's address and device.
+   */
   async #create(id: string, session: SessionData, expected?: StoredValue): Promise<Put | Refused> {
     const text = JSON.stringify(session);
     const request = requestOf(session);
@@ -497,7 +516,10 @@ export class JetonStore extends Store {
     return await this.#sessions.create(id, text, this.#lifetimeOf(session), login, expected);
   }
 
-  /** Handles a new owner under an old cookie: a logout ends the session, and a login fails. */
+  /**
+   * Handles a change of user in a session that can't get a new id. If the user was removed, ends
+   * the session. If a new user was set, throws, to prevent session fixation.
+   */
   async #refuseOwnerChange(id: string, subject: string | undefined): Promise<void> {
     if (subject !== undefined) {
       const problem =
@@ -550,8 +572,9 @@ function placeholderFor(suspended: SessionData): object {
 }
 
 /**
- * Wraps a placeholder so that it lists the fields which are deleted or set to `undefined`. Neither
- * operation would change an empty session, so the framework wouldn't save it.
+ * Wraps a placeholder so that it records the fields which the application deletes or sets to
+ * `undefined`, as in a logout. The placeholder is empty, so the framework would otherwise see no
+ * change, and wouldn't call the store.
  */
 function trackRemovals(placeholder: object): object {
   const noteRemoval = (field: string | symbol): void => {
@@ -597,7 +620,8 @@ function settleCallback(work: Promise<unknown>, callback: Callback): void {
       callback(null);
     },
     (error: unknown) => {
-      // The default error handlers of both frameworks respond with an error's `statusCode`.
+      // Set `statusCode`, so that the default error handlers of Express and Fastify respond to a
+      // suspension with 403.
       const isSuspension = error instanceof RefusedError && error.refusal.code === "SUSPENDED";
       callback(isSuspension ? Object.assign(error, { statusCode: 403 }) : error);
     },

@@ -65,7 +65,8 @@ export function guard(options: GuardOptions): GuardHandler {
         next();
       });
 
-      // Writing headers throws if other middleware, such as a timeout, has already responded.
+      // Pass errors to Express. Writing the headers throws if other middleware, such as a timeout,
+      // has already responded.
       handling.catch(next);
     };
 

@@ -34,7 +34,7 @@ export function refreshOnce(options: RefreshOptions<FastifyRequest>): RefreshHoo
       const decision = await decide(request, request.body);
       if ("status" in decision) {
         await reply.code(decision.status).header("cache-control", "no-store").send(decision.body);
-        // The route must not run, even if the client has disconnected.
+        // Hijack the reply, so that the route doesn't run even if the client has disconnected.
         void reply.hijack();
       } else {
         responseHandlers.set(request, decision.answered);

@@ -341,7 +341,8 @@ export class Guard {
         }
         return JSON.stringify(tokens);
       });
-      // Jeton's libraries for other languages may share `null` as the result of a refused refresh.
+      // Treat `null` as a refused refresh, because Jeton's libraries for other languages may share
+      // a refusal in that form.
       const tokens = JSON.parse(Buffer.from(result).toString()) as TokenResponse | null;
       return tokens ?? undefined;
     } catch (error) {

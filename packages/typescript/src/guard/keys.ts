@@ -109,7 +109,8 @@ export class Keys {
       this.#fetching ??= this.#fetchAndCache(this.#fetch).finally(
         () => (this.#fetching = undefined),
       );
-      // The cached keys stay valid while the issuer is unreachable.
+      // Ignore a failed fetch if the token's key is cached, so that the cached keys stay valid
+      // while the issuer is unreachable.
       await (isKnown ? this.#fetching.catch(() => undefined) : this.#fetching);
     }
   }

@@ -58,7 +58,10 @@ const SOURCE_MODELS = new Set([
 ]);
 /** The provider's token types (models) that a client can revoke at the revocation endpoint. */
 const REVOCABLE_MODELS = new Set(["AccessToken", "ClientCredentials", "RefreshToken"]);
-/** The models whose records stand for a login, unless they belong to a family. */
+/**
+ * The models whose records are marked as logins. A refresh token in a family loses the mark,
+ * because the family represents that login.
+ */
 const LOGIN_MODELS = new Set(["Session", "RefreshToken"]);
 /** Models whose records survive the revocation of a grant, even if they contain the grant's id. */
 const MODELS_OUTLIVING_GRANT = new Set(["Grant", "Interaction", "Session"]);
@@ -147,7 +150,10 @@ export class JetonAdapter {
     }
   }
 
-  /** Adds to an owned payload's options when its authentication began, and where a login came from. */
+  /**
+   * Completes the write options of a payload that has an owner. Adds the position at which the
+   * authentication began and, for a session, the login's address and device.
+   */
   async #withLogin(payload: Payload, writeOptions: WriteOptions): Promise<WriteOptions> {
     const { model, owners } = this.#config;
     const { roots, madeFrom } = writeOptions;
@@ -211,7 +217,8 @@ export class JetonAdapter {
     writeOptions: WriteOptions,
   ): Promise<Refused | undefined> {
     if (request.presented !== undefined && request.familyId === undefined) {
-      // The rotation of an older token may be creating the family.
+      // Wait for the pending rotation, because it creates the family if the presented refresh token
+      // has none yet.
       await request.earlyWrites.get("RefreshToken");
     }
 
@@ -220,8 +227,9 @@ export class JetonAdapter {
     if (familyId !== undefined) {
       options = { ...writeOptions, roots: { ...writeOptions.roots, familyId } };
     } else if (writeOptions.madeFrom !== undefined) {
-      // If a refresh token follows, its transaction stores the access token again, with the family.
-      // The first write may arrive after that transaction, and must not undo it.
+      // The family doesn't exist yet. If the provider issues a refresh token next, that transaction
+      // creates the family, and stores this access token again as its member. Write only if the
+      // record is absent, so that this write can't undo the transaction by arriving after it.
       options = { ...writeOptions, when: request.accessToken === undefined ? "absent" : undefined };
       request.accessToken = this.#records.record(id, text, writeOptions);
     }
@@ -295,7 +303,8 @@ export class JetonAdapter {
   async #find(id: string, onFound?: OnFound): Promise<Payload | undefined> {
     const { model, grants, owners } = this.#config;
 
-    // A prefetched grant that lacks its owner is read again below, where it gets the owner.
+    // Ignore a prefetched grant that was stored without an owner. The ordinary read below adds the
+    // owner to its record.
     const lacksOwner = owners.areNamed && requests.getStore()?.grant?.roots.subject === undefined;
     const grant = model === "Grant" && !lacksOwner ? grants.take(id) : undefined;
     if (grant !== undefined) {
@@ -340,8 +349,9 @@ export class JetonAdapter {
     if (model === "Interaction") {
       logins.rememberInteraction(this.#tenant, id, payload, found);
     } else if (model === "Session") {
-      // Don't use the session's origin. A session outlives the revocation of one OAuth client or
-      // grant, which would then apply to all its later codes.
+      // Use the position of this read, not the session's origin. A session outlives the revocation
+      // of one OAuth client or grant. With the older origin, that revocation would also apply to
+      // every code that the session gets later.
       logins.rememberAccount(payload["accountId"], found.position);
     } else if (SOURCE_MODELS.has(model)) {
       logins.rememberAccount(payload["accountId"], found.record.originPosition);
@@ -349,8 +359,8 @@ export class JetonAdapter {
   }
 
   /**
-   * Prepares the exchange of a refresh token, and returns its payload. A spent token looks unused
-   * if it may be within its grace.
+   * Prepares the exchange of a refresh token, and returns its payload. If a spent token may still
+   * be within its grace period, the payload omits `consumed`, so that the provider accepts it.
    */
   async #present(
     request: ProviderRequest,
@@ -361,7 +371,8 @@ export class JetonAdapter {
     request.presented = found;
     request.familyId = record.roots.familyId;
     if (this.#usesFamilies && isSpentInFamily(record)) {
-      // The family decides later, once the provider has checked the client and its keys.
+      // Present the token as unused for now. Once the provider has checked the client and its keys,
+      // the cluster decides whether this request is a retry or a theft.
       request.familyId = record.familyId;
       request.verify = () => this.#families.replay(request, found);
       return payloadOf(found, true);
@@ -466,7 +477,10 @@ export class JetonAdapter {
     });
   }
 
-  /** Ends the family of a refresh token that is being deleted, as a theft if the token was reused. */
+  /**
+   * Ends the family of a refresh token that is being deleted. If the request has presented the
+   * token although it was spent, reports a theft.
+   */
   async #endFamily(id: string): Promise<void> {
     const request = exchangeOf(id);
     const presented = request?.presented?.record;
@@ -524,11 +538,14 @@ export class JetonAdapter {
       found = acceptedOr(await read(), ...GONE_CODES);
     }
 
-    // A refresh token gets its owner from its rotation. An earlier write would make a concurrent
-    // exchange fail in a process without families. The revocation endpoint grants no access.
+    // Add the owner to a record that was stored without one, with two exceptions. A refresh token
+    // that is being exchanged gets its owner from the rotation: a write here would make a
+    // concurrent exchange fail in a process without families. A read for the revocation endpoint
+    // needs no owner, because it grants no access.
     const isExchanged = id !== undefined && exchangeOf(id) !== undefined;
     if (found && this.#lacksOwner(found) && !isExchanged && currentRoute() !== "revocation") {
-      // A read by index key doesn't show under which secret the record's own key is stored.
+      // After a read by index key, read the record again by its own key. Only that read shows which
+      // storage secret the key was hashed with.
       const key = id ?? String(payloadOf(found)?.["jti"]);
       found = await this.#adopt(key, id === undefined ? await this.#records.find(key) : found);
     }
@@ -536,7 +553,10 @@ export class JetonAdapter {
     return { found, payload: payloadOf(found) };
   }
 
-  /** Returns whether an unconsumed record names a user whom the cluster should know, but doesn't. */
+  /**
+   * Returns whether owners are turned on, and an unconsumed record was stored without an owner
+   * although its payload names a user.
+   */
   #lacksOwner(found: StoredValue): boolean {
     const { roots, consumedAt } = found.record;
     if (!this.#config.owners.areNamed || roots.subject !== undefined || consumedAt !== undefined) {
@@ -545,7 +565,10 @@ export class JetonAdapter {
     return this.#subjectOf(payloadOf(found) ?? {}) !== undefined;
   }
 
-  /** Stores a record's owner, and returns the record. It is missing or empty if its login isn't active. */
+  /**
+   * Adds the owner to a record that lacks one, and returns the updated record. If the login is
+   * suspended or has ended, returns `undefined` or a record without `text`.
+   */
   async #adopt(id: string, read: StoredValue | undefined): Promise<StoredValue | undefined> {
     let found = read;
     while (found !== undefined && this.#lacksOwner(found)) {

@@ -36,11 +36,15 @@ export class BrowserSessions {
     this.#storage = storage;
   }
 
-  /** Returns the session with this id, or the one to which an interrupted request has moved it. */
+  /**
+   * Returns the session with this id. If there is none, an interrupted request may have changed the
+   * id, so this method also tries the new id from the cookie that `setMoveCookie` has set.
+   */
   async find(id: string): Promise<Payload | undefined> {
     const seen = {};
     sessions.enterWith(seen);
-    // Read the old id first. In the other order, a late move could make both reads miss.
+    // Read the old id first. In the other order, a delayed change of the id could take effect
+    // between the two reads, and neither read would find the session.
     const payload = await this.#read(id, seen);
     const newId = payload === undefined ? possibleNewId(id) : undefined;
     if (newId && (await this.#storage.records.findToEnd(newId)) !== undefined) {
@@ -49,13 +53,18 @@ export class BrowserSessions {
     return payload;
   }
 
-  /** Ends a session. If the provider is only changing its id, leaves that to `move`. */
+  /**
+   * Ends a session. The provider also calls `destroy` to change a session's id: it destroys the old
+   * id, and then stores the new one. In that case, this method only records the change, and `move`
+   * performs it.
+   */
   async destroy(id: string): Promise<void> {
     const request = requests.getStore();
     const { oldId, jti: newId } = request?.context.oidc?.session ?? {};
     if (oldId === id && request?.session?.id === id && newId) {
-      // The provider stores the new id next, and `move` then makes both changes at once. If that
-      // fails, the provider repeats both calls, and this one must still not end the session.
+      // Keep the old id for now, so that `move` can end it and store the new id in one transaction.
+      // If the transaction fails, the provider calls `destroy` and `upsert` again. That second
+      // `destroy` must keep the session, too.
       request.sessionMove = { oldId, newId, found: request.session.found };
       return;
     }
@@ -66,14 +75,18 @@ export class BrowserSessions {
     });
   }
 
-  /** Returns whether `destroy` has postponed the change of a session's id to `newId`. */
+  /**
+   * Returns whether the provider is changing the session's id to `newId`. It begins such a change
+   * by calling `destroy` for the old id, which records the change for `move`.
+   */
   isMovingTo(newId: string): boolean {
     return requests.getStore()?.sessionMove?.newId === newId;
   }
 
   /**
-   * Completes the postponed change of a session's id, and returns whether `successor` is stored.
-   * Without a successor, or if the cluster refuses the change, only ends the old id.
+   * Changes a session's id: ends the old id, and stores `successor` in the same transaction. If
+   * `successor` is unset or the cluster refuses the change, only ends the old id. Returns whether
+   * `successor` was stored.
    */
   async move(successor: NewRecord | undefined): Promise<boolean> {
     const request = requests.getStore();
@@ -96,9 +109,11 @@ export class BrowserSessions {
   }
 
   /**
-   * Refuses a session that only gives a new id to a login that has ended during this request, and
-   * returns whether it did. If a concurrent request has changed the id first, the login still
-   * exists under its `uid`.
+   * Returns whether the caller must skip storing a session because its login has ended during this
+   * request. Storing the session under a new id would restore the login.
+   *
+   * The old id is also gone if a concurrent request has changed the id first. A lookup by `uid`
+   * distinguishes that case, in which the login is still active.
    */
   async refusesAsEnded(payload: Payload): Promise<boolean> {
     if (!requests.getStore()?.hasDeletedEndedSession || originOf(payload) === undefined) {
@@ -111,19 +126,28 @@ export class BrowserSessions {
     return hasEnded;
   }
 
-  /** Notes that the cluster has refused a session, and returns whether the request may still succeed. */
+  /**
+   * Returns whether to drop a session write that the cluster has refused, instead of failing the
+   * request. The write is dropped if the session has ended since this request read it. In either
+   * case, records the refusal, so that the middleware withholds the session's cookie.
+   */
   async dropsRefusedWrite(id: string, payload: Payload, code: Refusal["code"]): Promise<boolean> {
     noteRefusedSession();
     if (code === "REVOKED" && originOf(payload) !== undefined) {
-      // Some revocations, such as a required reauthentication, can leave the record in place.
+      // Delete the record, because some revocations, such as a required reauthentication, can leave
+      // it in place.
       await this.#storage.records.delete(id);
       return true;
     }
-    // The session has ended after this request read it, and stays ended.
+    // `ALREADY` means that the session has ended since this request read it. Drop the write, so
+    // that the session stays ended.
     return code === "ALREADY";
   }
 
-  /** Ends the suspended session whose cookie an accepted login replaces. */
+  /**
+   * Ends the browser's suspended session once a new login is stored as `newId`, because the new
+   * login's cookie replaces that session's cookie.
+   */
   async endReplaced(newId: string): Promise<void> {
     const { suspendedSessionId, isSessionRefused, context } = requests.getStore() ?? {};
     if (suspendedSessionId && !isSessionRefused && context?.oidc?.session?.jti === newId) {
@@ -131,7 +155,10 @@ export class BrowserSessions {
     }
   }
 
-  /** Returns the session of an id, and notes its login in `seen`. */
+  /**
+   * Returns the session with this id, and copies its origin position, user, login time and device
+   * to `seen`.
+   */
   async #read(id: string, seen: object): Promise<Payload | undefined> {
     const request = requests.getStore();
     const payload = await this.#storage.find(id, (found, { accountId, loginTs }) => {
@@ -145,13 +172,14 @@ export class BrowserSessions {
     if (payload === undefined && LOGOUT_ROUTES.has(currentRoute())) {
       await this.#endHidden(id);
     } else if (payload === undefined && request && request.context.oidc?.session === undefined) {
-      // Once the provider has loaded the browser's session, a read may be for any other session.
+      // The provider is loading the browser's own session, so record whether it is suspended. Later
+      // reads don't count, because they may be for another browser's session.
       request.suspendedSessionId = (await this.#findHidden(id)) ? id : undefined;
     }
     return payload;
   }
 
-  /** Ends a session's record, and notes if it had already ended. */
+  /** Ends a session's record. If it had already ended, records that for `refusesAsEnded`. */
   async #end(id: string): Promise<void> {
     const request = requests.getStore();
     if (!(await this.#storage.records.end(id)) && request !== undefined) {

@@ -85,7 +85,8 @@ export class RefreshFamilies {
     }
 
     if (answer.refusal.code === "DIGEST_IN_USE") {
-      // The application is saving an existing token again.
+      // The token already has a family, so the application is saving an existing token again. Store
+      // only its record.
       const put = await this.#tenant.records.put(inFamily(record, await this.#familyIdOf(token)));
       return put.outcome === "refused" ? put : "stored";
     }
@@ -120,14 +121,16 @@ export class RefreshFamilies {
     const code = { kind, key, keepValue: true };
     const presenter = { client: family.client, ip: family.ip, device: family.device };
     const record = inFamily(successor.record, familyId);
-    // Only processes that don't use families read this link.
+    // Link the spent token to its successor, for processes that don't use families. Only they read
+    // this link.
     const link = this.#dependencies.successors.record(token.expose(), successor.id, {
       lifetimeMs: request.graceMs,
       roots: record.roots,
       madeFrom: record.madeFrom,
     });
 
-    // If the call fails, the rotation may have happened nevertheless.
+    // Prepare the report of an undelivered successor before the call, because the rotation may take
+    // effect even if the call fails.
     this.#expectDelivery(request);
     const done = await this.#tenant.transact({
       when: [when.recordVersion(kind, key, version)],
@@ -160,7 +163,8 @@ export class RefreshFamilies {
         return "no family";
       }
       if (answer.refusal.code === "DIGEST_IN_USE") {
-        // The token has a family, but its record was rewritten without it.
+        // The token has a family, but its record was rewritten without the family's id. Look up the
+        // id, and try again.
         request.familyId = await this.#familyIdOf(token);
         return await this.rotate(request, presented, successor);
       }
@@ -180,7 +184,8 @@ export class RefreshFamilies {
       grantId?: string;
     };
     const token = OpaqueToken.parse(presentedToken(request)) as OpaqueToken;
-    // The call needs a successor, although the family never accepts one for a spent token.
+    // Generate a dummy successor, because `refreshOpaque` requires one. The cluster never stores
+    // it, because the presented token is already spent.
     const unused = OpaqueToken.parse(hex(randomBytes(FAMILY_BYTES))) as OpaqueToken;
     const presenter: RefreshContext = { client: clientId, ...(await this.#originOf(request)) };
 
@@ -201,7 +206,10 @@ export class RefreshFamilies {
     throw errorOf(answer);
   }
 
-  /** Reports a theft that the provider has detected, of a token that was spent as a record. */
+  /**
+   * Reports a theft to the cluster after the provider has detected the reuse of a token. This is
+   * for tokens that were spent as plain records, outside any family.
+   */
   async reportTheft(request: ProviderRequest, { kind, key, roots }: StoredRecord): Promise<void> {
     const { families, records } = this.#tenant;
     const reusedFrom = await this.#originOf(request);
@@ -248,7 +256,8 @@ function newFamily(
     return undefined;
   }
 
-  // A later token may get a longer lifetime than this one, but is useless once its grant has expired.
+  // Keep the family at least until its grant expires, because a later token may get a longer
+  // lifetime than this one. No token is usable beyond the grant's expiry.
   const grantLifetimeMs = (request.context.oidc?.entities?.Grant?.exp ?? 0) * 1_000 - Date.now();
   return {
     familyId: hex(randomBytes(FAMILY_BYTES)),
@@ -262,7 +271,10 @@ function newFamily(
   };
 }
 
-/** Makes a record end with a family. The family then stands for the login, instead of the record. */
+/**
+ * Returns a copy of a record that is revoked together with the family. The copy isn't marked as a
+ * login, because the family represents the login.
+ */
 function inFamily(record: NewRecord, familyId: string): NewRecord {
   return { ...record, roots: { ...record.roots, familyId }, login: undefined };
 }
@@ -280,7 +292,8 @@ function errorOf(answer: Refused | Superseded): Error {
     return new ProtocolError("invalid_grant", "the client has a newer refresh token");
   }
   const cause = new RefusedError(answer.refusal);
-  // A limit of the cluster is not the client's fault, and must not make it discard its token.
+  // Don't report a limit of the cluster as `invalid_grant`. The limit is not the client's fault,
+  // and the client would discard its token.
   return answer.refusal.code === "LIMIT_REACHED"
     ? cause
     : new ProtocolError("invalid_grant", "the refresh token has ended", cause);

@@ -54,8 +54,9 @@ export function refreshGrace({ graceMs: input }: { readonly graceMs?: number | u
     };
     try {
       await requests.run(request, next).catch((error: unknown) => {
-        // The provider reports a failed move, retries it, and throws if the retry fails, too. Keep
-        // its error page, because Koa's own would lack the cookie with the session's new id.
+        // If a change of the session's id fails, the provider renders an error page, and retries
+        // the change. If the retry fails too, the provider throws. Ignore that error, because Koa
+        // would replace the page with its own, without the cookie that has the session's new id.
         if (request.sessionMove === undefined || !hasFailed(context)) {
           throw error;
         }
@@ -89,14 +90,16 @@ async function finish(request: ProviderRequest): Promise<void> {
   }
 
   if (hasFailed(context)) {
-    // The provider builds its redirect, which may contain an ID token, before it saves the session.
+    // Remove the redirect from a failed response. The provider builds it before it saves the
+    // session, and it may contain an ID token.
     context.remove?.("location");
   }
   if (hasFailed(context) || context.res?.destroyed) {
     request.reportUndelivered?.();
   }
 
-  // A new login needs its cookie, as does a form whose CSRF token is in the session's state.
+  // Don't let an empty session's cookie replace the cookie of a suspended session. A session isn't
+  // empty if it has a user, or if its state holds a form's CSRF token: both need the new cookie.
   const session = context.oidc?.session;
   const isEmpty = session?.accountId === undefined && session?.state === undefined;
   if (request.sessionMove !== undefined) {
@@ -119,7 +122,10 @@ async function finish(request: ProviderRequest): Promise<void> {
   request.startGrace?.();
 }
 
-/** Withholds the session's cookie, which would replace that of a suspended or newer login. */
+/**
+ * Removes the session cookie from the response, so that the browser keeps its current cookie. That
+ * cookie may belong to a suspended session or to a newer login.
+ */
 function keepSessionCookie({ oidc, res }: ProviderContext): void {
   const name = oidc?.provider?.cookieName?.("session");
   const cookies = res?.getHeader("set-cookie");

@@ -71,7 +71,10 @@ export function rememberAccount(id: unknown, position: bigint): void {
   }
 }
 
-/** Forgets the request's account, so that its later writes don't derive from what it has read. */
+/**
+ * Forgets the request's account, so that later writes don't inherit the position of the login that
+ * the request has read.
+ */
 export function forgetAccount(): void {
   currentState().account = undefined;
 }
@@ -101,7 +104,10 @@ export function rememberInteraction(
   state.interaction.count++;
 }
 
-/** Returns an interaction to store. If its result is a login, adds the position at which that began. */
+/**
+ * Returns the interaction's payload for storing. If the interaction has resulted in a login, adds
+ * the log position at which the authentication began.
+ */
 export async function withPosition(id: string, payload: Payload, owners: Owners): Promise<Payload> {
   const read = currentState().interaction;
   const login = valueAt(payload, "result.login");
@@ -109,8 +115,9 @@ export async function withPosition(id: string, payload: Payload, owners: Owners)
     return payload;
   }
 
-  // `interactionFinished` reads the interaction itself, after the credentials were checked. So the
-  // request's first read counts only if there was a second one.
+  // Choose a position from before the credentials were checked. `interactionFinished` reads the
+  // interaction once, after that check. If the request has made an earlier read as well, use that
+  // read's position. Otherwise use the position that is stored with the interaction.
   read.authentication.beginAt(read.count > 1 ? read.position : read.storedPosition);
   const position = await read.authentication.positionFor(owners.subjectOf(login) ?? "");
   return { ...payload, [POSITION_FIELD]: String(position) };

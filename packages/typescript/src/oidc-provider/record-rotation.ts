@@ -90,9 +90,10 @@ export class RecordRotation {
       return successorLink?.text;
     }
 
-    // The version of `successorLink` indicates that the client has not received the successor yet,
-    // but the write that records the delivery may have failed. If the successor was already used,
-    // the client did receive it. In that case, count the grace period from the rotation.
+    // The link doesn't record a delivery of the successor, so the grace period has normally not
+    // started. There is one exception: the successor was delivered, but the write that records the
+    // delivery failed. A spent successor proves a delivery, so count the grace period from the
+    // rotation if the successor is spent.
     const isLate = Date.now() > successorLink.record.createdAt.getTime() + exchange.graceMs;
     if (
       isLate &&

@@ -77,7 +77,10 @@ export interface ProviderRequest {
   sessionMove?: SessionMove | undefined;
   /** The id in the browser's cookie, if that session is suspended. */
   suspendedSessionId?: string | undefined;
-  /** Whether the session that this request has deleted, as for a new id, had already ended. */
+  /**
+   * Whether this request has deleted a session that had already ended. The provider deletes a
+   * session's old id whenever it changes the id.
+   */
   hasDeletedEndedSession?: boolean;
   /** Whether the session in the response's cookie could not be stored. */
   isSessionRefused?: boolean;
@@ -92,7 +95,10 @@ export interface ProviderRequest {
    * provider rotates the token, because the rotation makes the same check.
    */
   verify?: (() => Promise<void>) | undefined;
-  /** Reports that the response lacks the successor. Set if the family may have rotated. */
+  /**
+   * Reports to the cluster that the response doesn't deliver the successor. The field is set once
+   * the presented token may have been rotated in its family.
+   */
   reportUndelivered?: (() => void) | undefined;
   /** The successor to return, if another request exchanged the token first. */
   successor?: string | undefined;

@@ -3,7 +3,8 @@
  *
  * The adapter ends the old id and stores the new one in one transaction, so only one of them is
  * active. If that call fails, the adapter may not know which one. The browser then keeps its old
- * cookie, and gets the new id in a second cookie. A copy of the old cookie never leads to the new id.
+ * cookie, and gets the new id in a second cookie. Only this browser gets the second cookie, so an
+ * attacker with a copy of the old cookie can't reach the new id.
  */
 
 import { requests, type ProviderContext, type SessionMove } from "./request.js";

@@ -13,7 +13,10 @@ import type { Tenant } from "../tenant.js";
 const RETRY_INTERVAL_MS = 1_000;
 const PENDING_MAX = 10_000;
 
-/** The spent tokens whose undelivered successors the cluster doesn't know about yet. */
+/**
+ * Queues the spent tokens whose successor was not delivered, until they are reported to the
+ * cluster.
+ */
 export class UndeliveredTokens {
   readonly #tenant: Tenant;
   /** For each token, the time at which the retries stop. */

@@ -404,7 +404,7 @@ export class Records extends Operations {
     which: Omit<RequestBody<"getRecord">, "includeSuspended">,
     options: RecordReadOptions,
   ): Promise<RecordRead> {
-    // `options` has not been validated yet, so a JavaScript caller may have passed `null`.
+    // Allow for `null`, which a JavaScript caller may pass: `options` isn't validated yet.
     const includeSuspended = !isMissing(options) && options.includeSuspended === true;
     return await this.scope.find("getRecord", { ...which, includeSuspended }, options, (record) => {
       return { outcome: "found", record: recordOf(record) };

@@ -142,8 +142,8 @@ export class Scope {
   /**
    * Checks that each given criterion, filter or root has a value.
    *
-   * `empty` lists the violations that throw on every tenant. By default, it lists the fields that
-   * are empty strings. Other missing values, such as `null`, throw on a strict tenant, and cause a
+   * Always throws if `empty` lists a violation. By default, `empty` lists the fields that are empty
+   * strings. For other missing values, such as `null`, throws on a strict tenant, and logs a
    * warning on any other tenant.
    */
   checkCriteria(criteria: object, empty = blankFields(criteria, (value) => value === "")): void {

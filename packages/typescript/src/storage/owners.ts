@@ -106,7 +106,7 @@ export class Owners {
     return subject;
   }
 
-  /** Returns whether a value has a user who can't be stored as its owner, and warns if so. */
+  /** Returns whether a value names a user without a valid id, and logs a warning if so. */
   hasInvalidOwner(value: unknown): boolean {
     try {
       if (isName(this.subjectOf(value) ?? "")) {

@@ -68,7 +68,7 @@ export interface SessionRead {
   readonly readAt: number;
 }
 
-/** The refusals which mean that nobody is logged in by a new session. */
+/** The refusal codes which mean that a new session wasn't stored, so its login has failed. */
 export const LOGIN_REFUSED_CODES = ["REVOKED", "SUSPENDED", "ALREADY"] as const;
 
 /** The longest that a request may take from reading its session to saving it. */
@@ -155,7 +155,10 @@ export class ReadSessions {
     }
   }
 
-  /** Reads a session, and returns a suspended one as `suspendedText`. A miss costs a second read. */
+  /**
+   * Like `read`, but also returns a suspended session, as `suspendedText`. Needs a second read if
+   * the first finds no active session.
+   */
   async readEvenIfSuspended(id: string): Promise<CurrentValue> {
     const current = await this.read(id);
     if (current.text ?? current.found ?? current.suspendedText) {
@@ -170,7 +173,10 @@ export class ReadSessions {
     return this.#newer.get(id) ?? this.#older.get(id);
   }
 
-  /** Makes a read count for the next `save`, however long ago its request has made it. */
+  /**
+   * Marks a read as recent, so that the next `save` still replaces only the record that was read,
+   * however long the request has been running.
+   */
   renewRead(id: string, read: SessionRead): void {
     this.#recordRead(id, { ...(this.lastRead(id) ?? read), readAt: now() });
   }

@@ -314,7 +314,8 @@ export class SealedRecords {
   async rename(oldKey: string, found: StoredValue, successor: NewRecord): Promise<boolean> {
     const { kind, key, createdPosition: created } = found.record;
     const steps = [
-      // This write is refused unless the very record that was read still exists.
+      // Write the old record first, as a check: the cluster refuses this step unless the very
+      // record that was read still exists.
       step.putRecord({ kind, key, created, lifetimeMs: TOMBSTONE_LIFETIME_MS }),
       step.consume({ kind, key }),
       step.putRecord(successor),

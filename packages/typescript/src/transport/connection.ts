@@ -370,7 +370,7 @@ function statusOf(headers: http2.IncomingHttpHeaders): StreamEnd | undefined {
     return DONE;
   }
 
-  // Unlike `decodeURIComponent`, `unescape` tolerates malformed input.
+  // Use `unescape`, because `decodeURIComponent` throws on malformed input.
   const message = unescape(String(headers["grpc-message"] ?? ""));
   const failure = failureFromStatus(
     Number(code),

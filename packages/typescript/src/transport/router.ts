@@ -133,9 +133,9 @@ export class Router {
 
   /** Records that calls or a watch have failed over from a node. */
   recordFailover(connection: Connection, why: string): void {
-    // Try the failed address last from now on. The exception is a sole configured endpoint whose
-    // connection has closed: it may be a load balancer, which can route a new connection to a
-    // healthy node.
+    // Try the failed address last from now on. Make an exception if the client has only one
+    // configured endpoint, and the connection has closed. That endpoint may be a load balancer,
+    // which can route a new connection to a healthy node.
     if (connection.closeReason === undefined || this.settings.endpoints.length > 1) {
       this.addresses.putLast(connection.origin);
     }

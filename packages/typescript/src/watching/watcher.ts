@@ -167,7 +167,7 @@ async function* updatesOf(
   from: FeedPosition | undefined,
   { tenant, signal, probeEveryMs, silenceMaxMs, background }: WatcherOptions,
 ): AsyncGenerator<StreamUpdate, void, undefined> {
-  // Messages are read as they arrive, so that a slow consumer doesn't make the node look silent.
+  // Queue the messages as they arrive, so that a slow consumer doesn't make the node look silent.
   const queue = new Readable({ objectMode: true, signal, read: () => undefined });
   const enqueue = (update: StreamUpdate | StreamEnd): boolean => queue.push(update);
   /** The send time of each heartbeat that is waiting for a response, by the heartbeat's nonce. */

@@ -106,7 +106,7 @@ function bearer(token: string): Record<string, string> {
   return { authorization: `Bearer ${token}` };
 }
 
-test("a token cookie is accepted unless a header conflicts or the write is cross-site", async () => {
+test("a token cookie is accepted, except beside a different bearer token or in a cross-site POST", async () => {
   const { express, fastify } = await startServers({ cookie: "access" });
   for (const server of [express, fastify]) {
     const status = async (headers: Record<string, string>, method?: string): Promise<number> =>

@@ -27,7 +27,7 @@ before(async () => {
   const name = await cluster.tenant("op");
   tenant = (await cluster.client()).tenant(name);
   one = jetonAdapter(tenant, { secret, namesSubjects: true });
-  // Options may be inherited, or getters of a class.
+  // Pass inherited options, because the adapter must accept inherited fields and class getters.
   const inherited = Object.create({ secret, namesSubjects: true }) as { secret: Buffer };
   two = jetonAdapter((await cluster.client()).tenant(name), inherited);
 });

@@ -135,7 +135,10 @@ async function familyOf(tokens: JsonResponse): Promise<Family> {
   return accepted(await tenant.families.get(OpaqueToken.parse(tokenOf(tokens)))).family;
 }
 
-/** Waits until a whole grace has passed. It keeps writing, because an outage would pause the grace. */
+/**
+ * Waits until a whole grace period has passed. Polls with writes, because the cluster treats a gap
+ * in its log as an outage, which pauses the grace period.
+ */
 async function outlastGrace(): Promise<void> {
   await tenant.records.put({ kind: "timer", key: "grace", lifetimeMs: GRACE_MS + 1 });
   const isOver = async (): Promise<boolean> =>
@@ -143,7 +146,7 @@ async function outlastGrace(): Promise<void> {
   await until("the grace is over", isOver);
 }
 
-test("both libraries serve one login in turn, and parallel refreshes get one successor", async () => {
+test("this release and 0.3.0 refresh one login in turn, and parallel refreshes get one successor", async () => {
   for (const first of [released, current]) {
     let tokens = await logIn(first);
     for (const at of [current, current, released, released, current]) {
@@ -165,7 +168,7 @@ test("both libraries serve one login in turn, and parallel refreshes get one suc
   }
 });
 
-test("a stolen token ends the login, whichever library spent it or receives it", async () => {
+test("reusing a spent token ends the login, whichever release rotated it or sees the reuse", async () => {
   const thefts = [];
   for (const spender of [released, current]) {
     for (const receiver of [released, current]) {
@@ -187,7 +190,7 @@ test("a stolen token ends the login, whichever library spent it or receives it",
   }
 });
 
-test("older logins get their owner when they are used, and earlier logouts apply", async () => {
+test("a login that release 0.3.0 stored without an owner is refused after its user's logout", async () => {
   const browser = new Browser();
   const ended = await logIn(released, browser);
   await tenant.logOut("alice");
@@ -197,14 +200,14 @@ test("older logins get their owner when they are used, and earlier logouts apply
   await assert.rejects(codeFrom(current, browser, { prompt: "none" }), /login_required/u);
 });
 
-test("a slow tab gets no spent token, and the login stays active", async () => {
+test("a token from two rotations ago is refused within its grace period, but the login stays active", async () => {
   const first = await logIn(current);
   const third = await refresh(current, await refresh(current, first));
   await assertRefused(current, first);
   assert(await isActive(await refresh(current, third)));
 });
 
-test("the family decides about a spent token even if the provider doesn't rotate", async (t) => {
+test("with rotation off, a spent token gets its successor in the grace period, and later ends the login", async (t) => {
   const first = await logIn(current);
   const second = await refresh(current, first);
   rotates = false;
@@ -216,7 +219,7 @@ test("the family decides about a spent token even if the provider doesn't rotate
   await assertRefused(current, second);
 });
 
-test("a family and its tokens end together", async () => {
+test("revoking a family ends its tokens, and destroying its refresh token ends the family", async () => {
   const first = await logIn(current);
   const second = await refresh(current, first);
   await tenant.families.revoke((await familyOf(first)).familyId);
@@ -230,7 +233,7 @@ test("a family and its tokens end together", async () => {
   assert((await familyOf(login)).dead);
 });
 
-test("a refresh that fails after its rotation can be retried after the grace", async (t) => {
+test("a refresh that fails after its rotation can be retried after the grace period", async (t) => {
   const login = await logIn(current);
   const transact = tenant.transact.bind(tenant);
   const fail = (): Promise<never> => Promise.reject(new Error("the cluster is unreachable"));
@@ -244,7 +247,7 @@ test("a refresh that fails after its rotation can be retried after the grace", a
   assert(await isActive(await refresh(current, await refresh(current, login))));
 });
 
-test("a login succeeds after a logout while its form was open, or by its own request", async () => {
+test("a login succeeds despite a logout before the form is submitted, or by the login request itself", async () => {
   for (const submission of ["", "?new-password"]) {
     const browser = new Browser();
     const form = await browser.open(authorization(current).url, `${current}/interaction`);
@@ -255,7 +258,7 @@ test("a login succeeds after a logout while its form was open, or by its own req
   }
 });
 
-test("a session gets new codes for a grant whose tokens were revoked", async () => {
+test("after a grant's tokens are revoked, the browser's session can still get new tokens", async () => {
   const browser = new Browser();
   const login = await logIn(current, browser);
   const token = await provider.RefreshToken.find(tokenOf(login));
@@ -263,7 +266,7 @@ test("a session gets new codes for a grant whose tokens were revoked", async () 
   assert(await isActive(await logIn(current, browser, { scope: "openid", prompt: "none" })));
 });
 
-test("a browser keeps its session through a visit during a suspension", async () => {
+test("a browser that visits during a suspension is logged in again when the suspension ends", async () => {
   const browser = new Browser();
   await logIn(current, browser);
   const silent = { prompt: "none", scope: "openid" };

@@ -31,7 +31,10 @@ let roundTrips: RoundTripCounter;
  */
 let other: ReturnType<typeof jetonAdapter>;
 let grantId: string;
-/** With another time, a browser's second interaction would be a new login. */
+/**
+ * A fixed login time. If it changed, the provider would treat a browser's second interaction as a
+ * new login.
+ */
 const LOGIN_TIME = Math.floor(Date.now() / 1_000);
 
 before(async () => {
@@ -122,7 +125,7 @@ test("a login takes 8 round trips, a code exchange 3, and a refresh 2", async ()
   assert(await isActive(third));
 });
 
-test("a slow request neither renames an ended session nor sets its cookie", async (t) => {
+test("a session that ends while its id is changing is not stored again, and gets no cookie", async (t) => {
   const outsideRequest = AsyncLocalStorage.snapshot();
   const browser = new Browser();
   await codeFrom(issuer, browser);

@@ -243,7 +243,7 @@ test("an option that doesn't apply to a call is rejected by a strict tenant, and
   }
 });
 
-test("a malformed token stops its transaction", async () => {
+test("a transaction stops at a step that has a malformed token", async () => {
   const done = await (await tenant("no-text")).transact({ steps: [step.touch("no token")] });
   assert.ok(done.outcome === "stopped" && done.answer.outcome === "refused");
   assert.equal(done.answer.refusal.code, "NOT_FOUND");
@@ -323,7 +323,7 @@ test("families are listed and counted across pages", async () => {
   );
 });
 
-test("a cap evicts the oldest family", async () => {
+test("a new family that exceeds the user's cap evicts the oldest family", async () => {
   const { tokens } = await tenant("caps");
   const cap = { max: 2, of: "subject", beyond: "evict oldest" } as const;
   const family = { subject: "alice", client: "web", cap };

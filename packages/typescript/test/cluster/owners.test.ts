@@ -53,7 +53,7 @@ async function userOf(store: session.Store, id: string): Promise<unknown> {
 }
 
 for (const place of ["Jeton", "the previous store"]) {
-  test(`an older session in ${place} gets its owner, and earlier logouts apply`, async () => {
+  test(`an ownerless session in ${place} gets its owner when read, and ends if that user was logged out`, async () => {
     const previous = new session.MemoryStore();
     const older = place === "Jeton" ? newStore({ subject: false }) : previous;
     const store = newStore({ previous });
@@ -136,7 +136,8 @@ async function act(request: TestRequest): Promise<string> {
       request.session.seen = Date.now();
     }
   }
-  // Express completes an empty response before it has saved the session.
+  // Never return an empty body, because Express completes an empty response before it has saved
+  // the session.
   return `${request.session.user ?? ""}\n`;
 }
 
@@ -181,7 +182,7 @@ async function serve(t: TestContext, listener: RequestListener): Promise<Visit> 
 }
 
 for (const [name, make] of Object.entries(APPLICATIONS)) {
-  test(`${name}: a planted cookie never becomes a login`, async (t) => {
+  test(`${name}: a cookie that an attacker planted before a login gives no access to that login`, async (t) => {
     const visit = await serve(t, await make(newStore()));
     for (const actions of ["visit", "user=mallory"]) {
       const planted = await visit(actions);
@@ -210,7 +211,7 @@ for (const [name, make] of Object.entries(APPLICATIONS)) {
     assert.equal((await visit("", cookie)).text, "");
   });
 
-  test(`${name}: an older session with an invalid user looks empty, and allows a login`, async (t) => {
+  test(`${name}: a stored session with an invalid user id reads as empty, and a new login replaces it`, async (t) => {
     const visitOlder = await serve(t, await make(newStore({ subject: false })));
     const subject = ({ user }: { user?: string }): unknown => (user === "object" ? {} : user);
     const visit = await serve(t, await make(newStore({ subject })));
@@ -238,7 +239,7 @@ for (const [name, make] of Object.entries(APPLICATIONS)) {
     }
   });
 
-  test(`${name}: a logout ends its user's login by GET, but not a switch of users`, async (t) => {
+  test(`${name}: a logout during a GET login refuses that login, unless it is for another user`, async (t) => {
     const visit = await serve(t, await make(newStore()));
     for (const first of ["", "user=ivan"]) {
       for (const user of ["ivan", "judy"]) {
@@ -253,7 +254,7 @@ for (const [name, make] of Object.entries(APPLICATIONS)) {
     }
   });
 
-  test(`${name}: a session keeps its device, and survives a visit during a suspension`, async (t) => {
+  test(`${name}: a session survives a visit during a suspension, and still ends when its device is revoked`, async (t) => {
     const visit = await serve(t, await make(newStore({ origin: () => ({ device: "phone" }) })));
     const { cookie } = await visit("user=carol");
     await tenant.revocations.suspend({ subject: "carol" });
@@ -316,7 +317,7 @@ test("fastify: a slow regenerate() doesn't restore a login that regenerate() has
   assert.equal((await visit("", (await slow).cookie)).text, "");
 });
 
-test("better-auth: a session doesn't resume with an outdated copy of its user", async () => {
+test("better-auth: updating a suspended user ends the sessions that hold the user's old data", async () => {
   const storage = jetonStorage(tenant, { secret, subject: true });
   const { internalAdapter } = await betterAuth({
     baseURL: "http://127.0.0.1:3000",
@@ -357,7 +358,7 @@ test("better-auth: a request can log its user out everywhere, and then in again"
   assert(await storage.get(second.token));
 });
 
-test("all logouts apply to a page view that couldn't read its position", async () => {
+test("if a GET request can't read the log position, its login counts as older than every logout", async () => {
   const position = (): Promise<bigint> => Promise.reject(new Error("timeout"));
   const authentication = new Authentication({ name: "owners", position });
   await authentication.beginPageView();

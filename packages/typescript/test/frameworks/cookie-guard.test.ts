@@ -41,7 +41,7 @@ function handle(request: { url?: string | undefined }, target: unknown): void {
 }
 
 for (const isHttp2 of [false, true]) {
-  test(`HTTP/${isHttp2 ? "2" : "1.1"}: a response loses only its refused cookie`, async (t) => {
+  test(`HTTP/${isHttp2 ? "2" : "1.1"}: a cookie that fails its check is removed, and the rest of the response is unchanged`, async (t) => {
     const server = isHttp2 ? http2.createServer(handle) : http.createServer(handle);
     await once(server.listen(0, "127.0.0.1"), "listening");
     const url = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}`;
@@ -74,7 +74,7 @@ for (const isHttp2 of [false, true]) {
   });
 }
 
-test("pipelined responses each get their own check", async (t) => {
+test("the cookies of pipelined responses are checked separately", async (t) => {
   const server = http.createServer(handle);
   await once(server.listen(0, "127.0.0.1"), "listening");
   t.after(() => server.close());

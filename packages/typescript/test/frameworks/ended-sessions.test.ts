@@ -53,7 +53,7 @@ function outage(): Promise<never> {
 }
 
 for (const subject of [true, false]) {
-  test(`Express, subject ${String(subject)}: only a stored session gets a cookie`, async (t) => {
+  test(`Express, subject ${String(subject)}: the cookie isn't renewed if the session ends during the request`, async (t) => {
     const store = new JetonStore(tenant, { secret, subject });
     const options = { store, secret, resave: false, saveUninitialized: false, rolling: true };
     const app = express().use(session({ ...options, cookie: { maxAge: 60_000 } }));
@@ -106,7 +106,8 @@ test("Express: a request that lasts an hour doesn't restore an expired session",
   const [kind, key] = reads.mock.calls.at(-1)?.arguments ?? assert.fail();
   await tenant.records.delete(kind, key);
 
-  // The client's clock keeps a forward jump of the system's time.
+  // Advance the client's clock by an hour. One reading of the later system time is enough, because
+  // the client's clock never goes back.
   const later = Date.now() + 3_600_000;
   t.mock.method(Date, "now", () => later, { times: 1 });
   now();
@@ -128,7 +129,7 @@ test("Fastify: a request with an ended session doesn't delete the browser's cook
   assert.deepEqual((await app.inject({ url: "/", cookies: { [name]: value } })).cookies, []);
 });
 
-test("Express: a login survives a double click, but no revocation of its user", async (t) => {
+test("Express: a login succeeds despite a double click, but fails if its user is logged out meanwhile", async (t) => {
   const outsideRequest = AsyncLocalStorage.snapshot();
   const store = new JetonStore(tenant, { secret, subject: true });
   const app = express().use(session({ store, secret, resave: false, saveUninitialized: false }));
@@ -210,7 +211,7 @@ function baseOptions(): BetterAuthOptions {
   };
 }
 
-test("better-auth: the database's copy of a session undoes no logout", async () => {
+test("better-auth: the database's copy of a session doesn't restore a revoked session", async () => {
   const ends: Record<string, (subject: string, device: string) => Promise<unknown>> = {
     logout: (subject) => tenant.logOut(subject),
     device: (_, device) => tenant.revocations.revoke({ where: { device } }),
@@ -273,7 +274,7 @@ test("better-auth: the database's copy doesn't undo a logout of all users", asyn
   }
 });
 
-test("better-auth: a failed sign-out and a slow request leave the cookie alone", async (t) => {
+test("better-auth: a failed sign-out doesn't delete the cookie, and an ended session doesn't renew it", async (t) => {
   const storage = jetonStorage(tenant, { secret, subject: true });
   const logOut = async ({ id }: { id: string }): Promise<void> => {
     await tenant.logOut(id);
@@ -388,7 +389,7 @@ test("better-auth: a password change ends a session that is created during the c
 
 for (const hasSecondFactor of [false, true]) {
   const name = hasSecondFactor ? "a sign-in with a second factor" : "a sign-in";
-  test(`better-auth: ${name} survives its own hook that ends all sessions`, async (t) => {
+  test(`better-auth: ${name} succeeds although a hook of the same request ends all sessions`, async (t) => {
     const storage = jetonStorage(tenant, { secret, subject: true });
     const hook = t.mock.fn(() => Promise.resolve());
     const before = [{ matcher: () => true, handler: createAuthMiddleware(() => hook()) }];

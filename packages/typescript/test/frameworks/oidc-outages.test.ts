@@ -27,7 +27,10 @@ import {
 import { until } from "../support/until.js";
 
 const GRACE_MS = 100;
-/** With another time, a browser's second interaction would be a new login. */
+/**
+ * A fixed login time. If it changed, the provider would treat a browser's second interaction as a
+ * new login.
+ */
 const LOGIN_TIME = Math.floor(Date.now() / 1_000);
 const server = createServer();
 let cluster: Cluster;
@@ -133,14 +136,20 @@ test("token reuse is detected even if the write that starts the grace period is 
 
 type Transaction = Parameters<Tenant["transact"]>[0];
 
-/** Tells the change of a session's id from the deletion of the interaction, which precedes it. */
+/**
+ * Returns whether a transaction changes a session's id. The request's earlier transaction, which
+ * deletes the interaction, has only one step.
+ */
 function isSessionMove({ steps }: Transaction): boolean {
   return steps.length > 1;
 }
 
 const silent = { scope: "openid", prompt: "none" };
 
-/** The provider retries a failed save once, in the same request. */
+/**
+ * The writes that an outage hits, and how many attempts fail. Two failures also hit the retry,
+ * because the provider retries a failed save once in the same request.
+ */
 const OUTAGES = {
   "the change": { hitsMove: true, failures: 1 },
   "the change and its retry": { hitsMove: true, failures: 2 },
@@ -149,7 +158,7 @@ const OUTAGES = {
 
 for (const [target, { hitsMove, failures }] of Object.entries(OUTAGES)) {
   for (const lost of ["request", "response"]) {
-    test(`a session survives a lost ${lost} of ${target} while its id changes`, async (t) => {
+    test(`a user stays logged in during a change of the session id, if ${target} loses its ${lost}`, async (t) => {
       const browser = new Browser();
       const login = await logIn(browser, { scope: "openid" });
       const transact = tenant.transact.bind(tenant);
@@ -157,7 +166,8 @@ for (const [target, { hitsMove, failures }] of Object.entries(OUTAGES)) {
       let pendingWrites = 0;
       const outage = t.mock.method(tenant, "transact", async (transaction: Transaction) => {
         if (isSessionMove(transaction) !== hitsMove || failuresLeft === 0) {
-          // This write is slow, so a retry or a response that doesn't wait for it comes first.
+          // Delay this write, so that the test fails if a retry or the response doesn't wait for
+          // it.
           pendingWrites++;
           await setTimeout(50);
           return await transact(transaction).finally(() => pendingWrites--);
@@ -174,7 +184,7 @@ for (const [target, { hitsMove, failures }] of Object.entries(OUTAGES)) {
 
       assert(await isActive(await logIn(browser, silent)));
 
-      // A logout leaves the session under neither id.
+      // Check that a logout ends the session under both its old and its new id.
       const token = await provider.AccessToken.adapter.find(String(login.body["access_token"]));
       const uid = token?.sessionUid ?? assert.fail();
       await ((await provider.Session.findByUid(uid)) ?? assert.fail()).destroy();
@@ -184,7 +194,7 @@ for (const [target, { hitsMove, failures }] of Object.entries(OUTAGES)) {
   }
 }
 
-test("a session survives a change of its id that arrives during the next request", async (t) => {
+test("a user stays logged in if a timed-out change of the session id takes effect in the next request", async (t) => {
   const browser = new Browser();
   await logIn(browser, { scope: "openid" });
   const transact = tenant.transact.bind(tenant);

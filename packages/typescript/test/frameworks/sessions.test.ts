@@ -386,7 +386,7 @@ test("Auth.js: a slow request doesn't undo a logout", async () => {
   const adapter = jetonSessions(tenant(0), { secret: SECRET, users, namesSubjects: true });
   const config: AuthConfig = {
     ...{ adapter, secret: SECRET, trustHost: true, providers: [], basePath: "/auth" },
-    // Each request writes the session.
+    // Set `updateAge` to 0, so that each request writes the session.
     session: { strategy: "database", updateAge: 0 },
     logger: {
       error: (error) => {

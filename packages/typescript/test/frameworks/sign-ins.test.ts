@@ -1,4 +1,6 @@
-/** Tests what a sign-in does to the browser's former session, and how a refused one is reported. */
+/**
+ * Tests what a sign-in does to the browser's former session, and how a refused sign-in is reported.
+ */
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -45,7 +47,7 @@ function sessionCookie({ headers }: Response): string {
   return line?.split(";")[0] ?? "";
 }
 
-test("Auth.js: only an accepted link signs in, and ends the former session", async () => {
+test("Auth.js: a logout or suspension refuses an email link, and only an accepted link ends the former session", async () => {
   const getUser = (id: string): AdapterUser => ({ id, email: id, emailVerified: null });
   const updateUser = ({ id }: { id: string }): AdapterUser => getUser(id);
   const users = { getUser, getUserByEmail: getUser, updateUser };

@@ -79,7 +79,7 @@ test("the guard doesn't crash if other middleware responds during the token chec
   });
 });
 
-test("a large clockToleranceMs admits neither expired tokens nor a future iat without jpos", async () => {
+test("despite a large clockToleranceMs, a token is refused if expired, or issued in the future without jpos", async () => {
   await withGuardOptions(async (options) => {
     const { privateKey, publicKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });
     const keys = { keys: [{ ...publicKey.export({ format: "jwk" }) }] };

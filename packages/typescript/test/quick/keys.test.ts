@@ -85,7 +85,7 @@ test("a token that is signed with Ed448 is checked like any other", async () => 
   }
 });
 
-test("an RSA key needs 2048 bits", async () => {
+test("a token is rejected if its RSA key has fewer than 2048 bits", async () => {
   for (const modulusLength of [1_024, 2_048]) {
     const rsa = generateKeyPairSync("rsa", { modulusLength });
     const keys = new Keys({ keys: [rsa.publicKey.export({ format: "jwk" })] });

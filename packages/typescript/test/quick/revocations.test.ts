@@ -69,7 +69,7 @@ test("a misspelt revocation criterion is rejected even if it is defined as a get
   await assert.rejects(revoked, /where\.subjectId/u);
 });
 
-test("logOutAllUsers on an older node advises an upgrade instead of whole_tenant", async (t) => {
+test("if a node is too old for logOutAllUsers, the error advises an upgrade, not whole_tenant", async (t) => {
   const fake = await FakeNode.start(() => ({
     $case: "failure",
     value: {

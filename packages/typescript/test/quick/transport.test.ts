@@ -591,7 +591,7 @@ test("two nodes that redirect to each other cause no busy loop", async () => {
   assert(requests <= 6, `they were asked ${String(requests)} times`);
 });
 
-test("an unreachable cluster is reported as such", async () => {
+test("an unreachable cluster is reported as UNREACHABLE", async () => {
   const gone = await FakeNode.start(freeLock);
   const { address } = gone;
   await gone.stop();

@@ -88,7 +88,7 @@ export const FRAMEWORKS: Readonly<Record<string, EndpointFactory>> = {
       const { refresh_token: token = "" } = request.body as Record<string, string>;
       const tokens = await logins.exchange(token);
       response.status(tokens ? 200 : 400).json(tokens ?? INVALID_GRANT_RESPONSE);
-      // The error makes Express try to send a second response.
+      // Throw, so that Express tries to send a second response.
       throw new Error("the endpoint fails after its answer");
     });
 
