@@ -156,10 +156,10 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
         post(&servers[full_index], INTROSPECT, API_AUTH, &token).await.json()["active"],
         true
     );
-    let expired_token_form =
+    let expired_form =
         format!("token={}", signer.sign(json!({ "iat": 1_000_000, "exp": 1_000_600 })));
     assert_eq!(
-        post(&servers[full_index], INTROSPECT, API_AUTH, &expired_token_form).await.json()["active"],
+        post(&servers[full_index], INTROSPECT, API_AUTH, &expired_form).await.json()["active"],
         false
     );
 
