@@ -57,6 +57,26 @@ def logouts_at_a_suspended_client(site: Site) -> Iterator[Observation]:
 
 
 @story()
+def login_at_a_suspended_client(site: Site) -> Iterator[Observation]:
+    realm = Realm(site)
+    app = realm.add_app(f"app-of-{realm.name}")
+    browser = realm.browser()
+    at_shop = realm.shop.log_in(browser)
+    site.deployment.jeton("suspend", f"--client={app.name}")
+    responses = {
+        "single sign-on": app.authorize(browser),
+        "silent single sign-on": app.authorize(browser, prompt="none"),
+        "password": app.authorize(),
+        "direct grant": app.log_in_directly(),
+    }
+    for way, response in responses.items():
+        yield expect(way, (response.status, "Client disabled" in response.text), (400, True))
+    yield expect("another client", realm.shop.refresh(at_shop).outcome, OK)
+    site.deployment.jeton("resume", f"--client={app.name}")
+    yield expect("signed in afterwards", app.recognizes(browser), True)
+
+
+@story()
 def saml_logouts_of_a_suspended_user(site: Site) -> Iterator[Observation]:
     realm = Realm(site)
     payroll = SamlApp(realm)

@@ -138,7 +138,7 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
     for (Access access :
         Login.check(store.monotonicReader(), List.of(user, user.withSession(getId())))) {
       if (access instanceof Access.Denied denial && denial.cause() == RevocationCause.SUSPENSION) {
-        throw StoreErrors.denied(session, denial);
+        throw StoreErrors.denied(session, denial, tab.user);
       }
 
       if (access instanceof Access.Denied denial && denial.position() > tab.origin) {

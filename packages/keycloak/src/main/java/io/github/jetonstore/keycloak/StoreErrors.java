@@ -1,17 +1,20 @@
 package io.github.jetonstore.keycloak;
 
 import io.github.jetonstore.Access;
+import io.github.jetonstore.AccessClaims;
 import io.github.jetonstore.JetonException;
 import io.github.jetonstore.Refusal;
 import io.github.jetonstore.RefusedException;
 import io.github.jetonstore.RevocationCause;
-import jakarta.ws.rs.WebApplicationException;
 import jakarta.ws.rs.core.Context;
 import jakarta.ws.rs.core.MediaType;
 import jakarta.ws.rs.core.Response;
 import jakarta.ws.rs.ext.ExceptionMapper;
+import java.util.Set;
 import org.jboss.logging.Logger;
 import org.keycloak.OAuthErrorException;
+import org.keycloak.authentication.AuthenticationFlowError;
+import org.keycloak.authentication.AuthenticationFlowException;
 import org.keycloak.models.KeycloakSession;
 import org.keycloak.representations.idm.OAuth2ErrorRepresentation;
 import org.keycloak.services.ErrorPageException;
@@ -23,18 +26,36 @@ import org.keycloak.services.messages.Messages;
 public final class StoreErrors {
   static final String UNAVAILABLE = OAuthErrorException.TEMPORARILY_UNAVAILABLE;
 
+  /** The callers of this method replace an error page with "Unexpected error". */
+  private static final Set<String> BROWSER_FLOW =
+      Set.of("org.keycloak.authentication.AuthenticationProcessor.authenticate");
+
   private StoreErrors() {}
 
   /** Refuses a login whose user or OAuth client was revoked or is suspended. */
-  static WebApplicationException denied(KeycloakSession session, Access.Denied denial) {
-    boolean isSuspended = denial.cause() == RevocationCause.SUSPENSION;
+  static RuntimeException denied(KeycloakSession session, Access.Denied denial, String user) {
+    String description = "Session not active";
+    String message = Messages.SESSION_NOT_ACTIVE;
+    if (denial.cause() == RevocationCause.SUSPENSION) {
+      boolean isUserSuspended = isSuspended(JetonProviderFactory.store(session), user);
+      description = isUserSuspended ? "Account disabled" : "Client disabled";
+      message = isUserSuspended ? Messages.ACCOUNT_DISABLED : Messages.CLIENT_DISABLED;
+    }
+
     Response.Status status = Response.Status.BAD_REQUEST;
     if (session.getContext().getUri().getPath().endsWith("/token")) {
-      String description = isSuspended ? "Account disabled" : "Session not active";
       return new ErrorResponseException(OAuthErrorException.INVALID_GRANT, description, status);
     }
-    return new ErrorPageException(
-        session, status, isSuspended ? Messages.ACCOUNT_DISABLED : Messages.SESSION_NOT_ACTIVE);
+    ErrorPageException page = new ErrorPageException(session, status, message);
+    return Route.isCalledFrom(BROWSER_FLOW)
+        ? new AuthenticationFlowException(
+            AuthenticationFlowError.GENERIC_AUTHENTICATION_ERROR, page.getResponse())
+        : page;
+  }
+
+  private static boolean isSuspended(JetonStore store, String user) {
+    Access access = store.monotonicReader().access().check(AccessClaims.of(user, "")).orElseThrow();
+    return access instanceof Access.Denied denial && denial.cause() == RevocationCause.SUSPENSION;
   }
 
   /** Maps a transient failure to status 503, so that clients keep their tokens and retry. */

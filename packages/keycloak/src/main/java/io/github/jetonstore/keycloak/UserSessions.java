@@ -201,7 +201,7 @@ public final class UserSessions implements UserSessionProvider {
             : find(model.getRealm(), model.getId(), offline);
     if (!isTransient(model)
         && check(model.getUser(), ClientNames.of(client)) instanceof Access.Denied denial) {
-      throw StoreErrors.denied(session, denial);
+      throw StoreErrors.denied(session, denial, model.getUser().getId());
     }
 
     Login login =
