@@ -52,7 +52,7 @@ final class ClientSession implements AuthenticatedClientSessionModel {
   ClientSession begin(UserSessionData.Client content) {
     // Keycloak accepts tokens that are slightly older than their client session. So wait until the
     // new session can't make the tokens of an ended session valid again. For an offline session,
-    // Redemption.prepare has already waited, before the tokens were issued.
+    // UserSessions.createOfflineClientSession has already waited.
     if (!document.lastValue().offline) {
       login.awaitSafeRestart();
     }

@@ -11,6 +11,8 @@ import java.util.Iterator;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.Set;
+import java.util.function.Supplier;
 import java.util.stream.Stream;
 import org.keycloak.common.util.Time;
 import org.keycloak.models.ClientModel;
@@ -41,6 +43,8 @@ final class Login {
    * them.
    */
   private final Map<String, ClientModel> suspendedClients = new HashMap<>();
+
+  private boolean hasAwaitedOfflineRestart;
 
   Login(JetonStore store, RealmModel realm, Document<UserSessionData> document) {
     this.store = store;
@@ -91,19 +95,60 @@ final class Login {
 
   void detach(String client, String reason) {
     mirrors.setEndReason(client, reason);
-    document.change(data -> data.detach(client));
+    document.change(data -> data.detach(client, Entity.now()));
   }
 
   /**
-   * Waits up to two seconds if one of this login's client sessions has just ended. Keycloak accepts
-   * tokens that are slightly older than their session, so starting a new client session too soon
-   * would make the old tokens valid again. Call this before tokens are issued.
+   * Waits up to three seconds if one of this login's client sessions has just ended. Keycloak
+   * accepts tokens that are slightly older than their session, so starting a new client session too
+   * soon would make the old tokens valid again. Call this before tokens are issued.
    */
   void awaitSafeRestart() {
-    long ms =
-        Math.min(2_000, document.lastValue().safeRestartTime() * 1_000 - Time.currentTimeMillis());
+    sleepUntil(Math.min(document.lastValue().safeRestartTime(), safeRestartTimeAfterNow()));
+  }
+
+  /**
+   * Waits up to three seconds if an offline login of the OAuth client would replace an ended one
+   * under this online login's sid. The end may have left no record of its time, so it is assumed to
+   * have just happened. Returns whether this call has waited.
+   *
+   * @param offlineLogin reads the offline login with the same sid, and returns null if it has ended
+   */
+  boolean awaitSafeOfflineRestart(String client, Supplier<Login> offlineLogin) {
+    Set<String> earlier = document.lastValue().offlineClients;
+    if (hasAwaitedOfflineRestart || earlier != null && earlier.isEmpty()) {
+      return false;
+    }
+
+    Login offline = offlineLogin.get();
+    boolean mayHaveHadSession = earlier == null || earlier.contains(client);
+    if (offline != null && (offline.client(client) != null || !mayHaveHadSession)) {
+      return false;
+    }
+
+    sleepUntil(safeRestartTimeAfterNow());
+    hasAwaitedOfflineRestart = true;
+    return true;
+  }
+
+  /** Records in this online login that the OAuth client has an offline session with its sid. */
+  void addOfflineClient(String client) {
+    document.change(
+        data -> {
+          if (data.offlineClients != null) {
+            data.offlineClients.add(client);
+          }
+        });
+  }
+
+  /** Returns the earliest start of a session that accepts no token issued so far by any server. */
+  private static long safeRestartTimeAfterNow() {
+    return (long) Entity.now() + UserSessionData.CLOCK_SKEW_MAX_S + UserSessionData.RESTART_DELAY_S;
+  }
+
+  private static void sleepUntil(long unixS) {
     try {
-      Thread.sleep(Math.max(0, ms));
+      Thread.sleep(Math.max(0, unixS * 1_000 - Time.currentTimeMillis()));
     } catch (InterruptedException e) {
       Thread.currentThread().interrupt();
       throw new ModelException("the server is stopping", e);
@@ -149,8 +194,7 @@ final class Login {
       }
     }
 
-    document.removeIf(
-        current -> current.isEmptyOfflineSession() && current.safeRestartTime() <= Entity.now());
+    document.removeIf(UserSessionData::isEmptyOfflineSession);
     return document.value() != null;
   }
 
@@ -178,7 +222,8 @@ final class Login {
     }
     String id = client.getId();
     UserSessionData.Client clientData = data.clients.get(id);
-    boolean isTimedOut = Timeouts.of(data, realm, client).end() <= Entity.now();
+    long expiresAt = Timeouts.of(data, realm, client).end();
+    boolean isTimedOut = expiresAt <= Entity.now();
     if (!isTimedOut
         && access.isActive()
         && (clientData.mirror == null || isActive(clientData.mirror))) {
@@ -190,6 +235,8 @@ final class Login {
       return false;
     }
     mirrors.setEndReason(id, access.isActive() ? "timed out" : LoginMirrors.REVOKED);
+    long endedAt =
+        access instanceof Access.Denied denial ? denial.at().getEpochSecond() : expiresAt;
     // After a write conflict, the function below runs again on the reloaded login. It removes the
     // client session only if that session is unchanged, because another request may have updated or
     // restarted it.
@@ -197,7 +244,7 @@ final class Login {
     document.change(
         current -> {
           if (Arrays.equals(Json.write(current.clients.get(id)), ended)) {
-            current.detach(id);
+            current.detach(id, endedAt);
           }
         });
     return true;

@@ -6,9 +6,9 @@ import org.keycloak.models.RealmModel;
 import org.keycloak.protocol.oidc.utils.OAuth2Code;
 
 /**
- * Keeps the authorization codes and tokens of an ended client session invalid when single sign-on
- * starts a new client session. Keycloak would accept them again, because it binds them only to the
- * user session and the OAuth client.
+ * Keeps the authorization codes of an ended client session invalid when single sign-on starts a new
+ * client session. Keycloak would accept them again, because it binds them only to the user session
+ * and the OAuth client.
  */
 final class Redemption {
   private Redemption() {}
@@ -23,11 +23,6 @@ final class Redemption {
     JetonStore store = JetonProviderFactory.store(session);
     OAuth2Code code = OAuth2Code.deserializeCode(notes);
     String sid = code.getUserSessionId();
-    if (store.findMonotonic(Logins.OFFLINE, realm, sid) != null
-        && session.sessions().getOfflineUserSession(realm, sid) instanceof UserSession offline) {
-      offline.login().awaitSafeRestart();
-    }
-
     Document<UserSessionData> online = store.cached(Logins.ONLINE, realm, sid);
     UserSessionData login = online == null ? null : online.value();
     UserSessionData.Client clientData =

@@ -105,6 +105,13 @@ public final class RefreshTokens extends DefaultRefreshTokenProvider {
    */
   @Override
   public RefreshToken generateRefreshToken(InitialRefreshTokenContext context) {
+    if (context.offlineTokenRequested()
+        && session.sessions() instanceof UserSessions sessions
+        && sessions.awaitSafeOfflineRestart(context.clientSessionCtx().getClientSession())) {
+      // Keycloak has already built the access token, which must not be older than its session.
+      context.responseBuilder().getAccessToken().issuedNow();
+    }
+
     RefreshToken token = super.generateRefreshToken(context);
     token.setOtherClaims(Constants.REUSE_ID, KeycloakModelUtils.generateId());
     token.setOtherClaims(PresentedToken.GENERATION, 0);

@@ -15,6 +15,7 @@ import java.util.Comparator;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.TreeSet;
 import org.keycloak.models.AuthenticatedClientSessionModel;
 import org.keycloak.models.OfflineUserSessionModel;
 import org.keycloak.models.RealmModel;
@@ -22,6 +23,15 @@ import org.keycloak.models.UserSessionModel;
 
 /** The stored form of a user session and its client sessions. */
 final class UserSessionData extends Entity {
+  /** How far the clock of another Keycloak server may be ahead, in seconds. */
+  static final int CLOCK_SKEW_MAX_S = 1;
+
+  /**
+   * How much later than a token was issued a session must start, so that Keycloak doesn't accept
+   * the token for that session. In seconds.
+   */
+  static final int RESTART_DELAY_S = 2;
+
   public String id;
   public boolean offline;
   public String user;
@@ -47,10 +57,17 @@ final class UserSessionData extends Entity {
   public Mirror mirror;
 
   /**
-   * The latest time at which a token was issued for a client session that has since ended, in Unix
-   * seconds.
+   * The latest time at which a token may have been issued for a client session that has since
+   * ended, in Unix seconds.
    */
   public int endedTokensAt;
+
+  /**
+   * The OAuth clients that have ever had an offline session under this user session's sid. The user
+   * session remembers them, because an offline session's record ends with its tokens. Null if they
+   * are unknown, because Keycloak's database or a release before 0.4.0 stored the session.
+   */
+  public TreeSet<String> offlineClients;
 
   /** The stored form of a client session. */
   @JsonIgnoreProperties(ignoreUnknown = true)
@@ -150,7 +167,7 @@ final class UserSessionData extends Entity {
    * client session valid again.
    */
   long safeRestartTime() {
-    return endedTokensAt + 2L;
+    return (long) endedTokensAt + RESTART_DELAY_S;
   }
 
   /** Returns whether this is an offline session whose last client was detached. */
@@ -158,9 +175,16 @@ final class UserSessionData extends Entity {
     return offline && clients.isEmpty() && endedTokensAt > 0;
   }
 
-  void detach(String client) {
+  /**
+   * Removes a client session that ended at {@code endedAt}, in Unix seconds. Its timestamp alone
+   * doesn't show its newest token, because Keycloak only updates it for refresh tokens.
+   */
+  void detach(String client, long endedAt) {
     Client ended = clients.remove(client);
-    endedTokensAt = Math.max(endedTokensAt, ended == null ? 0 : ended.timestamp);
+    if (ended != null) {
+      int lastTokenAt = (int) Math.min(endedAt, now()) + CLOCK_SKEW_MAX_S;
+      endedTokensAt = Math.max(endedTokensAt, Math.max(lastTokenAt, ended.timestamp));
+    }
   }
 
   /** Returns a copy of another session, without its clients. */

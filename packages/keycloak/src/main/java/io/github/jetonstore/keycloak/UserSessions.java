@@ -9,6 +9,7 @@ import io.github.jetonstore.RevokeWhere;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.Objects;
+import java.util.TreeSet;
 import java.util.function.Predicate;
 import java.util.stream.Stream;
 import org.keycloak.cluster.ClusterProvider;
@@ -98,6 +99,7 @@ public final class UserSessions implements UserSessionProvider {
     data.rememberMe = rememberMe;
     data.brokerSession = brokerSessionId;
     data.brokerUser = brokerUserId;
+    data.offlineClients = new TreeSet<>();
     data.started = Entity.now();
     data.lastRefresh = data.started;
     if (persistence == SessionPersistenceState.TRANSIENT) {
@@ -229,11 +231,30 @@ public final class UserSessions implements UserSessionProvider {
   @Override
   public AuthenticatedClientSessionModel createOfflineClientSession(
       AuthenticatedClientSessionModel clientSession, UserSessionModel offlineUserSession) {
+    // RefreshTokens has normally waited already. This call covers other providers of tokens.
+    awaitSafeOfflineRestart(clientSession);
+    Login online = logins.find(clientSession.getRealm(), offlineUserSession.getId(), false);
+    if (online != null) {
+      online.addOfflineClient(clientSession.getClient().getId());
+    }
     return attach(
         offlineUserSession,
         true,
         clientSession.getClient(),
         UserSessionData.Client.of(clientSession));
+  }
+
+  /**
+   * Waits until an online client session can be copied to an offline session without making the
+   * tokens of an ended offline session valid again. Returns whether this call has waited.
+   */
+  boolean awaitSafeOfflineRestart(AuthenticatedClientSessionModel clientSession) {
+    RealmModel realm = clientSession.getRealm();
+    UserSessionModel parent = clientSession.getUserSession();
+    Login online = parent.isOffline() ? null : logins.find(realm, parent.getId(), false);
+    return online != null
+        && online.awaitSafeOfflineRestart(
+            clientSession.getClient().getId(), () -> logins.find(realm, parent.getId(), true));
   }
 
   // Listings and bulk removals
