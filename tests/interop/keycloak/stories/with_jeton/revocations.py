@@ -89,6 +89,22 @@ def revoke_a_session(site):
 
 
 @story()
+def revoke_a_session_with_an_offline_login(site):
+    realm = Realm(site)
+    browser, shop, wiki = realm.browser(), realm.shop, realm.wiki
+    online = shop.log_in(browser)
+    logins = {"beside a user session": wiki.log_in(browser, scope=OFFLINE)}
+    logins["alone"] = wiki.log_in(scope=OFFLINE)
+    elsewhere = wiki.log_in(scope=OFFLINE)
+    for case, tokens in logins.items():
+        revoke(site, f"--session={tokens.sid}")
+        yield expect(f"{case}: access token", wiki.is_active(tokens), False)
+        yield expect(f"{case}: refresh", wiki.refresh(tokens).outcome, REFUSED)
+    yield expect("the user session", shop.refresh(online).outcome, REFUSED)
+    yield expect("another device", wiki.refresh(elsewhere).outcome, OK)
+
+
+@story()
 def revoke_a_client(site):
     realm = Realm(site)
     # The revocation reaches all realms, so no other story may have a client with this name.
