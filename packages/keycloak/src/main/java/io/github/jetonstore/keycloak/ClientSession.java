@@ -50,8 +50,9 @@ final class ClientSession implements AuthenticatedClientSessionModel {
 
   /** Starts the client session with the given data. */
   ClientSession begin(UserSessionData.Client content) {
-    // Keycloak accepts tokens that are slightly older than their client session. So wait until the
-    // new session can't make the tokens of an ended session valid again. For an offline session,
+    // Keycloak accepts tokens that were issued shortly before their client session began. If an
+    // earlier client session has just ended, the new session would therefore make its tokens valid
+    // again. Wait until those tokens are too old for that. For an offline session,
     // UserSessions.createOfflineClientSession has already waited.
     if (!document.lastValue().offline) {
       login.awaitSafeRestart();
@@ -67,7 +68,8 @@ final class ClientSession implements AuthenticatedClientSessionModel {
   }
 
   /**
-   * Ends the client session, and reports a theft. {@code address} has presented the spent token.
+   * Ends the client session, and reports a theft. {@code address} is the IP address from which the
+   * spent refresh token was presented.
    */
   void endAfterTheft(String address) {
     login.reportTheft(client.getId(), address);

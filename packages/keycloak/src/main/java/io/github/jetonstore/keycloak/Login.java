@@ -39,8 +39,8 @@ final class Login {
   private final Map<String, ClientModel> clients = new HashMap<>();
 
   /**
-   * The login's OAuth clients that are suspended. Only a request that can only end logins sees
-   * them.
+   * The login's OAuth clients that are suspended. They are visible only to requests that can't
+   * grant access, such as a logout.
    */
   private final Map<String, ClientModel> suspendedClients = new HashMap<>();
 
@@ -108,9 +108,10 @@ final class Login {
   }
 
   /**
-   * Waits up to three seconds if an offline login of the OAuth client would replace an ended one
-   * under this online login's sid. The end may have left no record of its time, so it is assumed to
-   * have just happened. Returns whether this call has waited.
+   * Waits up to three seconds if the OAuth client's new offline session would replace an ended one
+   * with the same sid. Without the wait, Keycloak would accept the ended session's tokens for the
+   * new session. The time at which the old session ended may be unknown, so it is assumed to have
+   * just ended. Returns whether this call has waited.
    *
    * @param offlineLogin reads the offline login with the same sid, and returns null if it has ended
    */
@@ -141,7 +142,10 @@ final class Login {
         });
   }
 
-  /** Returns the earliest start of a session that accepts no token issued so far by any server. */
+  /**
+   * Returns the earliest time at which a new session can start without making any token valid that
+   * a Keycloak server has issued so far, in Unix seconds.
+   */
   private static long safeRestartTimeAfterNow() {
     return (long) Entity.now() + UserSessionData.CLOCK_SKEW_MAX_S + UserSessionData.RESTART_DELAY_S;
   }

@@ -108,7 +108,8 @@ public final class RefreshTokens extends DefaultRefreshTokenProvider {
     if (context.offlineTokenRequested()
         && session.sessions() instanceof UserSessions sessions
         && sessions.awaitSafeOfflineRestart(context.clientSessionCtx().getClientSession())) {
-      // Keycloak has already built the access token, which must not be older than its session.
+      // Keycloak built the access token before the wait. Move its time of issue to now, because
+      // Keycloak rejects a token that is older than its session.
       context.responseBuilder().getAccessToken().issuedNow();
     }
 

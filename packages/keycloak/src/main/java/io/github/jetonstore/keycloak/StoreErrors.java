@@ -26,7 +26,11 @@ import org.keycloak.services.messages.Messages;
 public final class StoreErrors {
   static final String UNAVAILABLE = OAuthErrorException.TEMPORARILY_UNAVAILABLE;
 
-  /** The callers of this method replace an error page with "Unexpected error". */
+  /**
+   * The Keycloak method that runs a browser's login flow. If an error page is thrown inside that
+   * method, its callers show "Unexpected error" instead, so the page must be wrapped in a flow
+   * exception.
+   */
   private static final Set<String> BROWSER_FLOW =
       Set.of("org.keycloak.authentication.AuthenticationProcessor.authenticate");
 

@@ -27,8 +27,8 @@ final class UserSessionData extends Entity {
   static final int CLOCK_SKEW_MAX_S = 1;
 
   /**
-   * How much later than a token was issued a session must start, so that Keycloak doesn't accept
-   * the token for that session. In seconds.
+   * The minimum number of seconds between the issue of a token and the start of a new session, so
+   * that Keycloak rejects the older token for that session.
    */
   static final int RESTART_DELAY_S = 2;
 
@@ -176,8 +176,9 @@ final class UserSessionData extends Entity {
   }
 
   /**
-   * Removes a client session that ended at {@code endedAt}, in Unix seconds. Its timestamp alone
-   * doesn't show its newest token, because Keycloak only updates it for refresh tokens.
+   * Removes a client session that ended at {@code endedAt}, in Unix seconds, and records the latest
+   * time at which it may have issued a token. The session's timestamp alone doesn't give that time,
+   * because Keycloak updates the timestamp only for refresh tokens.
    */
   void detach(String client, long endedAt) {
     Client ended = clients.remove(client);

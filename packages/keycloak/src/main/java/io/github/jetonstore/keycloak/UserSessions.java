@@ -231,7 +231,8 @@ public final class UserSessions implements UserSessionProvider {
   @Override
   public AuthenticatedClientSessionModel createOfflineClientSession(
       AuthenticatedClientSessionModel clientSession, UserSessionModel offlineUserSession) {
-    // RefreshTokens has normally waited already. This call covers other providers of tokens.
+    // RefreshTokens has normally done this wait already. Wait here, too, in case another refresh
+    // token provider issues the tokens.
     awaitSafeOfflineRestart(clientSession);
     Login online = logins.find(clientSession.getRealm(), offlineUserSession.getId(), false);
     if (online != null) {
