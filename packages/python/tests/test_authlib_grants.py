@@ -83,7 +83,7 @@ def test_refresh_can_be_retried_if_the_server_fails_after_rotating_the_token(acm
     with pytest.raises(ConnectionError):
         refresh(store, token, failing_extension)
     assert acme.validate(token).code is jeton.RefusalCode.SPENT
-    sleep(0.05)  # Let the grace end.
+    sleep(0.05)  # Wait until the refresh token's grace period has ended.
     assert acme.validate(refresh(store, token)["refresh_token"])
 
 

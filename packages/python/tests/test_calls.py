@@ -470,7 +470,7 @@ def test_large_payloads_can_be_sent_and_received(harness: Harness) -> None:
             updated = jeton.unwrap(await acme.update_family(FAMILY, 1, payload=payload))
             assert updated.version == len(payload)
             node.answer = large
-            for _ in range(12):  # More than the window of the connection.
+            for _ in range(12):  # In total, this exceeds the HTTP/2 flow control window.
                 assert jeton.unwrap(await acme.get_family(FAMILY)).payload == payload
 
     with FakeNode(answer) as node:

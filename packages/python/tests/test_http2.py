@@ -142,7 +142,7 @@ def test_rfc_7541_examples_are_decoded() -> None:
     decoder = hpack.Decoder()
     first = decoder.decode(
         bytes.fromhex(
-            "3fe101"  # The table has 256 bytes.
+            "3fe101"  # Set the dynamic table's size to 256 bytes.
             "488264025885aec3771a4b6196d07abe941054d444a8200595040b8166e082a62d1bff"
             "6e919d29ad171863c78f0b97c8e9ae82ae43d3"
         )

@@ -19,7 +19,7 @@ from jeton import RefusalCode, When, unwrap
 from jeton.sync import Client
 
 
-def test_a_lock_has_one_holder_and_growing_fences(harness: Harness, nodes: Cluster) -> None:
+def test_lock_has_one_holder_and_its_fence_increases(harness: Harness, nodes: Cluster) -> None:
     async def scenario(acme: jeton.Tenant) -> None:
         lock = name("lock")
         holders = []

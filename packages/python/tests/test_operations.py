@@ -393,7 +393,7 @@ def test_a_transaction_is_all_or_nothing(harness: Harness, nodes: Cluster) -> No
     run_scenario(harness, nodes, scenario)
 
 
-def test_a_tenant_that_is_unknown_is_refused(harness: Harness, nodes: Cluster) -> None:
+def test_call_to_an_unknown_tenant_is_refused(harness: Harness, nodes: Cluster) -> None:
     async def scenario() -> None:
         async with harness.client(nodes.endpoints) as client:
             nobody = client.tenant("nobody")

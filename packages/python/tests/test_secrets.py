@@ -91,7 +91,7 @@ def test_refusals_are_falsy_and_unwrap_raises_them() -> None:
     assert jeton.unwrap(5) == 5
 
 
-def test_a_random_opaque_token_never_begins_like_a_native_one(
+def test_random_opaque_token_never_has_the_native_token_prefix(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     drawn = iter([base64.urlsafe_b64decode("jrt_") + bytes(29), bytes(32)])

@@ -80,7 +80,8 @@ def open_browser(acme: Tenant, **options: Any) -> Any:
     @app.post("/clear")
     def clear() -> str:
         flask.session.clear()
-        # A template looks at the user, too.
+        # Imitate a logout page whose template reads `current_user` after the session was cleared.
+        # That read makes Flask-Login try to log the user in from the "remember me" cookie.
         return flask_login.current_user.get_id() or ""
 
     @app.get("/me")
@@ -166,7 +167,8 @@ def test_remember_me_cookie_is_refused_during_a_suspension_and_after_a_logout(
     browser.post("/logout-everywhere")
     late = browser.get("/me")
     assert late.text == ""
-    # A slow response would delete the cookie of the browser's next login.
+    # The response must not delete the "remember me" cookie. If it arrived late, it would delete the
+    # cookie of the browser's next login.
     assert "remember_token" not in str(late.headers)
     browser.post(f"/login/{name}")
     browser.delete_cookie("session")
@@ -286,7 +288,8 @@ def test_late_request_cannot_restore_a_remember_me_login(
     assert browser.get("/me").text == ""
     late = late_tab.get("/me")
     assert late.text == ""
-    # A new session cookie would overwrite the cookie of the browser's next login.
+    # The response must not set a session cookie. If it arrived late, it would overwrite the cookie
+    # of the browser's next login.
     assert not any(header.startswith("session=") for header in late.headers.getlist("Set-Cookie"))
     assert phone.get("/me").text == name
 

@@ -186,7 +186,7 @@ def test_tokens_that_one_vault_failed_to_save_are_available_to_a_new_vault_objec
     harness.run(scenario())
 
 
-def test_vault_constructor_accepts_keys_as_an_alias_of_the_key_argument() -> None:
+def test_vault_constructor_still_accepts_the_older_name_of_its_key_argument() -> None:
     acme = jeton.Client().tenant("acme")
     vaults = jeton.Vault(acme, key=KEY, margin=5), jeton.Vault(acme, keys=[KEY], margin=5)
     assert {vault._digest("host") for vault in vaults} == {acme.vault(KEY)._digest("host")}

@@ -145,7 +145,7 @@ def test_view_agrees_with_check_access(harness: Harness, nodes: Cluster) -> None
             request = unwrap(await acme.require_reauthentication(bob))
             await compare(request.position, ".x....x")
 
-        async with acme.view() as view:  # From a snapshot alone.
+        async with acme.view() as view:  # This view learns all revocations from a snapshot.
             await compare(request.position, ".x....x")
 
     run_scenario(harness, nodes, scenario)

@@ -378,7 +378,8 @@ def test_django_replaces_the_cookie_of_a_suspended_session_only_at_a_login(
         assert user(site.visit("/me", browser)) == "bob"
         assert site.visit("/me", dict(copy)) == {}
 
-        # The login has replaced the cookie. A late request needs a new one only for new values.
+        # Bob's login has replaced the cookie in `copy`. A late request that still sends the old
+        # cookie gets a new cookie only if it stores new values.
         late = dict(copy)
         site.visit("/me?cycle=1", late)
         assert late == copy

@@ -1,4 +1,4 @@
-"""Refusal handling, request origins and lifetime limits shared by the framework adapters."""
+"""What the framework adapters share: refusal handling, client addresses and lifetime limits."""
 
 from __future__ import annotations
 
@@ -17,11 +17,15 @@ LIFETIME_MAX = 400 * 86_400
 _DEVICE_BYTES_MAX = 256
 
 OriginOption = bool | Callable[[Any], Origin | None]
-"""An adapter's option `origin`: the client's address, nothing, or a function of the request."""
+"""The type of an adapter's option `origin`, which says where a request came from.
+
+True uses the client's IP address, and False stores nothing. A function receives the request, and
+returns an `Origin`.
+"""
 
 
 def origin_of(option: OriginOption, request: Any) -> Origin:
-    """Returns the origin of a framework's request, without an unusable address or device."""
+    """Returns the IP address and device of a web request. An invalid value is left empty."""
     if not option or request is None:
         return Origin()
     origin = option(request) if callable(option) else Origin(ip=_client_address(request))

@@ -16,16 +16,26 @@ if TYPE_CHECKING:
     from jeton.tenant import Tenant
 
 BEFORE_ALL_LOGOUTS = 1
-"""The position of a login whose start is unknown."""
+"""The log position for a login whose start is unknown.
+
+Every logout has a later position, and so ends such a login.
+"""
 REQUEST_KEY = "jeton.authentication"
 """Where a session adapter leaves its `Authentication` in a request's environment or scope."""
 _PAGE_VIEW_TIMEOUT = 2.0
-"""The longest that an outage delays a page that may not need the cluster at all, in seconds."""
+"""Timeout in seconds for reading the log position during a page view.
+
+The page may not need the cluster at all, so an outage must not delay it for long.
+"""
 
 _running: ContextVar[list[ref[Authentication]]] = ContextVar("jeton.authentications")
 """The authentications of the current request. A request has one for each adapter that it uses."""
 _RUNNING_MAX = 64
-"""Bounds `_running` in a thread that serves one request after another."""
+"""Maximum length of the list in `_running`. The oldest entries are dropped first.
+
+Nothing removes an entry when its request ends. Without a limit, the list would grow forever in a
+thread that serves one request after another.
+"""
 
 
 class Authentication:
@@ -40,7 +50,11 @@ class Authentication:
         _running.set([ref(self), *_running.get([])][:_RUNNING_MAX])
 
     async def begin(self) -> None:
-        """Reads the position, unless it is known. Keeps a failure, to raise it at a login."""
+        """Reads the cluster's log position, unless it is already known.
+
+        If the read fails, `position_for` raises the error later. So only a request that logs a user
+        in fails.
+        """
         try:
             self.position = self.position or await self._tenant.position()
         except Error as error:
@@ -57,7 +71,11 @@ class Authentication:
             self.position = BEFORE_ALL_LOGOUTS
 
     def include_session(self, request: object) -> None:
-        """Moves the start back to the read of the request's session, which may name the user."""
+        """Lowers `position` to the log position at which the request read its web session.
+
+        The application may take the user from that session, so the authentication began with that
+        read.
+        """
         for name in ("META", "environ", "scope"):
             values = getattr(request, name, None)
             earlier = values.get(REQUEST_KEY) if isinstance(values, dict) else None
@@ -75,6 +93,7 @@ class Authentication:
             raise self._failure
         self.position = self.position or await self._tenant.position()
         # A request may log its user out everywhere and then in again, as after a password change.
+        # Date the new login no earlier than that logout, so that the logout doesn't end it.
         return max(self.position, self._own_logouts.get(subject, 0), self._own_logouts.get("", 0))
 
     def has_logged_out(self, subject: str) -> bool:

@@ -4,8 +4,8 @@ The proxy refreshes upstream tokens at its token endpoint and while authenticati
 the second path takes a lock, and that lock is process-local. The proxy also treats a storage
 failure during authentication as a logged-out user. No public hook changes either behaviour.
 
-The context managers here are classes, because those of `contextlib` assign to the `__traceback__`
-of an exception, and the MCP SDK's `TokenError` is frozen.
+The context managers here are classes instead of `contextlib` generators. `contextlib` assigns to an
+exception's `__traceback__`, which fails for the MCP SDK's `TokenError`, a frozen dataclass.
 """
 
 from __future__ import annotations
@@ -127,7 +127,8 @@ def replicate(proxy: Any, tenant: Tenant) -> None:
             try:
                 return await exchange(client, refresh_token, scopes)
             except Error as error:
-                # Older versions of FastMCP don't record rotations.
+                # `restore_token` needs FastMCP's record of rotations, which older versions of
+                # FastMCP don't keep.
                 can_restore = mapping and metadata and hasattr(proxy, "_rotated_refresh_store")
                 if error.retriable and can_restore:
                     rotations.start_repair(refresh_token.token, partial(restore_token, time()))
@@ -138,7 +139,8 @@ def replicate(proxy: Any, tenant: Tenant) -> None:
         return await load_refresh(client, refresh_token)
 
     async def exchange_code_with_lock(client: Any, authorization_code: Any) -> Any:
-        # The proxy spends a code last, so each concurrent exchange would leave a login behind.
+        # The proxy deletes the code only after it has stored the new login. Without the lock, each
+        # concurrent exchange of the code would store a login of its own.
         async with lock(authorization_code.code):
             return await exchange_code(client, authorization_code)
 

@@ -1,9 +1,13 @@
-"""Gives the logins of FastMCP's OAuth proxy their roots: the owner and the OAuth client.
+"""Stores the user and OAuth client of each FastMCP proxy login, so that revocations can end it.
 
-Every token that the proxy issues refers to a set of upstream tokens, and is refused once that set
-is gone. So the set's record stands for the login. The user enters their credentials at the upstream
-provider, after the proxy has stored the authorization request. The log position of that request
-therefore passes to the code, and from the code to the token set.
+The proxy keeps a login's upstream tokens in one value, the *token set*. Every token that the proxy
+issues refers to a token set, and is refused once that set is gone. So this module makes the user
+and the client the roots (owners) of the set's record.
+
+A logout must also end a login that is still in progress. The proxy stores the authorization request
+before the user enters their credentials at the upstream provider. This module therefore dates the
+login from that request: it copies the request's log position to the code, and from the code to the
+token set.
 """
 
 from __future__ import annotations
@@ -37,11 +41,11 @@ _CLIENT_BYTES_MAX = 256
 _refreshed_set: ContextVar[str | None] = ContextVar("jeton.fastmcp.set", default=None)
 """The token set that the current request has read under the refresh lock, as JSON."""
 _authenticated_at: ContextVar[int | None] = ContextVar("jeton.fastmcp.login", default=None)
-"""The position of the login for which the proxy is creating a code or a token set."""
+"""The log position at which a login began, while the proxy creates its code or token set."""
 _unspent_code: ContextVar[str | None] = ContextVar("jeton.fastmcp.code", default=None)
 """The code that the proxy is exchanging, until the proxy deletes it."""
 _reused_from: ContextVar[Origin | None] = ContextVar("jeton.fastmcp.reuse", default=None)
-"""The request's origin, while the proxy checks whether a spent refresh token was reused."""
+"""The request's IP address and device, while the proxy checks a refresh token for reuse."""
 
 
 def name_owners(proxy: Any, user: UserOption | None, origin: OriginOption) -> None:
@@ -60,13 +64,13 @@ def name_owners(proxy: Any, user: UserOption | None, origin: OriginOption) -> No
         proxy._code_store._key_value = logins
         proxy._upstream_token_store._key_value = logins
         _pass_on_positions(proxy, store)
-        # Older versions of FastMCP don't detect reuse.
+        # Older versions of FastMCP don't detect the reuse of a refresh token.
         if hasattr(proxy, "_end_grant_on_refresh_reuse"):
             _report_thefts(proxy, origin)
 
 
 class _Logins:
-    """Takes the place of the `JetonStore` for the proxy's codes and token sets."""
+    """Wraps the `JetonStore` for the proxy's codes and token sets, to make them revocable."""
 
     def __init__(
         self, proxy: Any, store: JetonStore, user: UserOption, origin: OriginOption
@@ -86,7 +90,8 @@ class _Logins:
         if not is_refreshing:
             return value
         if value is None:
-            # The proxy would fall back to an earlier read, whose upstream token may be spent.
+            # Raise instead of returning None. Given None, the proxy would use the token set that it
+            # read earlier, whose upstream refresh token may be spent.
             raise TokenError("invalid_grant", "the login is revoked or suspended")
 
         former = json.dumps(value, sort_keys=True)
@@ -98,7 +103,11 @@ class _Logins:
         return documents.open_document(tenant, _PENDING_KIND, former, record, Secret(former))
 
     async def _keep_pending(self, value: Mapping[str, Any], ttl: float | None) -> None:
-        """Keeps new upstream tokens for a resume, because the former ones are spent."""
+        """Saves refreshed upstream tokens in a separate record while their login is suspended.
+
+        The refresh has spent the tokens in the login's own record, so the login needs the new
+        tokens once it is resumed.
+        """
         if former := _refreshed_set.get():
             tenant = self._store._tenant
             await tenant.put_record(
@@ -110,7 +119,7 @@ class _Logins:
             )
 
     async def _read(self, key: str, collection: str) -> dict[str, Any] | None:
-        """Returns a value. A token set first gets the roots that it lacks."""
+        """Returns a value. If it is a token set, first stores its missing owner or OAuth client."""
         with RecordFailures():
             while entry := await self._store._find(collection, key, {}):
                 if collection != TOKEN_SETS:
@@ -136,8 +145,10 @@ class _Logins:
             return
 
         if position is None:
-            # A refresh must never create a token set. The read afterwards applies earlier logouts
-            # to an older set, whose owner was unknown while its upstream token was expired.
+            # This write comes from a refresh, so only update the token set: creating it could
+            # restore a revoked login. Then read the set again. An older set may still lack its
+            # owner, because an expired upstream token can't identify the user. The read stores the
+            # owner, so that the owner's earlier logouts apply.
             if not await self._store._update(collection, key, value, ttl):
                 await self._keep_pending(value, ttl)
             is_active = await self._read(key, collection) is not None
@@ -152,7 +163,8 @@ class _Logins:
                 authenticated_at=position,
                 roots=await self._complete_roots(Roots(device=origin.device), value),
                 login=RecordLogin(ip=origin.ip),
-                # A revocation by address reaches the login only through its code.
+                # Name the code as the login's source. Otherwise, a revocation by IP address between
+                # the code's creation and this write would miss the login.
                 made_from=None if code is None else self._store._location(CODES, code),
             )
             is_active = documents.result_or_none(written) is not None
@@ -162,14 +174,16 @@ class _Logins:
     async def delete(self, key: str, *, collection: str) -> bool:
         """Deletes a value, and reports a theft if a reused refresh token is the cause."""
         if collection == CODES:
-            # Older versions of FastMCP delete a code before they store its token set.
+            # Older versions of FastMCP delete a code before they store its token set. Forget the
+            # code, so that `put` doesn't name a deleted record as the set's source.
             _unspent_code.set(None)
         return await self._store._delete(collection, key, _reused_from.get())
 
     async def _complete_roots(self, roots: Roots, value: Mapping[str, Any]) -> Roots:
         """Returns `roots` with a token set's owner and OAuth client, as far as they are known."""
         client = value["client_id"]
-        # A client's ID may be any URL. The cluster would refuse the login of an overlong one.
+        # An OAuth client's ID may be any URL. Omit an ID that is too long or unprintable, because
+        # the cluster would refuse to store the login with it.
         is_valid = len(client.encode()) <= _CLIENT_BYTES_MAX and client.isprintable()
         owner = roots.subject or await self._find_owner(value)
         return replace(roots, subject=owner, client=client if is_valid else "")

@@ -1,7 +1,8 @@
-"""Moves a login from outside Jeton into a record, at most once.
+"""Migrates a login that was created without Jeton into a record, at most once.
 
-Its cookie may stay valid where it came from. A mark therefore outlives the record, and prevents a
-second move after the logout.
+The previous store may still accept the login's cookie. After a logout, that cookie could then
+migrate the login again. To prevent this, the migration also writes a marker record, which a logout
+doesn't delete.
 """
 
 from __future__ import annotations
@@ -17,10 +18,12 @@ _MARK_KIND = "web/moved"
 async def move(
     tenant: Tenant, kind: str, cookie: str, value: bytes, lifetime: Seconds, *, is_signed: bool
 ) -> bool:
-    """Stores a login without an owner, as older than every logout.
+    """Stores a migrated login without an owner, dated so that every past logout applies to it.
 
-    Returns False if the tenant is suspended, so that the move must be repeated. `is_signed` means
-    that the cookie can't be deleted where it came from, so its mark never expires.
+    Returns False if the tenant is suspended. The caller must then repeat the migration later.
+
+    Set `is_signed` for a signed cookie, which no server-side deletion can invalidate. The marker
+    that prevents a second migration then never expires.
     """
     done = await tenant.transact(
         tenant.step.put_record(_MARK_KIND, cookie, lifetime=None if is_signed else lifetime),

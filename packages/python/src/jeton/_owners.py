@@ -10,7 +10,11 @@ from uuid import UUID
 from jeton.errors import InvalidRequest, mistyped
 
 UserOption = bool | str | Callable[[Any], object]
-"""An adapter's option `user`: the usual places, no owners, one key, or a function."""
+"""The type of an adapter's option `user`, which says where a session holds its user's ID.
+
+True searches `_USUAL_KEYS`, and False stores no owners. A string names one session key. A function
+receives the session's values, and returns the user.
+"""
 
 _USUAL_KEYS = ("user_id", "_user_id", "user")
 _FRAMEWORK_KEYS = {"_flashes", "_fresh", "_permanent"}
@@ -37,7 +41,7 @@ def subject_of(user: object) -> str:
 
 
 class Owners:
-    """Applies one adapter's option `user` to its sessions."""
+    """Finds the owner of each session, in the way that the adapter's option `user` specifies."""
 
     def __init__(self, user: UserOption, advice: str = _ADVICE) -> None:
         if not isinstance(user, bool | str) and not callable(user):
@@ -45,7 +49,10 @@ class Owners:
         self.keys = (user,) if isinstance(user, str) else _USUAL_KEYS
         """The keys whose removal logs the user out."""
         self.is_automatic = user is True or callable(user)
-        """Whether `user` is True or a function. A key keeps the defaults of release 0.3.0."""
+        """Whether the option `user` is True or a function.
+
+        If the option names a session key instead, the adapter keeps the defaults of release 0.3.0.
+        """
         self.are_named = user is not False
         """Whether the cluster learns the users' IDs."""
         self._user = user
@@ -69,7 +76,11 @@ class Owners:
         return owner
 
     def may_hide_login(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> bool:
-        """Returns whether a new key may be a login, because no owner has ever been found."""
+        """Returns whether a request may have logged a user in under an unknown session key.
+
+        Any added key is suspect until the adapter has found an owner in some session, because the
+        option `user` may point to the wrong place.
+        """
         new_keys = after.keys() - before.keys() - _FRAMEWORK_KEYS
         return self.is_automatic and not self._has_seen_owner and bool(new_keys)
 
@@ -97,7 +108,7 @@ class Owners:
 
 
 def usual_users(values: Mapping[str, Any]) -> dict[str, str]:
-    """Returns the users that a session names under the usual keys, by key."""
+    """Returns the user ID under each of `_USUAL_KEYS` for which the session has one."""
     users = {key: _subject_or_text(values.get(key)) for key in _USUAL_KEYS}
     return {key: user for key, user in users.items() if user}
 

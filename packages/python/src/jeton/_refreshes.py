@@ -5,7 +5,8 @@ lost. This module forwards only the first request for a token. Requests within t
 the same response if their client, key, scope and resource match. Later requests reach the server,
 which treats the spent token as stolen.
 
-Each refresh is a single flight with an encrypted result:
+One request takes a lock and refreshes. It then shares its encrypted result with the other requests
+(see `jeton.flight`):
 
 ```text
  lock    `refresh/` and the token's digest in hexadecimal digits

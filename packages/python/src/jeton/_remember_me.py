@@ -1,7 +1,8 @@
-"""Stores the "remember me" logins of Flask-Login, so that they can end.
+"""Stores the "remember me" logins of Flask-Login in Jeton, so that a logout can end them.
 
-Flask-Login's cookie is only the user's signed ID, which stays valid after any logout. So that value
-never leaves the server: the browser gets a token instead, which is the key of a login record.
+Flask-Login's cookie is only the user's signed ID, which stays valid after any logout. So this
+module keeps that cookie on the server, in a login record. The browser gets a token instead, which
+is the record's key.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _KIND = "web/remembered"
 
 
 class RememberMe:
-    """Translates the "remember me" cookie of one request and its response."""
+    """Swaps the browser's token and Flask-Login's cookie, in one request and its response."""
 
     def __init__(self, app: Flask, request: Request, tenant: Tenant, sessions: Sessions) -> None:
         self._app = app
@@ -39,14 +40,18 @@ class RememberMe:
         self._sessions = sessions
         self._name: str = app.config.get("REMEMBER_COOKIE_NAME", "remember_token")
         self._token = request.cookies.get(self._name, "")
-        # A cookie that Flask-Login has set by itself is the same in all browsers of its user.
+        # The browser may still hold Flask-Login's own cookie instead of a token. All browsers of a
+        # user share that value, so it doesn't identify one login.
         self._is_shared = self._decode(self._token) is not None
         self._position: int | None = None
         self.user: str | None = None
         """The user who is logged in or remembered when the request begins."""
 
     async def open(self, user: str | None, owners: Owners) -> None:
-        """Shows Flask-Login its own cookie if the login is active. `user` is the session's user."""
+        """Replaces the token in the request with Flask-Login's cookie, if the login is active.
+
+        `user` is the user who is logged in to the session, or None.
+        """
         self.user = user
         if not self._token:
             return
@@ -73,7 +78,8 @@ class RememberMe:
         """Ends the browser's remembered login, and optionally the sessions that it has restored."""
         if self._is_shared:
             await self._find()
-        # The request lacks the token if the cookie has a narrower path, or is still on its way.
+        # Also derive the token from the session cookie. The request lacks the token if the
+        # "remember me" cookie has a narrower path, or hasn't reached the browser yet.
         cookie = self._sessions.cookie
         for token in filter(None, {self._token, cookie and _token_for(cookie)}):
             deleted = unwrap(await self._tenant.delete_record(_KIND, token))
@@ -100,7 +106,11 @@ class RememberMe:
         return header
 
     async def save(self, response: Response, header: str, session: Session) -> None:
-        """Stores or renews the login of `header`, and sets its token, unless `session` is gone."""
+        """Stores or renews a remembered login, and sends its token to the browser as a cookie.
+
+        `header` is Flask-Login's `Set-Cookie` header. If `session` has ended meanwhile, no new
+        login is kept.
+        """
         fields = parse_cookie(header)
         cookie = fields[self._name]
         expires = parse_date(fields.get("Expires"))
@@ -121,7 +131,9 @@ class RememberMe:
                 authenticated_at=session.position,
                 login=RecordLogin(ip=self._sessions.origin().ip if session.roots.subject else ""),
             )
-            # Check after the write, because a logout deletes the session first.
+            # Check for a concurrent logout only after the write. A logout deletes the session
+            # before the remembered login, so either this check sees the logout, or the logout
+            # deletes the new record.
             if await self._sessions.has_ended(session.id):
                 unwrap(await self._tenant.delete_record(_KIND, token))
                 return
@@ -132,7 +144,10 @@ class RememberMe:
             response.headers.add("Set-Cookie", header)
 
     async def _use(self, owners: Owners) -> str:
-        """Updates the login's owner and origin. Returns Flask-Login's cookie, or "" if refused."""
+        """Returns Flask-Login's cookie from the login's record, or "" if the login is refused.
+
+        Also stores the login's user in the record, with this request's IP address and device.
+        """
         record = await self._find()
         if record is None:
             return ""
@@ -159,7 +174,8 @@ class RememberMe:
                 login=login,
             )
         except InvalidRequest:
-            # The user's ID is no valid subject, so no logout could reach this login.
+            # The cluster rejects the user's ID as a subject. Refuse the login, because no logout
+            # could end it.
             return ""
         if isinstance(written, Refusal) and written.code is RefusalCode.REVOKED:
             unwrap(await self._tenant.delete_record(_KIND, self._token))
@@ -201,5 +217,8 @@ class RememberMe:
 
 
 def _token_for(session_id: str) -> str:
-    """Derives the token from the session, so that concurrent requests remember only one login."""
+    """Derives a "remember me" token from a session ID.
+
+    Concurrent requests of one session then get the same token, and so store only one login.
+    """
     return hmac.digest(session_id.encode(), b"jeton/remember-me/1", "sha256").hex()

@@ -50,8 +50,9 @@ class Rotations:
         core = self._tenant._core
         if core.runtime.loop() is None:
             return await refresh()
-        # Await the outcome even if the request is cancelled. Otherwise, a thief could reopen a
-        # spent token by presenting it and disconnecting.
+        # Await the outcome even if the request is cancelled, and mark the successor as undelivered
+        # only if one was issued. Marking it on every cancellation would let a thief make a spent
+        # token usable again, by presenting the token and disconnecting.
         return await core.state.shelter.run(refresh, inf, after_cancellation)
 
     def mark_undelivered(self, token: str) -> None:
@@ -59,7 +60,7 @@ class Rotations:
         self.start_repair(token, partial(self._tenant.mark_undelivered, token))
 
     def start_repair(self, token: str, repair: Repair) -> None:
-        """Runs `repair` in the background, with retries. It doesn't keep the process alive."""
+        """Runs `repair` in the background, with retries. The process may exit without waiting."""
         if token not in self._repairs and len(self._repairs) < _REPAIRS_MAX:
             self._repairs[token] = repair
             self._tenant._core.runtime.start(partial(self._retry, token), "jeton-repair")

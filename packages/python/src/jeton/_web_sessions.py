@@ -10,11 +10,13 @@ removals by concurrent requests are preserved.
 ```
 
 The session gets a new cookie whenever its user ID changes, such as at a login, which prevents
-session fixation. An older session that lacks its owner gets the owner when it is next read.
+session fixation. If a session was stored without an owner, the next read stores its user as the
+owner.
 
-A cookie is *reserved* while its session is suspended, and just after a login has replaced it. A new
-cookie would then cost the browser its login. So anonymous values, such as a CSRF token, go into a
-*guest session*, whose ID is derived from the reserved cookie.
+A cookie is *reserved* while its session is suspended, and just after a login has replaced it. A
+request with such a cookie is anonymous, but its response must not set a new cookie. That would
+overwrite the cookie of the suspended session or of the new login. So the request's values, such as
+a CSRF token, go into a *guest session*, whose ID is derived from the reserved cookie.
 """
 
 from __future__ import annotations
@@ -55,7 +57,10 @@ _ROTATED_KIND = "web/replaced"
 _REQUEST_DURATION_MAX = 60.0
 """The assumed maximum duration of a request, in seconds."""
 _ID_PATTERN = re.compile(r"[\w-]{32,}")
-"""Matches generated IDs. Several browsers may share any other cookie, such as "null"."""
+"""Matches generated session IDs, which are unique to one browser.
+
+Any other cookie value, such as "null", may come from several browsers.
+"""
 _SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 """HTTP methods with which a browser submits no password."""
 
@@ -75,7 +80,10 @@ class Session:
     position: int
     """Revocations after this log position end the session."""
     lineage: tuple[bytes, ...]
-    """The index key that all sessions of one login share, if that login can have several."""
+    """The index key that all sessions of one login share, so that a logout can find them all.
+
+    It is empty unless the login can have several sessions, as a "remember me" login can.
+    """
 
 
 class Values(dict[str, Any]):
@@ -145,9 +153,9 @@ class Sessions:
         self.guest: Session | None = None
         """The guest session that the request uses, because its cookie is reserved."""
         self.lineage: tuple[bytes, ...] = ()
-        """The lineage of the logins that this request creates."""
+        """The `Session.lineage` for the sessions that this request creates."""
         self.origin = origin
-        """Returns the request's origin. It is called only if a user logs in."""
+        """Returns the request's IP address and device. It is called only if a user logs in."""
         self.authentication = Authentication(self._tenant)
         self.current: Session | None = None
         """The session that `open` has read, or that `save` has created."""
@@ -161,7 +169,9 @@ class Sessions:
         """Begins the request, and returns the values of the cookie's session."""
         self.cookie = cookie
         self.current = await self.read(cookie) if cookie else None
-        # Set-ups of release 0.3.0 serve pages without a session without calling the cluster.
+        # Read the log position, in case this request logs a user in. Skip the read for a page view
+        # if the option `user` is a key or False. As in release 0.3.0, such an application doesn't
+        # call the cluster for a page view that has no session.
         if self._owners.is_automatic or method not in _SAFE_METHODS:
             await self.begin(method)
         if self.current is not None:
@@ -169,7 +179,11 @@ class Sessions:
         return await self.open_guest(cookie) if cookie and await self.is_reserved(cookie) else {}
 
     async def is_reserved(self, cookie: str) -> bool:
-        """Returns whether the browser must keep a cookie for which `read` has found no session."""
+        """Returns whether a cookie's session is suspended, or has just been replaced by a login.
+
+        The response must not overwrite such a cookie. Call this method only after `read` has found
+        no session.
+        """
         return bool(await self._find(_KIND, cookie) or await self._find(_ROTATED_KIND, cookie))
 
     async def has_ended(self, id: str) -> bool:
@@ -185,7 +199,8 @@ class Sessions:
         """Saves anonymous values for a reserved cookie."""
         if self.guest is None and parts:
             await self.create({}, _guest_id(cookie), lifetime)
-            # Start from the empty first version, so that concurrent requests' values are merged.
+            # A concurrent request may already have added values. Treat the empty first version as
+            # the one that this request has read, so that `change` merges both requests' values.
             if stored := await self.read(_guest_id(cookie)):
                 self.guest = replace(stored, parts={}, version=1)
         if self.guest is not None and parts != self.guest.parts:
@@ -199,7 +214,7 @@ class Sessions:
         )
 
     async def begin(self, method: str) -> None:
-        """Reads the log position from which logouts apply to a login by this request."""
+        """Reads the log position. If this request logs a user in, later logouts end that login."""
         if method not in _SAFE_METHODS:
             await self.authentication.begin()
         else:
@@ -224,7 +239,8 @@ class Sessions:
             try:
                 written = await self._set_roots(record, roots)
             except InvalidRequest as error:
-                # No logout could reach this session. An exception would fail all its requests.
+                # The cluster rejects the user's ID, so no logout could end this session. Treat the
+                # session as missing, because an exception would fail every request that uses it.
                 logging.getLogger("jeton").warning("a session's owner is invalid: %s", error)
                 return None
             if not isinstance(written, Refusal):
@@ -375,7 +391,8 @@ class Sessions:
         if await self.is_reserved(cookie):
             await self.save_guest(cookie, parts)
             return None
-        # Nodes of release 0.3.0 can't report a suspended session, which must end with its cookie.
+        # The session may still be suspended, because nodes of release 0.3.0 report a suspended
+        # session as missing. The browser is about to lose this cookie, so delete its session.
         await self.end(cookie)
         return await self._start(parts) if parts else None
 
@@ -395,7 +412,11 @@ class Sessions:
     async def _switch_user(
         self, ended: Mapping[str, Any], values: Values, parts: Parts
     ) -> str | None:
-        """Starts a session with only the request's own values, if they log another user in."""
+        """Starts a session for a new user, after another request has ended the previous session.
+
+        The new session gets only the values that this request has assigned. Returns its ID, or None
+        unless those values log in a different user.
+        """
         own = {
             name: text
             for name, text in parts.items()
@@ -405,7 +426,7 @@ class Sessions:
         return await self._start(own) if user and user != self._user_of(ended) else None
 
     def _user_of(self, values: Mapping[str, Any]) -> str:
-        """Returns the user who is logged in, even if owners are turned off."""
+        """Returns the user who is logged in, even if the option `user` is False."""
         if self._owners.are_named:
             return self._owners.find(values)
         return next(iter(usual_users(values).values()), "")
@@ -425,7 +446,8 @@ class Sessions:
         return documents.result_or_none(found)
 
     async def _get(self, id: str) -> Record | None:
-        # `Tenant.get_record` would drop the log position of a read that finds nothing.
+        # Send the request directly, because the authentication needs the read's log position.
+        # `Tenant.get_record` doesn't return that position if it finds no record.
         request = m.GetRecordRequest(kind=_KIND, key=digest(id))
         response = await self._tenant._request(m.GET_RECORD, request)
         read = ReadMark.of(response.read)
@@ -436,7 +458,7 @@ class Sessions:
         return documents.result_or_none(found)
 
     async def _set_roots(self, record: Record, roots: Roots) -> Updated | Refusal:
-        """Gives a session an owner. The cluster refuses if that user was logged out since."""
+        """Stores a session's owner. Refused if that user was logged out after the session began."""
         return await self._tenant.put_record(
             _KIND,
             record.key,

@@ -47,7 +47,7 @@ class RefreshOnce:
         * `authenticate`: authenticates a request, and returns the client ID. With DPoP or mutual
           TLS, it returns the ID and the key thumbprint. If it returns None, the request is
           forwarded for your endpoint to reject. The result is stored as `jeton.client` in the
-          scope, so that an assertion need not be checked twice.
+          scope, so that your endpoint need not check a single-use client assertion again.
         * `grace`: how long a response is replayed. Later requests reach your endpoint.
 
         Raises `InvalidRequest` unless `grace` is positive and at most an hour.

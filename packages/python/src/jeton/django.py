@@ -41,10 +41,10 @@ _owners = Owners(SESSION_KEY, "Log users in with django.contrib.auth.login")
 
 
 class SessionMiddleware(_SessionMiddleware):
-    """A replacement for Django's session middleware that shows the request to the backend.
+    """Replaces Django's session middleware, and gives the session backend access to the request.
 
-    A logout then also ends a login whose password is still being checked. The setting
-    `JETON_ORIGIN` is True to store each login's address, or a function from the request to a
+    With this middleware, a logout also ends a login whose password is still being checked. Set
+    `JETON_ORIGIN` to True to store each login's IP address, or to a function from the request to a
     `jeton.Origin`.
     """
 
@@ -64,7 +64,8 @@ class SessionMiddleware(_SessionMiddleware):
         if not isinstance(session, SessionStore) or not session._missing_key:
             return response
         if session._is_guest or (session.is_empty() and not session._is_logged_out):
-            # The session may only be suspended, or another tab may have received a new cookie.
+            # Leave the browser's cookie unchanged. Its session may be suspended and return later,
+            # or another tab may have just received a new cookie.
             response.cookies.pop(settings.SESSION_COOKIE_NAME, None)
         return response
 
@@ -84,7 +85,10 @@ class SessionStore(SessionBase):
 
     @property
     def _is_guest(self) -> bool:
-        """Whether the session's key is a reserved cookie, under which no login may be stored."""
+        """Whether the request keeps the key of a suspended or just replaced session.
+
+        Only anonymous values may be stored under that key, never a login.
+        """
         return self._missing_key is not None and self.session_key == self._missing_key
 
     def load(self) -> dict[str, Any]:
@@ -149,7 +153,8 @@ class SessionStore(SessionBase):
         """Creates a session with a new key."""
         key = self.session_key
         if key and not (self._loaded_session or self._missing_key or self.exists(key)):
-            # The request hasn't read its session, which may only be suspended.
+            # The request never loaded its old session, which may be suspended instead of ended.
+            # Remember the old key, so that `save` can keep the cookie or end that session.
             self._missing_key = key
         self._session_key = self._get_new_session_key()  # type: ignore[attr-defined]
         self.save(must_create=True)
@@ -161,8 +166,9 @@ class SessionStore(SessionBase):
         key = None if self._is_guest else self.session_key
         user = "" if self._loaded_session is None else self._loaded_session.roots.subject
         if user and HASH_SESSION_KEY in data and self._sessions.authentication.has_logged_out(user):
-            # This request has revoked the session itself. Django accepts no login without the hash,
-            # so the login continues only if `update_session_auth_hash` now stores a new hash.
+            # This request has logged its own user out everywhere, which revoked this session. Start
+            # a new session without the password hash, which Django requires of a login. The user
+            # then stays logged in only if `update_session_auth_hash` stores a new hash.
             del data[HASH_SESSION_KEY]
             self.delete()
             self.create()
@@ -185,7 +191,7 @@ class SessionStore(SessionBase):
         data = self._get_session(no_load=must_create)  # type: ignore[attr-defined]
         if not must_create:
             if self.session_key and self._loaded_session is None and not self._is_guest:
-                # `clear` skips the load.
+                # The session isn't loaded yet, because `clear` empties it without reading it.
                 self.load()
             if self._missing_key and self._is_logged_out:
                 self.delete(self._missing_key)
@@ -205,9 +211,11 @@ class SessionStore(SessionBase):
             self._missing_key = None
 
     def _discard_needless_key(self, data: dict[str, Any]) -> None:
-        """Returns to a reserved cookie if the request has taken a new key, but logged nobody in.
+        """Undoes a change of the session key if the old cookie is reserved and nobody logged in.
 
-        `cycle_key` can't decide that, because Django's `login` calls it before it stores the user.
+        A cookie is reserved while its session is suspended, and just after a login has replaced it.
+        `cycle_key` can't make this decision, because Django's `login` calls it before storing the
+        user.
         """
         cookie = self._missing_key
         key = self.session_key
@@ -217,7 +225,9 @@ class SessionStore(SessionBase):
             return
         guest = self._sessions.guest
         has_changes = self._encode(data) != (guest.parts if guest else {})
-        # Anyone can obtain a replaced cookie and plant it, so new values need the new key there.
+        # Keep the new key if the request stores new values and a login has replaced the old cookie.
+        # An attacker could have planted such a cookie in this browser, and could read values that
+        # are stored under it.
         if not (has_changes and run(self._sessions.has_ended(cookie))):
             run(self._sessions.end(key))
             self._session_key = cookie
@@ -265,7 +275,8 @@ class SessionStore(SessionBase):
         if key is None:
             return
         if (previous := _previous_session(key)) is not None:
-            # The move leaves a mark, so that a concurrent request can't move the session again.
+            # Migrate the session before deleting it. The migration writes a marker, which stops a
+            # concurrent request from migrating the session again after this logout.
             self._move_in(key, previous)
             previous.delete(key)
         run(self._sessions.log_out(key))

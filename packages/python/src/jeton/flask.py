@@ -58,7 +58,8 @@ class JetonSessions(SessionInterface):
 
         * `user`: where a session holds its user's ID. True means the keys `user_id`, `_user_id` and
           `user`. You can also pass one key, a function of the session, or False to store no IDs.
-          The cookie is rotated when the ID changes, and `tenant.log_out` with it ends the session.
+          The cookie is rotated when the ID changes. Passing the ID to `tenant.log_out` ends the
+          session.
         * `origin`: whether a login stores the client's address, or a function from the request to a
           `jeton.Origin`. Default: only if `user` is True or a function.
         """
@@ -139,14 +140,17 @@ async def _save_with_flask_login(
     header = remember_me.take_header(response)
     is_restored = session.is_restored and session.login_id == remember_me.user
     if is_restored and (session.is_cleared or "_user_id" in session.removed):
-        # The request has logged out, and has then looked at `current_user`.
+        # The request logged the user out, and then read `current_user`. That made Flask-Login log
+        # the user in again from the "remember me" cookie, so undo that login.
         session.pop("_user_id", None)
         is_restored = False
     if is_restored:
         remember_me.continue_login()
 
     new = await _save(session)
-    # Check after the write, because a logout ends the remembered login before its sessions.
+    # Check for a concurrent logout only after saving the session. A logout ends the remembered
+    # login before its sessions, so either this check sees the logout, or the logout deletes the new
+    # session.
     if new and is_restored and await remember_me.has_ended():
         await sessions.end(new)
         return None
@@ -165,7 +169,10 @@ async def _save_with_flask_login(
 
 @cache
 def _connect_to_flask_login() -> None:
-    """Subscribes to Flask-Login's signals, because the session's values don't show its intent."""
+    """Subscribes to Flask-Login's signals, which report logins, logouts and restored logins.
+
+    The session's values alone don't show which of these happened.
+    """
     import flask_login  # type: ignore[import-untyped]
 
     flask_login.user_logged_in.connect(_note_login)
@@ -192,7 +199,11 @@ def _note_restoration(app: Flask, **_: object) -> None:
 
 
 def _keep_hidden_login(app: Flask, **_: object) -> None:
-    """Undoes the logout with which "strong" protection responds to any anonymous session."""
+    """Undoes the logout that Flask-Login's "strong" protection applies to an anonymous session.
+
+    A suspended user's session looks anonymous, too, and that user's login must survive the
+    suspension.
+    """
     session = flask.session
     if not isinstance(session, _FlaskSession) or session.remember_me is None:
         return

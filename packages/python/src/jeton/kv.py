@@ -5,12 +5,14 @@ store = JetonStore(client.tenant("default").strict(), key)
 auth = GitHubProvider(…, client_storage=store)
 ```
 
-The cluster sees neither keys nor values:
+The cluster sees neither keys nor values. The store derives two secrets from its encryption key:
+one to hash keys, and one to encrypt values. It stores each value in a record of the kind `kv`:
 
 ```text
- record  kind `kv`, key = first 16 bytes of HMAC-SHA-256(names, ["collection","key"])
- value   JSON, sealed as records are, under the secret of records
- names, records = HMAC-SHA-256(the store's key, `jeton/kv/1/` and `names` or `records`)
+ name secret    HMAC-SHA-256(encryption key, "jeton/kv/1/names")
+ record secret  HMAC-SHA-256(encryption key, "jeton/kv/1/records")
+ record key     first 16 bytes of HMAC-SHA-256(name secret, the JSON array [collection,key])
+ record value   the value as JSON, encrypted by `Tenant.seal_value` with the record secret
 ```
 
 The store also writes one empty, encrypted record. A process that cannot decrypt that record knows
@@ -64,7 +66,11 @@ from jeton.transactions import Step, Transacted, When
 
 _KIND = "kv"
 _CLIENT_KIND = "mcp/client"
-"""Copies of FastMCP's expiring clients, as a logout of all users ends expiring `kv` values."""
+"""The kind of the records that hold a second copy of FastMCP's expiring client registrations.
+
+A logout of all users ends every `kv` record that has an expiry. The copy keeps the client
+registered.
+"""
 VALUE_BYTES_MAX = 256 * 1024
 """Maximum size of a value after encryption."""
 _READS_MAX = 1_000
@@ -329,7 +335,9 @@ class JetonStore(AsyncKeyValue):
                 lifetime=_lifetime(ttl),
                 timeout=storage_timeout.get(),
             )
-            # If the value is stored under another encryption key, the read moves it back.
+            # The update finds no record if another process has re-encrypted the value with a
+            # different key. `_find` then moves the value back to this store's newest key, and the
+            # loop repeats the update.
             if documents.result_or_none(updated) or not await self._find(collection, key, {}):
                 return not isinstance(updated, Refusal)
         raise Overloaded(_MOVING_MESSAGE)

@@ -5,11 +5,11 @@
    └─▶ cluster: granted or renewed ─────────── ttl ───────────────▶ lock is free
 ```
 
-A lease expires locally before the cluster can grant the lock again. The holder measures from when
-it sent the request, and allows ε = 2 % drift each for its own clock and the leader's. Where
-supported, the clock includes system suspend. A paused holder may still act on a decision from
-before the pause. So send the fencing token with each request, and make the protected resource
-reject older tokens.
+A lease expires locally before the cluster can grant the lock again. The holder counts the TTL from
+when it sent the request. It allows for a drift of ε = 2 % in its own clock, and again in the
+leader's. Where supported, its clock keeps counting while the machine is suspended. A paused holder
+may still act on a decision from before the pause. So send the fencing token with each request, and
+make the protected resource reject older tokens.
 """
 
 from __future__ import annotations

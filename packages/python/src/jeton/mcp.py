@@ -159,8 +159,8 @@ def refresh_once(
 
     * `user`: the owner of each login, by which `tenant.log_out` finds it. True means the `sub` of
       the verified upstream token. You can also pass the name of a claim, a function of that token,
-      or False to store no IDs. With an owner, a login also ends with its OAuth client. By default,
-      logins have no owner, and a warning is logged.
+      or False to store no IDs. Revoking an OAuth client also ends those of its logins that have an
+      owner. By default, logins have no owner, and a warning is logged.
     * `origin`: whether a login with an owner stores the MCP client's address, or a function from
       the request to a `jeton.Origin`.
     """
@@ -187,7 +187,8 @@ def refresh_once(
             result = presented.stored_response(found)
             if result is None:
                 return None
-            # A client that received a spent successor would later be treated as a thief.
+            # Don't replay the stored response if its refresh token has since been spent or revoked.
+            # If the client presented a spent token later, it would be treated as a thief.
             if is_proxy and not await is_current(provider, result["refresh_token"]):
                 return None
             # Give the token all scopes of the client and of the stored response, so that the SDK's
@@ -560,9 +561,9 @@ class JetonProvider(
         """Revokes a suspended access token and its family, if the token belongs to `client`."""
         value = await self._read(_ACCESS_KIND, token, include_suspended=True)
         if value is None:
-            # The token may be suspended: nodes of release 0.3.0 can't return a suspended record,
-            # but can delete one. Delete the token's record, so that the token does not become valid
-            # again when the suspension is lifted.
+            # No such token was found, but it may still exist: nodes of release 0.3.0 report a
+            # suspended record as missing. Those nodes can still delete the record. So delete it, or
+            # the token would become valid again when the suspension is lifted.
             unwrap(await self._tenant.delete_record(_ACCESS_KIND, token))
         elif value["client_id"] == client.client_id:
             await self.revoke_token(AccessToken.model_validate({**value, "token": token}))

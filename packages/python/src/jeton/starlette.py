@@ -48,7 +48,8 @@ class SessionMiddleware:
 
         * `user`: where a session holds its user's ID. True means the keys `user_id`, `_user_id` and
           `user`. You can also pass one key, a function of the session, or False to store no IDs.
-          The cookie is rotated when the ID changes, and `tenant.log_out` with it ends the session.
+          The cookie is rotated when the ID changes. Passing the ID to `tenant.log_out` ends the
+          session.
         * `origin`: whether a login stores the client's address, or a function from the request to a
           `jeton.Origin`. Default: only if `user` is True or a function.
         * `max_idle`: the idle timeout of a session.

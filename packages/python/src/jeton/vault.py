@@ -9,21 +9,26 @@ wait for its result.
                             └▶ no: lock ─▶ record again ─▶ refresh ─▶ record ─▶ all get it
 ```
 
-Each entry uses a record, a lock and a single flight. Their secrets derive from the vault's key,
+Each entry has a record for its tokens, and a lock. The lock's holder refreshes, and shares the
+result with the waiting callers (see `jeton.flight`). Three secrets derive from the vault's key,
 which the cluster never receives:
 
 ```text
- secrets  HMAC-SHA-256(vault's key, `jeton/vault/1/` and `names`, `records` or `flights`)
- record   kind `vault`, key = first 16 bytes of HMAC-SHA-256(secret of names, name)
- value    {"accessToken": …, "expiresAt": Unix ms, "refreshToken": …, "fence": "…", "rest": {…}},
-          sealed as records are, under the secret of records
- lock     `vault/` and the record's key in hexadecimal digits
- result   the same value, or {"failed": "…"}; sealed as flights are, under the secret of flights
- marker   an empty record under the name NUL + "marker", with the index key `jeton/vault/1/marker`
+ name secret    HMAC-SHA-256(vault's key, "jeton/vault/1/names")
+ record secret  HMAC-SHA-256(vault's key, "jeton/vault/1/records")
+ flight secret  HMAC-SHA-256(vault's key, "jeton/vault/1/flights")
+
+ record  kind `vault`, key = first 16 bytes of HMAC-SHA-256(name secret, the entry's name)
+ value   {"accessToken": …, "expiresAt": Unix ms, "refreshToken": …, "fence": "…", "rest": {…}},
+         encrypted by `Tenant.seal_value` with the record secret
+ lock    `vault/` and the record's key in hexadecimal digits
+ result  the same value, or {"failed": "…"}, encrypted with the flight secret
+ marker  an empty record under the name NUL + "marker", with the index key `jeton/vault/1/marker`
 ```
 
-`rest` holds the other members of the token response, and `failed` holds an error type. All client
-libraries use this format: see `conformance/vectors/vault.json`.
+`fence` is the lock's fencing token at the write, `rest` holds the other members of the token
+response, and `failed` holds an error type. The marker shows that the vault's key is in use. All
+client libraries use this format: see `conformance/vectors/vault.json`.
 
 A refresh is shielded from cancellation and shutdown (`jeton._shelter`), because the rotated token
 exists only in this process until it is stored. A refresh that times out counts as failed, so that
@@ -80,7 +85,7 @@ _SAVE_TIMEOUT = 60.0
 """Timeout in seconds for storing a refreshed token, which exists only in memory until then."""
 _POLL_INTERVAL = 0.02
 _OWNED_ENTRY_LIFETIME = 400 * 86_400.0
-"""The lifetime in seconds of a vault entry that has roots. Each refresh restarts the lifetime."""
+"""The lifetime in seconds of a vault entry that has an owner. Each refresh restarts it."""
 _UPSTREAM_DELAY_MAX = 3_600.0
 """The assumed maximum delay of an upstream response, in seconds."""
 _TRANSIENT_REFUSALS = RefusalCode.SUSPENDED, RefusalCode.LIMIT_REACHED, RefusalCode.STALE_REQUEST
@@ -309,8 +314,9 @@ class Vault:
     async def _replace(self, name: str, timeout: Seconds | None = None, **new: Any) -> None:
         """Deletes the entry's record for each encryption key, and writes `new`, if given.
 
-        The old record is deleted instead of overwritten. An overwritten record would keep its
-        origin position, so revocations from before this call could apply to the new entry.
+        The old record is deleted instead of overwritten. An overwritten record would still date
+        from its old log position, so revocations from before this call could apply to the new
+        entry.
         """
         step = self._tenant.step
         delete_current, *delete_older = (
@@ -408,8 +414,9 @@ class Vault:
             if lease.code is not RefusalCode.HELD:
                 raise Refused(lease)
 
-            # Wait only for a refresh that is newer than the stored entry, and so has a higher
-            # fence.
+            # Another caller holds the lock, so wait for its result. Each acquisition of the lock
+            # gets a higher fencing token (fence), and the entry stores the fence of its writer.
+            # Pass that fence as `after`, to skip the cached results of earlier refreshes.
             after = (await self._read(request.name, deadline)).fence
             refreshed = await self._await_refresh(lock, after, _time_left(deadline) * 0.9, deadline)
             if grant := self._grant_if_usable(

@@ -1,10 +1,11 @@
 """An in-memory replica of a tenant's revocations, for checking access tokens without I/O.
 
-A `Watcher` supplies a snapshot, and then every event. Staleness is the time since the latest
-acknowledged heartbeat was sent, including system suspend where supported. Beyond `max_staleness`,
-the view reports no token as active, unless `on_stale` allows it. Known revocations always apply.
-The view accepts no token before it has loaded. It also rejects a token that is older than the
-revocation history that the cluster retains.
+A `Watcher` supplies a snapshot, and then every event. The view's staleness is the time since the
+watcher sent the latest heartbeat that a node acknowledged. Where supported, that time includes
+periods in which the machine was suspended. Beyond `max_staleness`, the view reports no token as
+active, unless `on_stale` allows it. Known revocations always apply. The view accepts no token
+before it has loaded. It also rejects a token that is older than the revocation history that the
+cluster retains.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
 """Streams revocations in order and without gaps, failing over between nodes.
 
-```text
- snapshot ─▶ watch from its place ─▶ events …, echoes …  ─▶ (broken, silent) ─▶ another node,
-                  ▲──────────────────────── from the place of the last event ──────────────┘
-```
+The watcher loads a snapshot if it needs one, and then streams the events after the snapshot's
+cursor (`Place`). If the stream breaks or falls silent, the watcher connects to another node, and
+resumes from the cursor of the last event.
 
 The watcher sends heartbeats while the stream is open. The protocol calls them probes, and their
 responses echoes. A response proves that the node has applied everything committed before the

@@ -58,7 +58,7 @@ def replica(
         token_verifier=Upstream(),
         base_url=address,
         client_storage=JetonStore(acme, b"a key that all replicas share"),
-        jwt_signing_key=b"another key that all replicas share",  # Bytes skip key derivation.
+        jwt_signing_key=b"another key that all replicas share",  # FastMCP uses bytes as is.
         require_authorization_consent="external",
         **more,
     )

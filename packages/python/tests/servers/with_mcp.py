@@ -52,7 +52,7 @@ async def login(request: Request) -> Response:
     name = request.query_params["request"]
     user = request.query_params.get("user")
     requested = await provider.login_request(name)
-    # Databases often have numbers as ids.
+    # Imitate an application whose database has numeric user IDs.
     subject = int(user) if user and user.isdecimal() else user
     back = await provider.approve(name, subject) if subject else await provider.deny(name)
     if requested is None or back is None:

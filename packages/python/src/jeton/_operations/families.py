@@ -174,7 +174,8 @@ class Families(RequestSender):
     ) -> Issued | Refusal:
         """Creates a refresh token family, and returns its first token or a `Refusal`.
 
-        * `subject`, `client`, `device`, `ip`: the user, the OAuth client and the login's origin.
+        * `subject`, `client`, `device`, `ip`: the user, the OAuth client, and the device and IP
+          address from which the user logged in.
         * `session`: a session whose end also ends the family.
         * `binding`: keys that the client must prove on each refresh.
         * `attributes`, `payload`: application data. Listings and revocations can match attributes.

@@ -307,7 +307,8 @@ class Records(RequestSender):
         as a lock, pass `created`, so that you cannot delete a record that a later holder has
         created under the same key.
 
-        * `reused_from`: reports a theft: a spent refresh token was presented from this origin.
+        * `reused_from`: reports a theft. Pass the IP address and device from which a spent refresh
+          token was presented.
         * `kind`: the record's kind.
         * `key`: the record's key, or its 16-byte digest.
         * `timeout`: the time limit, including retries. Default: the client's.

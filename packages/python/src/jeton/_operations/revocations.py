@@ -95,7 +95,8 @@ class Revocations(RequestSender):
         Later refusals of the family's tokens include `reason`.
 
         * `family`: the family's ID.
-        * `reused_from`: reports a theft: a spent refresh token was presented from this origin.
+        * `reused_from`: reports a theft. Pass the IP address and device from which a spent refresh
+          token was presented.
         * `timeout`: the time limit, including retries. Default: the client's.
         * `request_id`: 16 random bytes that make your own retries take effect only once.
 

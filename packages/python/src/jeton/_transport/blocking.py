@@ -4,8 +4,8 @@ There is no reader thread. One waiting caller reads the socket, and dispatches r
 others. Once its own response arrives, it wakes another caller to take over.
 
 ```text
- caller A ─ sends ─ reads ───▶ A's response, B's response … ─ goes
- caller B ─ sends ─ waits ──────────────────▶ woken, has it
+ caller A ─ sends ─ reads ───▶ A's response, B's response … ─ returns
+ caller B ─ sends ─ waits ──────────────────▶ woken with its response
  caller C ─ sends ─ waits ─────────────────────────────────▶ woken to read
 ```
 

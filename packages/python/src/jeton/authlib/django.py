@@ -13,7 +13,7 @@ __all__ = ["AuthorizationServer"]
 
 
 class AuthorizationServer(_AuthorizationServer):
-    """Authlib's server for Django, with the two functions that its server for Flask takes."""
+    """Authlib's server for Django, which takes `query_client` and `save_token` as in Flask."""
 
     def __init__(
         self,

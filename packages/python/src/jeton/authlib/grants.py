@@ -29,15 +29,20 @@ def _tenant_must_exist() -> Iterator[None]:
 
 
 class _StoredGrant(grants.BaseGrant):
-    """A grant whose code or refresh token only `Store.save_token` can spend."""
+    """A grant that spends its code or refresh token in Jeton when the new token is saved."""
 
     store: Store
 
     def save_token(self, token: dict[str, Any]) -> Any:
-        """Lets the server save the token, and spends the grant if the server hasn't done so."""
+        """Calls the server's `save_token`, and ensures that the code or refresh token is spent.
+
+        `Store.save_token` spends it. If the server saves its tokens elsewhere, this method does.
+        """
         saved = super().save_token(token)  # type: ignore[no-untyped-call]
         if not hasattr(self.request, "_saved_in_jeton"):
-            # Another refresh grant knows only the refresh token that the server has saved.
+            # Replace the server's refresh token with Jeton's only if the server uses Jeton's
+            # `RefreshTokenGrant`. Any other refresh grant looks tokens up in the server's own
+            # storage, and would not find Jeton's token.
             find_in_jeton = RefreshTokenGrant.authenticate_refresh_token
             rotates = any(
                 getattr(grant, "authenticate_refresh_token", None) is find_in_jeton
@@ -88,7 +93,11 @@ class RefreshTokenGrant(_StoredGrant, grants.RefreshTokenGrant):
     INCLUDE_NEW_REFRESH_TOKEN = True
 
     def validate_token_request(self) -> None:
-        """Validates the request, and ensures that a failure after the rotation ends no login."""
+        """Validates the request, and prepares for a failure after the token's rotation.
+
+        After such a failure, the client still holds the spent token. The grant then marks the
+        successor as undelivered, so that the client's retry doesn't count as a theft.
+        """
         super().validate_token_request()
         create_response = self.create_token_response
         request: Any = self.request
@@ -101,7 +110,8 @@ class RefreshTokenGrant(_StoredGrant, grants.RefreshTokenGrant):
                     self.store._rotations.mark_undelivered(request.refresh_token.text)
                 raise
 
-        # Wrap the instance's method, because Authlib runs its hooks outside of any override.
+        # Wrap the method on the instance, so that failures in Authlib's hooks are caught, too. An
+        # override in this class would miss them, because Authlib runs the hooks around it.
         self.create_token_response = create_or_mark_undelivered  # type: ignore[method-assign]
 
     @_tenant_must_exist()

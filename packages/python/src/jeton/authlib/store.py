@@ -188,9 +188,10 @@ class Store:
         request._saved_in_jeton = token["access_token"]
 
     def _save_after_server(self, token: dict[str, Any], request: Any, *, rotates: bool) -> None:
-        """Spends the grant of a token that the server has saved elsewhere.
+        """Spends the request's code or refresh token, after the server saved `token` elsewhere.
 
-        A new login keeps the server's refresh token, unless Jeton `rotates` the server's tokens.
+        `rotates` is true if the server uses Jeton's refresh grant. A new login then gets a refresh
+        token from Jeton. Otherwise, it keeps the one that the server generated.
         """
         if not self._has_warned:
             self._has_warned = True
@@ -209,7 +210,8 @@ class Store:
     ) -> None:
         """Consumes the request's code, if it has one, and stores the tokens of a new login."""
         source = self._source(request)
-        # A login that is made from a code inherits the code's position.
+        # Read the log position at which the user authenticated only if there is no code. A login
+        # that is made from a code inherits that position from the code.
         position = self._authenticated_at(user, request) if user and source is None else None
         if isinstance(request.authorization_code, AuthorizationCode):
             origin = request.authorization_code.origin
@@ -241,7 +243,7 @@ class Store:
                 keep_value=source.keep_value,
             )
             _require_granted(consumed)
-        # Without a family, the access token itself stands for the login.
+        # The client gets no refresh token, so mark the access token's record as the login.
         self._save_access_token(
             token,
             scope,
@@ -388,9 +390,9 @@ class Store:
         )
         if hidden is not None:
             return self._token_from_record(text, hidden)
-        # The token may be suspended: nodes of release 0.3.0 can't return a suspended record, but
-        # can delete one. Delete the token's record, so that the token does not become valid again
-        # when the suspension is lifted.
+        # No such token was found, but it may still exist: nodes of release 0.3.0 report a suspended
+        # record as missing. Those nodes can still delete the record. So delete it, or the token
+        # would become valid again when the suspension is lifted.
         unwrap(self._tenant.delete_record(_ACCESS_KIND, text))
         return None
 

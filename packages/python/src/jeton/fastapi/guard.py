@@ -96,8 +96,9 @@ class Guard(SecurityBase):
         * `algorithms`: the accepted signature algorithms. Default: the common asymmetric ones.
         * `max_staleness`: the age of the revocation view beyond which the guard queries the
           cluster.
-        * `family_claim`: the claim with the family ID in hexadecimal. Tokens without it stay valid
-          if their family is revoked by region or by a cap.
+        * `family_claim`: the claim with the family ID in hexadecimal. A token without this claim
+          stays valid if its family is revoked by region, or to enforce a limit on the user's logins
+          (`jeton.Cap`).
         * `device_claim`: the claim with the device ID. Tokens without it survive a revocation by
           device.
         * `cookie`: the access token's cookie, used if there is no authorization header.
@@ -207,7 +208,7 @@ class Guard(SecurityBase):
                 issuer=self._issuer,
                 audience=self._audience,
                 leeway=_CLOCK_SKEW,
-                # PyJWT refuses a `sub` that is a number.
+                # Turn off PyJWT's check of `sub`, which would refuse a numeric user ID.
                 options={"require": ["exp", "iss", "aud"], "verify_sub": False},
             )
         except FetchFailed as error:
@@ -314,8 +315,9 @@ class Guard(SecurityBase):
         secret = encoded(old.ljust(_SECRET_BYTES_MIN, "\0"))
         found = await flight.join(tenant, name, secret, ttl=TTL, after=0, timeout=_REFRESH_TIMEOUT)
         if isinstance(found, flight.Landed):
-            # Jeton's libraries for other languages may share the JSON value null as the result of a
-            # refused refresh.
+            # Another caller has done the exchange, and this is its result. The result is JSON
+            # `null` if the issuer refused the token and that caller used Jeton's library for
+            # another language.
             shared: dict[str, Any] | None = json.loads(found.result)
             return shared
 
