@@ -78,8 +78,9 @@ export interface ProviderRequest {
   /** The id in the browser's cookie, if that session is suspended. */
   suspendedSessionId?: string | undefined;
   /**
-   * Whether this request has deleted a session that had already ended. The provider deletes a
-   * session's old id whenever it changes the id.
+   * Whether this request tried to delete a session that had already ended. To change a session's
+   * id, the provider deletes the old id and then stores the session under the new id. If this flag
+   * is set, `refusesAsEnded` checks for a concurrent logout, which that write would undo.
    */
   hasDeletedEndedSession?: boolean;
   /** Whether the session in the response's cookie could not be stored. */

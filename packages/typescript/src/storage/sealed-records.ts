@@ -69,8 +69,8 @@ export interface WriteOptions extends Omit<NewRecord, "kind" | "key" | "value" |
 }
 
 /**
- * Stores, finds and ends the encrypted values of one record kind. A value is found whichever of the
- * configured storage secrets it was encrypted with.
+ * Stores, finds and ends the encrypted values of one record kind. A lookup finds values that were
+ * encrypted with any of the configured storage secrets.
  */
 export class SealedRecords {
   readonly kind: string;
