@@ -3,9 +3,10 @@ package io.github.jetonstore.spring;
 import java.util.function.Supplier;
 
 /**
- * The result of checking a session's {@link BrowserLogin}.
+ * The result of checking whether a session's {@link BrowserLogin} is revoked or suspended.
  *
- * @param position returns the cluster's position at the check, and always the same one
+ * @param position supplies the cluster's log position for this check. The supplier may read the
+ *     position lazily, at its first call. Every later call returns the same value.
  */
 record LoginCheck(Status status, Supplier<Long> position) {
   enum Status {

@@ -43,8 +43,9 @@ final class LoginGuard {
   private final Map<String, Long> positions = new HashMap<>();
 
   /**
-   * The users who were logged in during this request, until a parallel request logged in another
-   * user. This request must not save their logins over the newer login.
+   * The users whose login this request saw in the session before a parallel request replaced it
+   * with another user's login. This request must not save a login of these users, because that
+   * would overwrite the newer login.
    */
   private final Set<String> replacedUsers = new HashSet<>();
 

@@ -276,7 +276,7 @@ class AuthorizationServerTest {
   }
 
   @Test
-  void failedRevocationCheckKeepsTheLoginsPositionAndFailsAuthorizationRequests() throws Exception {
+  void failedRevocationCheckLeavesLoginUnchangedAndBlocksAuthorization() throws Exception {
     Tenant failing = server.getBean(JetonClient.class).tenant("missing").strict();
     var filter =
         new BrowserLoginFilter(

@@ -318,8 +318,9 @@ class AuthorizationServiceTest {
     saveWithTokens(authorization(), first);
     saveWithTokens(OAuth2Authorization.from(service.findByToken(first, null)), second);
 
-    // This OAuth client doesn't rotate refresh tokens, so the lookup itself must reject the spent
-    // token.
+    // The second save has spent the first refresh token. This OAuth client is configured to reuse
+    // refresh tokens, so no rotation would follow the lookup and detect that the token is spent.
+    // The lookup itself must therefore reject the token.
     assertNull(service.findByToken(first, OAuth2TokenType.REFRESH_TOKEN));
     assertEquals(List.of(1L), logoutHintLifetimesInDays(first + "id"));
     assertEquals(List.of(1L, 30L), logoutHintLifetimesInDays(second + "id"));
