@@ -39,7 +39,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 @pytest.fixture
 def rounds(pytestconfig: pytest.Config) -> Callable[[int, int], int]:
-    """Selects how many rounds a race test runs: fewer with --quick. JETON_ROUNDS overrides it."""
+    """Returns a function that selects the number of rounds of a race test.
+
+    The function returns `few` with --quick, and otherwise `many`. The environment variable
+    JETON_ROUNDS overrides both.
+    """
 
     def chosen(many: int, few: int) -> int:
         usual = few if pytestconfig.getoption("--quick") else many

@@ -335,7 +335,8 @@ async def response_to(request: DriverRequest) -> Json:
             "why": str(error),
         }
     except (Exception, asyncio.CancelledError) as error:
-        # A misspelled option raises TypeError in Python, before the client can validate it.
+        # Python raises TypeError for a misspelled keyword argument before the client can validate
+        # it. Report that case as "untypable": the call can't be written in this language.
         is_untypable = isinstance(error, TypeError) and "misspelt" in request
         return {"outcome": "untypable" if is_untypable else "error", "why": repr(error)}
 

@@ -1,7 +1,8 @@
 """A test authorization server that stores its own tokens.
 
-Its processes share a database. It accepts each refresh token and each assertion once: a used
-refresh token ends its login at once.
+Its processes share a database. The server accepts each refresh token only once, and a reused token
+ends its login immediately. Each request's `authorization` header ends with a random value, which is
+also accepted only once, like a client assertion.
 """
 
 from __future__ import annotations
@@ -84,7 +85,11 @@ def form(token: str) -> dict[str, str]:
 
 
 def credentials(client: str = "web", key: str = "", secret: str = "") -> dict[str, str]:
-    """Returns client credentials with a new assertion."""
+    """Returns the HTTP headers that authenticate an OAuth client for one request.
+
+    The `authorization` header ends with a new random value, which the test server accepts only
+    once. A non-empty `key` is sent as the client's DPoP key.
+    """
     known = secret or f"secret of {client}"
     proof = {"dpop": key} if key else {}
     return {"authorization": f"{client}:{known}:{secrets.token_hex()}", **proof}

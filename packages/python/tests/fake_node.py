@@ -1,4 +1,7 @@
-"""A scriptable node, built on grpcio and Google's protobuf, independent of the client's codec."""
+"""A fake node whose responses the tests control.
+
+It uses grpcio and Google's protobuf, so it shares no encoding code with the client.
+"""
 
 from __future__ import annotations
 
@@ -50,13 +53,17 @@ def failure(code: grpc.StatusCode, reason: str, **more: Any) -> Callable[[Any], 
 
 
 def family(operation: Any) -> Any:
-    """Responds to GetFamily."""
+    """Responds to a GetFamily operation with a family of the user "alice"."""
     found = v1("Family")(family_id=operation.get_family.family_id, subject="alice", client="web")
     return {"get_family": v1("GetFamilyResponse")(family=found)}
 
 
 class FakeNode:
-    """A fake node on loopback. `answer` returns an operation's result, or None to stay silent."""
+    """A fake node that listens on loopback.
+
+    The node calls `answer` for each operation, and sends the result. If `answer` returns None, the
+    node sends no response.
+    """
 
     def __init__(self, answer: Callable[[Any], Any] = family) -> None:
         self.answer = answer
@@ -68,7 +75,7 @@ class FakeNode:
         self.metadata: dict[str, str] = {}
         self.members: list[str] = []
         self.leader = ""
-        """The leader that the status reports."""
+        """The address of the leader that this node reports in its status responses."""
         self.is_ready = True
         self.distance = 0.0
         """The delay of status responses, in seconds."""

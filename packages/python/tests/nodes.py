@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Any
 
 _READY_TIMEOUT_S = 60.0
-# These ports are below the ephemeral range, so the kernel never assigns one to an outgoing
-# connection before the test server binds it.
+# Choose ports below the ephemeral range. Otherwise, the kernel could assign a chosen port to an
+# outgoing connection before the test server binds it.
 _PORTS = iter(random.sample(range(15_000, 31_000), 16_000))
 
 
@@ -71,7 +71,7 @@ class Cluster:
         self._lock = threading.Lock()
         self.nodes: list[Node] = []
         self.environment = dict(os.environ)
-        """The environment of the operator's commands."""
+        """The environment variables for the `jeton` commands that the tests run."""
 
     @property
     def endpoints(self) -> list[str]:

@@ -1,4 +1,4 @@
-"""Hosts with several addresses, one of which is silent."""
+"""Tests connecting to a host that has several addresses, when one address doesn't respond."""
 
 import contextlib
 import errno
@@ -20,7 +20,7 @@ def address_info(server: socket.socket):
 def test_connect_skips_unresponsive_and_closed_addresses():
     with contextlib.ExitStack() as stack:
         silent = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
-        # Once its backlog is full, the listener ignores new connections.
+        # Fill the listener's backlog, so that the listener ignores further connections.
         with contextlib.suppress(TimeoutError):
             while True:
                 stack.enter_context(socket.create_connection(silent.getsockname(), 0.1))

@@ -70,7 +70,8 @@ def test_api_key_authenticates_and_can_be_rotated(harness: Harness, guarded_node
             with pytest.raises(jeton.Denied, match="auth-server"):
                 await client.tenant("other").position()
 
-            # The running client switches to the new key once the old key is rejected.
+            # Replace the API key in the key file, and revoke the old key. When the node rejects the
+            # old key, the running client must switch to the new one.
             key.unlink()
             guarded_nodes.expect("access", "key", "add", name, "--to", str(key))
             guarded_nodes.expect("access", "key", "end", name, "1")

@@ -1,4 +1,4 @@
-"""An Authlib server with two processes, whose tokens are in Jeton."""
+"""Tests an Authlib server that runs as two processes and stores its tokens in Jeton."""
 
 from __future__ import annotations
 
@@ -34,7 +34,10 @@ DEVICE = "urn:ietf:params:oauth:grant-type:device_code"
 WEB = ("web", "s")
 APP = ("app", "")
 NO_REFRESH_CLIENT = ("brief", "s")
-"""Credentials of three OAuth clients: confidential, public, and one without refresh tokens."""
+"""The ID and secret of three OAuth clients.
+
+`WEB` is confidential, `APP` is public, and `NO_REFRESH_CLIENT` gets no refresh tokens.
+"""
 Answer = tuple[int, dict[str, Any]]
 
 
@@ -128,7 +131,8 @@ def test_code_is_exchanged_only_once_even_if_the_client_gets_no_refresh_token(
     assert {body["error"] for code, body in answers if code != 200} == {"invalid_grant"}
     assert server.me(winning_response["access_token"]) == 200
 
-    # Reuse after the replay grace counts as theft, and revokes the code's tokens.
+    # Keep reusing the authorization code. Once `replay_grace` has passed, the reuse counts as a
+    # theft, and revokes the code's tokens.
     deadline = time.monotonic() + 30
     while server.is_active(winning_response["access_token"]):
         assert time.monotonic() < deadline
@@ -274,7 +278,7 @@ def test_device_login_is_unaffected_by_a_revocation_before_the_user_approves_it(
     revoke = ("revoke", "--tenant", "acme", "--subject", "dave")
     for is_revoked_later in (False, True):
         request = server.expect("/device", client, scope="profile")
-        # Simulate a password reset.
+        # Revoke the user's logins, as a password reset does.
         nodes.expect(*revoke)
         response = {"user_code": request["user_code"], "user": "dave", "approved": "yes"}
         assert server.expect("/answer", WEB, **response)["known"]

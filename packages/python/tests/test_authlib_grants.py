@@ -1,4 +1,4 @@
-"""Tests Authlib's grants in servers that fail, or that save their tokens elsewhere."""
+"""Tests Authlib's grants in servers that fail, and in servers that save tokens outside Jeton."""
 
 from __future__ import annotations
 

@@ -42,7 +42,10 @@ def respond_deleted(_: Any) -> Any:
 
 
 def in_sequence(*answers: Any) -> Any:
-    """Returns a handler that uses each given handler once, and then repeats the last."""
+    """Returns a handler that passes each operation to the next handler in `answers`.
+
+    The last handler also serves all further operations.
+    """
     rest = list(answers)
     return lambda operation: (rest.pop(0) if len(rest) > 1 else rest[0])(operation)
 
@@ -54,7 +57,7 @@ def silent(_: Any) -> None:
 def delete_record_at(
     harness: Harness, endpoints: list[str] | str, within: float | None = None, **options: Any
 ) -> Any:
-    """Deletes a record through a new client of the given nodes."""
+    """Deletes a record, using a new client that connects to `endpoints`."""
 
     async def scenario() -> Any:
         async with harness.client(endpoints, **options) as client:
@@ -155,7 +158,8 @@ def test_client_works_in_a_new_event_loop_after_its_first_loop_has_ended() -> No
 
         for run in (scenario, scenario, run_and_close):
             with warnings.catch_warnings():
-                # Connections stay open when their event loop ends, which causes a warning.
+                # Ignore the warning about connections that are still open when their event loop
+                # ends.
                 warnings.simplefilter("ignore", ResourceWarning)
                 asyncio.run(run())
                 gc.collect()
@@ -470,7 +474,7 @@ def test_large_payloads_can_be_sent_and_received(harness: Harness) -> None:
             updated = jeton.unwrap(await acme.update_family(FAMILY, 1, payload=payload))
             assert updated.version == len(payload)
             node.answer = large
-            for _ in range(12):  # In total, this exceeds the HTTP/2 flow control window.
+            for _ in range(12):  # Together, the responses exceed the flow control window.
                 assert jeton.unwrap(await acme.get_family(FAMILY)).payload == payload
 
     with FakeNode(answer) as node:

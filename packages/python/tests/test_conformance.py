@@ -222,8 +222,9 @@ def test_encoded_requests_match_the_vectors(
     case: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     call = dict(case["call"])
-    # Replace random bytes with the vector's values, selected by size: 32 bytes for secrets, 24 for
-    # nonces, and 16 for the family ID and then the request ID.
+    # Make `random_bytes` return the test vector's values. The requested size selects the value: 32
+    # bytes are a secret, and 24 bytes are a nonce. 16 bytes are the family ID first, if the
+    # operation creates a family, and then the request ID.
     random = {
         32: [h(call[name]) for name in ("successor_secret", "secret") if name in call],
         24: [h(call["nonce"])] if "nonce" in call else [],

@@ -31,7 +31,7 @@ def blocks(page: str, language: str = "python") -> list[str]:
 
 @pytest.fixture(scope="module")
 def endpoint() -> Iterator[str]:
-    """A development node, as the examples assume."""
+    """Yields the address of a development node, which the documentation's examples need."""
     with dev_node() as address:
         yield address
 

@@ -17,7 +17,10 @@ LEADER_KILL_COUNT = 3
 
 
 def test_refreshes_survive_leader_failures(harness: Harness, private_nodes: Cluster) -> None:
-    """Rotates each family repeatedly, and presents each token three times."""
+    """Rotates each family's token repeatedly while leaders are killed.
+
+    The test presents each token three times.
+    """
     stop = threading.Event()
     rotations = [0] * FAMILY_COUNT
 

@@ -172,9 +172,9 @@ def test_signing_keys_are_refetched_and_stay_cached_during_an_outage(
         keys = Keys(fetch)
         assert await subject(keys, issuer.sign())
 
-        # The issuer withdraws its signing key. At minute 1, the key is still accepted because it is
-        # cached. At minute 6, the cache has expired, but the key is accepted because refetching the
-        # keys fails.
+        # The issuer withdraws its signing key. At minute 1, the key is still accepted, because it
+        # is cached. At minute 6, the cache has expired, but fetching the keys fails. So the cached
+        # key is still accepted.
         published = {"keys": []}
         for minutes in (1, 6):
             assert await subject(keys, issuer.sign()), minutes
@@ -243,13 +243,14 @@ def test_concurrent_requests_with_the_same_cookie_cause_only_one_token_refresh(
         assert (status, user) == (200, "dave") and token != first.token.expose()
         assert exchanged == [first.token.expose()]
 
-        # Expired bearer tokens are not refreshed by the guard. A refused refresh token results in
-        # 401.
+        # The guard doesn't refresh an expired token from the `authorization` header. It also
+        # responds with 401 if the issuer refuses the refresh token in a cookie.
         assert (await get_with_token(apps[0], ended)).status_code == 401
 
         async with browser(apps[0], at=ended, rt="unknown") as web:
             assert (await web.get("/me")).status_code == 401
-            # Refusals are not cached, because the issuer may have refused by mistake.
+            # The guard doesn't cache the issuer's refusal, which may have been a mistake. So the
+            # second request reaches the issuer, too.
             assert (await web.get("/me")).status_code == 401
 
         assert exchanged.count("unknown") == 2

@@ -1,4 +1,4 @@
-"""FastMCP with its logins in Jeton."""
+"""Tests a FastMCP server that stores its logins in Jeton."""
 
 from __future__ import annotations
 
@@ -50,7 +50,10 @@ def log_in(web: httpx.Client, client: dict[str, Any], user: str) -> dict[str, An
 def refresh_together(
     nodes: Cluster, replicas: Sequence[httpx.Client], client: dict[str, Any], token: dict[str, Any]
 ) -> dict[str, Any]:
-    """Refreshes one token concurrently, with lost responses and a leader failure."""
+    """Refreshes one token from many callers at once.
+
+    Meanwhile, the leader is killed, and some callers time out and retry.
+    """
     form = {"grant_type": "refresh_token", "refresh_token": token["refresh_token"]}
 
     def ask(turn: int) -> httpx.Response:
@@ -131,8 +134,8 @@ def test_replicas_never_send_the_same_refresh_token_to_the_upstream_server_twice
 
     with answering(rotating) as other:
         shared = "http://127.0.0.1:1", ",".join(nodes.endpoints), other
-        # The expiry threshold exceeds the upstream token's lifetime, so each request refreshes that
-        # token.
+        # Set FastMCP's expiry threshold above the upstream token's lifetime. FastMCP then refreshes
+        # the upstream token on every request.
         one, two = (
             replica(*shared, token_expiry_threshold_seconds=7200).http_app(stateless_http=True)
             for _ in range(2)
@@ -157,7 +160,8 @@ def test_upstream_refresh_completes_after_its_lease_is_lost(private_nodes: Clust
 
     def rotating(path: str, body: bytes) -> bytes:
         presented.extend(parse_qs(body.decode()).get("refresh_token", []))
-        # During the first refresh, pause all nodes for longer than the lease's 15 s.
+        # During the first upstream refresh, pause all nodes for 16 s. The lease on the refresh lock
+        # lasts only 15 s, so it expires.
         for node in private_nodes.nodes if len(presented) == 1 else ():
             node.signal(signal.SIGSTOP)
             Timer(16, node.signal, [signal.SIGCONT]).start()

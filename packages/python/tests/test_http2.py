@@ -138,7 +138,7 @@ def test_protocol_violation_raises_wire_error(data: bytes) -> None:
 
 
 def test_rfc_7541_examples_are_decoded() -> None:
-    """Appendix C.6 covers Huffman coding and eviction from the dynamic table."""
+    """Decodes the examples of appendix C.6, which use Huffman coding and table eviction."""
     decoder = hpack.Decoder()
     first = decoder.decode(
         bytes.fromhex(

@@ -1,4 +1,4 @@
-"""Leases, watches and views across system suspend, forks and disconnections."""
+"""Tests leases, watches and views when the machine sleeps, forks or loses its connection."""
 
 from __future__ import annotations
 
@@ -62,7 +62,8 @@ def test_leases_are_renewed_in_every_event_loop() -> None:
         client = jeton.Client(node.endpoint)
         for is_last in (False, True):
             with warnings.catch_warnings():
-                # Connections stay open when their event loop ends, which causes a warning.
+                # Ignore the warning about connections that are still open when their event loop
+                # ends.
                 warnings.simplefilter("ignore", ResourceWarning)
                 asyncio.run(scenario(is_last))
                 gc.collect()

@@ -1,4 +1,4 @@
-"""Locks, single flights and the vault, at three real nodes."""
+"""Tests locks, `single_flight` and the vault against three real nodes."""
 
 from __future__ import annotations
 

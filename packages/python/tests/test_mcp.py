@@ -101,8 +101,8 @@ def test_client_registration_stays_readable_while_the_encryption_key_is_rotated(
             with pytest.raises(jeton.SealError):
                 await late.get_client(name)
             found = await between.get_client(name)
-            # Reading the client's registration re-encrypted it, so the new key alone can decrypt
-            # it.
+            # `between.get_client` has re-encrypted the registration with the new key. So `late`,
+            # which has only the new key, can now decrypt the registration.
             assert found is not None and await late.get_client(name) == found
 
     asyncio.run(run())

@@ -1,4 +1,4 @@
-"""Node selection by latency. `conformance/` also tests distant nodes and outages."""
+"""Tests node selection by latency. `conformance/` has more tests, for distant nodes and outages."""
 
 from __future__ import annotations
 
@@ -23,7 +23,8 @@ NodePair = tuple[FakeNode, FakeNode]
 def two_nodes(monkeypatch: pytest.MonkeyPatch) -> Iterator[NodePair]:
     monkeypatch.setattr("jeton._transport.router._NODE_SELECTION_INTERVAL", 0.05)
     monkeypatch.setattr("jeton._transport.router.random.randrange", lambda _: 0)
-    # Allow for scheduling delays on a busy machine.
+    # Raise the latency tolerance, so that scheduling delays on a busy machine don't make a node
+    # seem distant.
     monkeypatch.setattr("jeton._transport.selector._LATENCY_TOLERANCE", 0.2)
     with FakeNode() as first, FakeNode() as second:
         first.members = second.members = [first.endpoint, second.endpoint]

@@ -1,4 +1,4 @@
-"""All operations, at three real nodes."""
+"""Tests all operations against three real nodes."""
 
 from __future__ import annotations
 

@@ -194,7 +194,7 @@ def test_answer_refresh_returns_the_stored_response_for_the_same_token_and_clien
     answers = [acme.answer_refresh(token, "web", lambda: {"access_token": "a"}) for _ in range(2)]
     assert answers == [{"access_token": "a"}] * 2
 
-    # All client libraries share this stored format.
+    # Check the lock name and the stored JSON, which Jeton's libraries for all languages share.
     place = f"refresh/{hashlib.sha256(token.encode()).hexdigest()[:32]}"
     stored = acme.single_flight(place, token, lambda _: b"")
     assert json.loads(stored.result) == {"client": "web", "answer": {"access_token": "a"}}

@@ -27,7 +27,8 @@ SECRETS: list[Any] = [
 @pytest.mark.parametrize("secret", SECRETS, ids=lambda secret: type(secret).__name__)
 def test_secrets_are_redacted(secret: Any) -> None:
     shown = f"{secret} {secret!r} {secret:>40} {[secret]} {secret!s}"
-    # "ERER" is the base64 encoding of the native token's secret bytes, 0x11.
+    # "ERER" would reveal the native token's secret: it is the base64 encoding of repeated 0x11
+    # bytes.
     assert SECRET_TEXT not in shown and "jrt_" not in shown and "ERER" not in shown
     with pytest.raises(TypeError, match="can't be pickled"):
         pickle.dumps(secret)

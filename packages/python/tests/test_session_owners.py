@@ -1,4 +1,7 @@
-"""Tests how web sessions get their owner. tests/interop/adapters tests the ordinary logouts."""
+"""Tests how web sessions get their owner.
+
+The tests of ordinary logouts are in tests/interop/adapters.
+"""
 
 from __future__ import annotations
 
@@ -140,7 +143,10 @@ def test_login_survives_a_logout_by_its_own_request_but_not_by_a_concurrent_requ
 
 
 def remember(browser: Any, name: str, is_older: bool = False) -> str:
-    """Leaves only a "remember me" cookie in the browser, and returns its value."""
+    """Gives the browser a "remember me" cookie and no session cookie. Returns the cookie's value.
+
+    With `is_older`, the cookie is Flask-Login's own, as from before the application used Jeton.
+    """
     if is_older:
         browser.set_cookie("remember_token", flask_login.encode_cookie(name, key="of tests"))
     else:
@@ -167,8 +173,8 @@ def test_remember_me_cookie_is_refused_during_a_suspension_and_after_a_logout(
     browser.post("/logout-everywhere")
     late = browser.get("/me")
     assert late.text == ""
-    # The response must not delete the "remember me" cookie. If it arrived late, it would delete the
-    # cookie of the browser's next login.
+    # The response must not delete the "remember me" cookie. If such a response arrived late, it
+    # would delete the cookie of the browser's next login.
     assert "remember_token" not in str(late.headers)
     browser.post(f"/login/{name}")
     browser.delete_cookie("session")
@@ -288,8 +294,8 @@ def test_late_request_cannot_restore_a_remember_me_login(
     assert browser.get("/me").text == ""
     late = late_tab.get("/me")
     assert late.text == ""
-    # The response must not set a session cookie. If it arrived late, it would overwrite the cookie
-    # of the browser's next login.
+    # The response must not set a session cookie. If such a response arrived late, it would
+    # overwrite the cookie of the browser's next login.
     assert not any(header.startswith("session=") for header in late.headers.getlist("Set-Cookie"))
     assert phone.get("/me").text == name
 

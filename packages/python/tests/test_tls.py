@@ -19,7 +19,7 @@ from jeton import Tls
 
 @pytest.fixture
 def encrypted(tmp_path: Path) -> Iterator[tuple[FakeNode, str]]:
-    """Provides a node with a certificate for `node.example` that requires client certificates."""
+    """Provides a TLS node that requires client certificates. Its own name is `node.example`."""
     pki(tmp_path, "authority")
     pki(tmp_path, "node", "node.example", "--to", "node")
     pki(tmp_path, "client", "client.example", "--to", "client")

@@ -24,7 +24,7 @@ EXIT_MODES = ("sigterm", "exception", "loop", "closed", "worker")
 
 
 class Upstream:
-    """A server that rotates refresh tokens, and logs out a client that presents a used one."""
+    """An upstream server that rotates refresh tokens. A reused token ends the client's login."""
 
     def __init__(self) -> None:
         self.newest: str | None = "r0"
@@ -130,7 +130,8 @@ def test_rotating_the_vault_key_during_concurrent_refreshes_reuses_no_spent_toke
 def test_vault_entry_is_revoked_with_the_grant_that_it_belongs_to(
     client: jeton.sync.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # Shorten the time for which a failed refresh is cached.
+    # Shorten the time for which the vault caches a failed refresh, so that the test's later calls
+    # refresh again.
     monkeypatch.setattr("jeton.vault._ERROR_TTL", 0.001)
     acme = client.tenant("acme")
     vault = acme.vault(KEY)

@@ -67,7 +67,8 @@ def test_watch_resumed_from_an_event_inside_a_snapshot_loads_a_new_snapshot(
         events = [event for event in first.events if event.position in done]
         assert len(events) == 2, "the events keep their positions"
 
-        # Add an event, so that a watch that wrongly skips the snapshot does not hang.
+        # Make one more revocation. If the watcher wrongly skips the snapshot, it then receives this
+        # event, and the test fails instead of hanging.
         done.add(unwrap(await acme.revoke_where(subject=name("c"))).position)
         for event in events:
             saved = jeton.Place(event.place.cluster, event.place.position, event.place.unix_ms)

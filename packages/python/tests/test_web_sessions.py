@@ -75,7 +75,8 @@ def act(session: Any, user: str, action: str, asked: dict[str, str]) -> dict[str
         session["slow"] = {"at": 1}
         session["cart"] = [*session["cart"], "milk"]
         if hasattr(session, "save"):
-            # Save explicitly. Django saves the session a second time when the request ends.
+            # Save explicitly, to test a repeated save. Django saves the session again when the
+            # request ends.
             session.save()
     elif action == "switch":
         assert session[user]
@@ -378,8 +379,8 @@ def test_django_replaces_the_cookie_of_a_suspended_session_only_at_a_login(
         assert user(site.visit("/me", browser)) == "bob"
         assert site.visit("/me", dict(copy)) == {}
 
-        # Bob's login has replaced the cookie in `copy`. A late request that still sends the old
-        # cookie gets a new cookie only if it stores new values.
+        # `copy` still holds the cookie that Bob's login has replaced. A late request with that old
+        # cookie gets a new cookie only if the request stores new values.
         late = dict(copy)
         site.visit("/me?cycle=1", late)
         assert late == copy

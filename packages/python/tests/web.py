@@ -56,7 +56,10 @@ def serving(app: Any) -> Iterator[str]:
 
 @contextmanager
 def answering(answer: Callable[[str, bytes], bytes]) -> Iterator[str]:
-    """Serves the JSON that a function returns for each path and body, and yields the URL."""
+    """Runs an HTTP server, and yields its URL.
+
+    The server passes each request's path and body to `answer`, and responds with the returned JSON.
+    """
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:

@@ -19,8 +19,9 @@ _DEVICE_BYTES_MAX = 256
 OriginOption = bool | Callable[[Any], Origin | None]
 """The type of an adapter's option `origin`, which says where a request came from.
 
-True uses the client's IP address, and False stores nothing. A function receives the request, and
-returns an `Origin`.
+If the option is True, the adapter stores the client's IP address. If it is False, the adapter
+stores nothing. If it is a function, the adapter passes it the request, and stores the `Origin` that
+it returns.
 """
 
 
@@ -64,8 +65,8 @@ def _usable_device(device: object) -> str:
 def accepted(result: T | Refusal | Superseded) -> T | None:
     """Returns a successful result, or None if the adapter should respond with `invalid_grant`.
 
-    Raises `Refused` if a cluster limit was reached. `invalid_grant` would make the user sign in
-    again, which would not help in that case.
+    If a cluster limit was reached, raises `Refused` instead. The response `invalid_grant` would
+    make the user sign in again, and a new login doesn't help against a limit.
     """
     if isinstance(result, Refusal) and result.code is RefusalCode.LIMIT_REACHED:
         raise Refused(result)
@@ -75,7 +76,8 @@ def accepted(result: T | Refusal | Superseded) -> T | None:
 def is_replayed(code: Record, grace: float) -> bool:
     """Returns whether an authorization code was consumed at least `grace` seconds ago.
 
-    Such a late second use counts as a replay attack instead of a client's retry.
+    A second use of the code within `grace` counts as the client's retry. A later use counts as a
+    replay attack.
     """
     return code.consumed_at is not None and time() - code.consumed_at.timestamp() >= grace
 
@@ -86,6 +88,9 @@ def clamp_lifetime(duration: Seconds) -> float:
 
 
 def family_lifetimes(lifetime: Seconds | None, idle: Seconds | None) -> dict[str, Any]:
-    """Returns lifetime arguments for `create_family`. None selects the tenant's maximum."""
+    """Returns the arguments `lifetime` and `idle` for `create_family`.
+
+    A `lifetime` of None selects the tenant's maximum lifetime.
+    """
     is_longest = lifetime is None or clamp_lifetime(lifetime) == LIFETIME_MAX
     return {"lifetime": None if is_longest else lifetime, "idle": idle and clamp_lifetime(idle)}

@@ -1,7 +1,7 @@
 """The log position at which a request began to authenticate its user.
 
-An adapter creates each login with that position. A logout that happens while the application checks
-the old password then also ends the new login.
+An adapter creates each login with that position. The user may be logged out while the application
+is still checking the password. That logout has a later position, so it also ends the new login.
 """
 
 from __future__ import annotations
@@ -21,7 +21,10 @@ BEFORE_ALL_LOGOUTS = 1
 Every logout has a later position, and so ends such a login.
 """
 REQUEST_KEY = "jeton.authentication"
-"""Where a session adapter leaves its `Authentication` in a request's environment or scope."""
+"""The key under which a session adapter stores a request's `Authentication`.
+
+The key is in the request's WSGI environment or ASGI scope.
+"""
 _PAGE_VIEW_TIMEOUT = 2.0
 """Timeout in seconds for reading the log position during a page view.
 
@@ -43,7 +46,7 @@ class Authentication:
 
     def __init__(self, tenant: Tenant, position: int | None = None) -> None:
         self.position = position
-        """A log position from before the check, or None if none has been read."""
+        """A log position from before the credentials were checked, or None if not yet read."""
         self._tenant = tenant
         self._failure: Error | None = None
         self._own_logouts: dict[str, int] = {}
@@ -52,8 +55,8 @@ class Authentication:
     async def begin(self) -> None:
         """Reads the cluster's log position, unless it is already known.
 
-        If the read fails, `position_for` raises the error later. So only a request that logs a user
-        in fails.
+        If the read fails, this method stores the error, and `position_for` raises it later. The
+        error therefore fails a request only if that request logs a user in.
         """
         try:
             self.position = self.position or await self._tenant.position()
@@ -61,9 +64,10 @@ class Authentication:
             self._failure = error
 
     async def begin_page_view(self) -> None:
-        """Reads the position for a request that is rarely a login, with a short timeout.
+        """Reads the log position with a short timeout, for a request that is rarely a login.
 
-        If the read fails, all earlier logouts of the user apply to a login by this request.
+        If the read fails, the position becomes `BEFORE_ALL_LOGOUTS`. If the request then logs a
+        user in, every earlier logout of that user also ends the new login.
         """
         try:
             self.position = self.position or await self._tenant.position(timeout=_PAGE_VIEW_TIMEOUT)
@@ -79,7 +83,8 @@ class Authentication:
         for name in ("META", "environ", "scope"):
             values = getattr(request, name, None)
             earlier = values.get(REQUEST_KEY) if isinstance(values, dict) else None
-            # Another client may use another cluster, whose positions mean nothing here.
+            # Skip an authentication that used another Jeton client. That client may be connected to
+            # another cluster, whose log positions can't be compared with this cluster's.
             if earlier is None or earlier._tenant._core is not self._tenant._core:
                 continue
             is_known = earlier.position not in (None, BEFORE_ALL_LOGOUTS)
@@ -92,8 +97,9 @@ class Authentication:
         if self._failure is not None:
             raise self._failure
         self.position = self.position or await self._tenant.position()
-        # A request may log its user out everywhere and then in again, as after a password change.
-        # Date the new login no earlier than that logout, so that the logout doesn't end it.
+        # A request may log its user out everywhere and then log the user in again, as after a
+        # password change. Return at least the position of that logout, so that the logout doesn't
+        # end the new login.
         return max(self.position, self._own_logouts.get(subject, 0), self._own_logouts.get("", 0))
 
     def has_logged_out(self, subject: str) -> bool:
@@ -102,7 +108,10 @@ class Authentication:
 
 
 def note_logout(tenant: str, subject: str, position: int) -> None:
-    """Records a revocation by the current request. `subject` is empty if it names no user."""
+    """Records that the current request has made a revocation at the log position `position`.
+
+    `subject` is empty if the revocation names no user.
+    """
     for reference in _running.get([]):
         authentication = reference()
         if authentication is not None and authentication._tenant.name == tenant:

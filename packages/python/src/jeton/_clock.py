@@ -8,8 +8,8 @@ import time
 def uptime() -> float:
     """Returns monotonic seconds, including time during which the machine was suspended.
 
-    Leases keep expiring in the cluster while this machine is suspended, so that time must count.
-    Without `CLOCK_BOOTTIME`, whether it counts depends on the operating system.
+    Leases keep expiring in the cluster while this machine is suspended, so that time must count. On
+    a system without `CLOCK_BOOTTIME`, the result may omit that time.
     """
     if hasattr(time, "CLOCK_BOOTTIME"):
         return time.clock_gettime(time.CLOCK_BOOTTIME)

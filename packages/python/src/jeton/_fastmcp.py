@@ -1,7 +1,7 @@
 """Patches FastMCP's OAuth proxy to work with several replicas.
 
-The proxy refreshes upstream tokens at its token endpoint and while authenticating requests. Only
-the second path takes a lock, and that lock is process-local. The proxy also treats a storage
+The proxy refreshes upstream tokens in two places. Its token endpoint refreshes without a lock. Its
+request authentication takes a lock, but only within one process. The proxy also treats a storage
 failure during authentication as a logged-out user. No public hook changes either behaviour.
 
 The context managers here are classes instead of `contextlib` generators. `contextlib` assigns to an
@@ -26,7 +26,8 @@ from jeton.model import unwrap
 from jeton.tenant import Tenant
 from jeton.tokens import digest
 
-# The proxy's collections of OAuth clients, authorization requests, codes and upstream tokens.
+# The names of the collections in which FastMCP's OAuth proxy stores its OAuth clients,
+# authorization requests, codes and upstream tokens.
 CLIENTS = "mcp-oauth-proxy-clients"
 TRANSACTIONS = "mcp-oauth-transactions"
 CODES = "mcp-authorization-codes"
@@ -37,7 +38,7 @@ _failures: ContextVar[list[Error]] = ContextVar("jeton.fastmcp")
 storage_timeout: ContextVar[float | None] = ContextVar("jeton.patience", default=None)
 """A longer timeout for `JetonStore` calls during a refresh, or None at other times.
 
-If the write of a new upstream token timed out, that token would be lost.
+The timeout is longer because a new upstream token would be lost if its write timed out.
 """
 
 
@@ -55,7 +56,8 @@ class RecordFailures:
 class _RefreshLock:
     """The cluster-wide lock on a set of upstream tokens.
 
-    A lost lease doesn't interrupt the block, because that would lose the new upstream token.
+    The `async with` block keeps running even if the lock's lease is lost. Interrupting the block
+    would lose the new upstream token.
     """
 
     def __init__(self, tenant: Tenant, token_id: str) -> None:
@@ -74,7 +76,7 @@ class _RefreshLock:
 
 
 async def is_current(proxy: Any, refresh_token: str) -> bool:
-    """Returns whether a refresh token of the proxy is unspent, and its login active."""
+    """Returns whether a refresh token of FastMCP's proxy is unspent and has an active login."""
     mapping = await proxy._jti_mapping_store.get(key=_claims(refresh_token)["jti"])
     return bool(mapping and await proxy._upstream_token_store.get(key=mapping.upstream_token_id))
 
@@ -114,7 +116,10 @@ def replicate(proxy: Any, tenant: Tenant) -> None:
         metadata = await proxy._refresh_token_store.get(key=token_hash)
 
         async def restore_token(failed_at: float) -> None:
-            """Writes back the two values that the proxy deletes to spend a refresh token."""
+            """Makes the refresh token usable again after its exchange has failed.
+
+            The proxy spends a refresh token by deleting two values. This function writes both back.
+            """
             async with lock(mapping.upstream_token_id):
                 rotated = await proxy._rotated_refresh_store.get(key=token_hash)
                 has_retry_succeeded = rotated is not None and rotated.rotated_at > failed_at

@@ -32,20 +32,27 @@ from jeton.model import Origin, RecordLogin, Refusal, RefusalCode, Roots, unwrap
 from jeton.tokens import Secret
 
 _PENDING_KIND = "fastmcp/pending"
-"""The kind of the records with upstream tokens that arrived after their login was suspended.
+"""The kind of the records that hold upstream tokens which were refreshed during a suspension.
 
-Such a record is encrypted with the login's former tokens, so it is unreadable once the login ends.
+Such a record is encrypted with the tokens that the login had before the refresh. When the login
+ends, those tokens are gone, so the record becomes unreadable.
 """
 _CLIENT_BYTES_MAX = 256
 """Maximum size of an OAuth client's ID in the cluster."""
 _refreshed_set: ContextVar[str | None] = ContextVar("jeton.fastmcp.set", default=None)
-"""The token set that the current request has read under the refresh lock, as JSON."""
+"""The upstream tokens that the current request has read under the refresh lock, as JSON."""
 _authenticated_at: ContextVar[int | None] = ContextVar("jeton.fastmcp.login", default=None)
-"""The log position at which a login began, while the proxy creates its code or token set."""
+"""The log position at which the current login began.
+
+It is set only while FastMCP's proxy creates the login's code or stores its upstream tokens.
+"""
 _unspent_code: ContextVar[str | None] = ContextVar("jeton.fastmcp.code", default=None)
-"""The code that the proxy is exchanging, until the proxy deletes it."""
+"""The authorization code that FastMCP's proxy is exchanging, or None once the code is deleted."""
 _reused_from: ContextVar[Origin | None] = ContextVar("jeton.fastmcp.reuse", default=None)
-"""The request's IP address and device, while the proxy checks a refresh token for reuse."""
+"""The current request's IP address and device, for reporting a theft.
+
+The value is set only while FastMCP's proxy checks a refresh token for reuse.
+"""
 
 
 def name_owners(proxy: Any, user: UserOption | None, origin: OriginOption) -> None:
@@ -84,7 +91,11 @@ class _Logins:
         return getattr(self._store, name)
 
     async def get(self, key: str, *, collection: str) -> dict[str, Any] | None:
-        """Returns a value. During a refresh, raises `TokenError` unless the login is active."""
+        """Returns a stored value, or None if it is missing.
+
+        During a refresh, a read of the upstream tokens raises `TokenError` if their login is
+        revoked or suspended.
+        """
         value = await self._read(key, collection)
         is_refreshing = collection == TOKEN_SETS and storage_timeout.get() is not None
         if not is_refreshing:
@@ -119,7 +130,11 @@ class _Logins:
             )
 
     async def _read(self, key: str, collection: str) -> dict[str, Any] | None:
-        """Returns a value. If it is a token set, first stores its missing owner or OAuth client."""
+        """Returns a stored value, or None if it is missing.
+
+        The record of a login's upstream tokens may still lack its user or its OAuth client. This
+        method first adds them to the record.
+        """
         with RecordFailures():
             while entry := await self._store._find(collection, key, {}):
                 if collection != TOKEN_SETS:
@@ -145,10 +160,10 @@ class _Logins:
             return
 
         if position is None:
-            # This write comes from a refresh, so only update the token set: creating it could
-            # restore a revoked login. Then read the set again. An older set may still lack its
-            # owner, because an expired upstream token can't identify the user. The read stores the
-            # owner, so that the owner's earlier logouts apply.
+            # This write comes from a refresh. Update the token set, but never create it, because
+            # that could restore a revoked login. Then call `_read`, which stores the set's owner if
+            # the owner is missing, so that the owner's earlier logouts apply. An older set may lack
+            # its owner because an expired upstream token can't identify the user.
             if not await self._store._update(collection, key, value, ttl):
                 await self._keep_pending(value, ttl)
             is_active = await self._read(key, collection) is not None
@@ -172,7 +187,11 @@ class _Logins:
             raise TokenError("invalid_grant", "the login is revoked or suspended")
 
     async def delete(self, key: str, *, collection: str) -> bool:
-        """Deletes a value, and reports a theft if a reused refresh token is the cause."""
+        """Deletes a value.
+
+        If the proxy deletes the value because a refresh token was reused, this method also reports
+        a theft to the cluster.
+        """
         if collection == CODES:
             # Older versions of FastMCP delete a code before they store its token set. Forget the
             # code, so that `put` doesn't name a deleted record as the set's source.
@@ -180,7 +199,10 @@ class _Logins:
         return await self._store._delete(collection, key, _reused_from.get())
 
     async def _complete_roots(self, roots: Roots, value: Mapping[str, Any]) -> Roots:
-        """Returns `roots` with a token set's owner and OAuth client, as far as they are known."""
+        """Returns `roots`, with the user and the OAuth client of the token set `value` added.
+
+        A user or client that is unknown stays empty.
+        """
         client = value["client_id"]
         # An OAuth client's ID may be any URL. Omit an ID that is too long or unprintable, because
         # the cluster would refuse to store the login with it.
@@ -189,7 +211,10 @@ class _Logins:
         return replace(roots, subject=owner, client=client if is_valid else "")
 
     async def _find_owner(self, value: Mapping[str, Any]) -> str:
-        """Verifies a set's upstream token, and returns its user, or "" if the user is unknown."""
+        """Returns the user of a token set, or "" if the user is unknown.
+
+        The user comes from the set's upstream token, which this method verifies.
+        """
         token = self._proxy._get_verification_token(UpstreamTokenSet.model_validate(value))
         verified = await self._proxy._token_validator.verify_token(token) if token else None
         if verified is None:
@@ -255,6 +280,7 @@ def _request_origin(origin: OriginOption) -> Origin:
     try:
         request = get_http_request()
     except RuntimeError:
-        # The application serves the proxy's routes outside of FastMCP's middleware.
+        # FastMCP knows no current request if the application serves the proxy's routes outside of
+        # FastMCP's middleware. The origin is then unknown.
         return Origin()
     return origin_of(origin, request)

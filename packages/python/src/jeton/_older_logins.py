@@ -18,7 +18,7 @@ _MARK_KIND = "web/moved"
 async def move(
     tenant: Tenant, kind: str, cookie: str, value: bytes, lifetime: Seconds, *, is_signed: bool
 ) -> bool:
-    """Stores a migrated login without an owner, dated so that every past logout applies to it.
+    """Stores a migrated login. Its record has no owner yet, and every past logout applies to it.
 
     Returns False if the tenant is suspended. The caller must then repeat the migration later.
 

@@ -1,4 +1,4 @@
-"""Finds the user who owns a web session, and warns if the adapter looks in the wrong place."""
+"""Finds the user who owns a web session, and warns if the option `user` seems to be wrong."""
 
 from __future__ import annotations
 
@@ -12,15 +12,16 @@ from jeton.errors import InvalidRequest, mistyped
 UserOption = bool | str | Callable[[Any], object]
 """The type of an adapter's option `user`, which says where a session holds its user's ID.
 
-True searches `_USUAL_KEYS`, and False stores no owners. A string names one session key. A function
-receives the session's values, and returns the user.
+If the option is True, the adapter looks under the keys in `_USUAL_KEYS`. If it is a string, the
+adapter looks under that key. If it is a function, the function receives the session's values, and
+returns the user. If it is False, the adapter stores no owners.
 """
 
 _USUAL_KEYS = ("user_id", "_user_id", "user")
 _FRAMEWORK_KEYS = {"_flashes", "_fresh", "_permanent"}
 """Keys of Flask and Flask-Login that never identify a user."""
 _OWNERLESS_SESSIONS_MAX = 100
-"""The number of new sessions after which an adapter warns if none has had an owner."""
+"""An adapter logs a warning after this many new sessions, if no session has had an owner."""
 _ADVICE = "Set the option `user` to the key of the user's ID, or to False if nobody logs in"
 
 
@@ -47,14 +48,14 @@ class Owners:
         if not isinstance(user, bool | str) and not callable(user):
             raise mistyped("user", user, "True, False, a key of the session or a function")
         self.keys = (user,) if isinstance(user, str) else _USUAL_KEYS
-        """The keys whose removal logs the user out."""
+        """The session keys that hold the user's ID. Removing such a key logs the user out."""
         self.is_automatic = user is True or callable(user)
         """Whether the option `user` is True or a function.
 
         If the option names a session key instead, the adapter keeps the defaults of release 0.3.0.
         """
         self.are_named = user is not False
-        """Whether the cluster learns the users' IDs."""
+        """Whether the adapter sends users' IDs to the cluster as the owners of sessions."""
         self._user = user
         self._advice = advice
         self._has_seen_owner = False
@@ -78,14 +79,17 @@ class Owners:
     def may_hide_login(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> bool:
         """Returns whether a request may have logged a user in under an unknown session key.
 
-        Any added key is suspect until the adapter has found an owner in some session, because the
-        option `user` may point to the wrong place.
+        Until the adapter has found an owner in some session, the option `user` may be wrong. During
+        that time, any key that a request adds to its session could hold a user's ID.
         """
         new_keys = after.keys() - before.keys() - _FRAMEWORK_KEYS
         return self.is_automatic and not self._has_seen_owner and bool(new_keys)
 
     def check_ownerless(self, values: Mapping[str, Any], *, is_new: bool) -> bool:
-        """Returns whether a session without an owner is anonymous, and warns if it may not be."""
+        """Returns whether a session without an owner is anonymous.
+
+        Logs a warning if the session may belong to a user whom the option `user` fails to find.
+        """
         if self._user is False:
             return False
         if users := usual_users(values):
@@ -108,13 +112,16 @@ class Owners:
 
 
 def usual_users(values: Mapping[str, Any]) -> dict[str, str]:
-    """Returns the user ID under each of `_USUAL_KEYS` for which the session has one."""
+    """Returns the user IDs that a session holds under the keys in `_USUAL_KEYS`, by key."""
     users = {key: _subject_or_text(values.get(key)) for key in _USUAL_KEYS}
     return {key: user for key, user in users.items() if user}
 
 
 def _subject_or_text(user: object) -> str:
-    """Converts any value to a subject, because release 0.3.0 accepted any value under a key."""
+    """Like `subject_of`, but converts an unsupported value with `str` instead of raising.
+
+    This keeps compatibility with release 0.3.0, which accepted any value as a user's ID.
+    """
     try:
         return subject_of(user)
     except InvalidRequest:

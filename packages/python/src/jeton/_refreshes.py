@@ -62,7 +62,7 @@ class PresentedRefresh:
 
     token: str = field(repr=False)
     client: str
-    """The client, as the server has authenticated it."""
+    """The ID of the OAuth client that the server has authenticated."""
     key: str = ""
     """The thumbprint of the client's proof-of-possession key, or empty."""
     asked: str | None = None
@@ -70,7 +70,7 @@ class PresentedRefresh:
 
     @property
     def secret(self) -> str:
-        """The secret that encrypts the stored response: the token, padded to 16 characters."""
+        """The token, padded to 16 characters, as the secret that encrypts the stored response."""
         return self.token.ljust(16, "\0")
 
     @property
@@ -142,7 +142,7 @@ class Refreshes:
         presented: PresentedRefresh,
         refresh: Callable[[], Awaitable[Mapping[str, Any] | None]],
     ) -> Answer | None:
-        """See `Tenant.answer_refresh`."""
+        """Calls `refresh` once per token, and replays its response. See `Tenant.answer_refresh`."""
         found = await self.join(presented)
         if not isinstance(found, Lease):
             return presented.stored_response(found)
@@ -159,9 +159,9 @@ class Refreshes:
                 await give_back(lease)
 
         core = self._tenant._core
-        # With asyncio, run the refresh in a task that continues if the caller is cancelled. A
-        # blocking caller cannot be cancelled, so run the refresh on the caller's thread, because
-        # the callback may need that thread's local state.
+        # With asyncio, run the refresh in a task that continues if the caller is cancelled. With
+        # the blocking client, run the refresh on the caller's thread: such a caller cannot be
+        # cancelled, and the callback `refresh` may need that thread's local state.
         return await (
             core.state.shelter.run(refresh_and_publish, inf)
             if core.runtime.loop()
@@ -209,7 +209,10 @@ class TokenRequest:
     """The ASGI scope or the WSGI environment."""
 
     def presented(self, who: str | tuple[str, str]) -> PresentedRefresh:
-        """Combines the request's token and scope with the authenticated client."""
+        """Combines the request's token and scope with the authenticated client.
+
+        `who` is the client's ID, or a pair of that ID and the client's key thumbprint.
+        """
         client, key = (who, "") if isinstance(who, str) else who
         return PresentedRefresh(self.form["refresh_token"], client, key, canonical_scope(self.form))
 

@@ -31,7 +31,11 @@ _KIND = "web/remembered"
 
 
 class RememberMe:
-    """Swaps the browser's token and Flask-Login's cookie, in one request and its response."""
+    """Translates between the browser's token and Flask-Login's cookie, for one request.
+
+    In the request, Flask-Login's cookie replaces the token. In the response, the token replaces
+    Flask-Login's cookie.
+    """
 
     def __init__(self, app: Flask, request: Request, tenant: Tenant, sessions: Sessions) -> None:
         self._app = app
@@ -40,8 +44,8 @@ class RememberMe:
         self._sessions = sessions
         self._name: str = app.config.get("REMEMBER_COOKIE_NAME", "remember_token")
         self._token = request.cookies.get(self._name, "")
-        # The browser may still hold Flask-Login's own cookie instead of a token. All browsers of a
-        # user share that value, so it doesn't identify one login.
+        # The browser may still hold Flask-Login's own cookie instead of a token. That cookie has
+        # the same value in all browsers of a user, so it doesn't identify one login.
         self._is_shared = self._decode(self._token) is not None
         self._position: int | None = None
         self.user: str | None = None
@@ -59,27 +63,32 @@ class RememberMe:
             cookie = await self._use(owners)
             self.user = self._decode(cookie)
         else:
-            # The user is logged in anyway, so the cookie needs no check.
+            # The session already has a user, so build Flask-Login's cookie for that user without
+            # checking the "remember me" token.
             cookie = encode_cookie(user, key=self._app.secret_key) if self._app.secret_key else ""
         cookies = self._request.cookies.to_dict(flat=False)
         self._request.cookies = ImmutableMultiDict({**cookies, self._name: [cookie]})
 
     def continue_login(self) -> None:
-        """Makes the request's new session a part of the remembered login."""
+        """Links the request's new session to the "remember me" login that has restored it."""
         self._sessions.authentication = Authentication(self._tenant, self._position)
         if not self._is_shared:
             self._sessions.lineage = (digest(self._token),)
 
     async def has_ended(self) -> bool:
-        """Returns whether the remembered login has ended. A suspended login has not."""
+        """Returns whether the "remember me" login has ended. Suspension doesn't count as an end."""
         return await self._find() is None
 
     async def end(self, response: Response, *, with_sessions: bool) -> None:
-        """Ends the browser's remembered login, and optionally the sessions that it has restored."""
+        """Ends the browser's "remember me" login.
+
+        If `with_sessions` is true, also ends the sessions that were restored from that login.
+        """
         if self._is_shared:
             await self._find()
-        # Also derive the token from the session cookie. The request lacks the token if the
-        # "remember me" cookie has a narrower path, or hasn't reached the browser yet.
+        # Delete the request's "remember me" token, and also the token that is derived from its
+        # session cookie. The request may lack the "remember me" cookie, because that cookie has a
+        # narrower path, or hasn't reached the browser yet.
         cookie = self._sessions.cookie
         for token in filter(None, {self._token, cookie and _token_for(cookie)}):
             deleted = unwrap(await self._tenant.delete_record(_KIND, token))
@@ -94,11 +103,14 @@ class RememberMe:
                 )
 
     def is_deleted_by(self, response: Response) -> bool:
-        """Returns whether Flask-Login deletes its cookie."""
+        """Returns whether `response` deletes the "remember me" cookie."""
         return self._header(response).startswith(f"{self._name}=;")
 
     def take_header(self, response: Response) -> str:
-        """Removes the header that sets Flask-Login's own cookie, and returns it, or ""."""
+        """Removes the header that sets Flask-Login's cookie from `response`, and returns it.
+
+        Returns "" if the response doesn't set that cookie, or deletes it.
+        """
         if self.is_deleted_by(response):
             return ""
         header = self._header(response)
@@ -183,7 +195,7 @@ class RememberMe:
         return "" if result_or_none(written) is None else cookie
 
     async def _find(self) -> Record | None:
-        """Returns the login's record, even if it is suspended."""
+        """Returns the record of the "remember me" login, even if it is suspended, or None."""
         token = self._token
         found = await self._tenant.get_record(_KIND, token, include_suspended=True)
         if isinstance(found, Refusal) and self._is_shared:
@@ -200,7 +212,8 @@ class RememberMe:
         return self._tenant.open_value(_KIND, token, record.value, Secret(token)).decode()
 
     def _decode(self, cookie: str) -> str | None:
-        # Flask-Login raises an error for a signature that is not ASCII.
+        # Check the cookie's signature first, because Flask-Login raises an error if the signature
+        # is not ASCII.
         if not self._app.secret_key or not cookie.rpartition("|")[2].isascii():
             return None
         user: str | None = decode_cookie(cookie, key=self._app.secret_key)

@@ -17,7 +17,7 @@ T = TypeVar("T")
 class _InFlightCall:
     done: Signal
     results: list[Any] = field(default_factory=list)
-    """Empty until the call succeeds. The list then holds the call's result as its only item."""
+    """Empty until the call succeeds. Afterwards, the call's result is the list's only item."""
 
 
 class Sharing:

@@ -1,8 +1,9 @@
-"""Shields work from cancellation, such as saving a token that exists only in this process.
+"""Shields work that must finish from cancellation, such as saving a refreshed token.
 
-Shielded work continues if its caller times out or is cancelled. `Client.close`, the end of
-`asyncio.run` and interpreter exit all wait for it. SIGTERM is deferred, unless the program has its
-own handler. Each of these waits is limited to `SHUTDOWN_TIMEOUT`.
+Such a token exists only in this process until it is saved. Shielded work continues if its caller
+times out or is cancelled. `Client.close`, the end of `asyncio.run` and interpreter exit all wait
+for it. Termination by SIGTERM also waits for it, unless the program has its own SIGTERM handler.
+Each of these waits is limited to `SHUTDOWN_TIMEOUT`.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from jeton.errors import DeadlineExceeded
 T = TypeVar("T")
 
 _unfinished: set[Signal] = set()
-"""One signal for each piece of work that a `Shelter` is running, set when that work ends."""
+"""One signal for each piece of work that a `Shelter` is running. It is set when the work ends."""
 
 
 class Shelter:
@@ -67,8 +68,8 @@ class Shelter:
         try:
             await done.wait(seconds)
         finally:
-            # Cancel the future `outcome`, which succeeds only if the work has no result yet. In
-            # that case, the work keeps running, and passes its result to the callback `late`.
+            # Try to cancel the future `outcome`. The cancellation succeeds only if the work has no
+            # result yet. The work then keeps running, and passes its result to the callback `late`.
             is_late = outcome.cancel()
 
         if is_late:

@@ -16,7 +16,7 @@ from jeton.model import Issued, Origin
 from jeton.tenant import Tenant
 
 _REPAIR_TIMEOUT = 600.0
-"""Seconds for which a repair is retried in the background."""
+"""Seconds for which the client retries a background write that makes a spent token usable."""
 _RETRY_INTERVAL = 0.2
 _REPAIRS_MAX = 1_000
 
@@ -25,14 +25,22 @@ Repair = Callable[[], Awaitable[object]]
 
 
 class Rotations:
-    """Rotates an adapter's refresh tokens, and repairs the rotations that were not delivered."""
+    """Rotates an adapter's refresh tokens.
+
+    If a token's successor doesn't reach the OAuth client, this class makes the spent token usable
+    again. That write is called a repair.
+    """
 
     def __init__(self, tenant: Tenant) -> None:
         self._tenant = tenant
         self._repairs: dict[str, Repair] = {}
 
     async def rotate(self, token: str, client: str, origin: Origin) -> Refreshed:
-        """Calls `Tenant.refresh`, and marks a successor as undelivered if it can't be returned."""
+        """Calls `Tenant.refresh`, and returns its result.
+
+        If the caller is cancelled, or the outcome is unknown, the OAuth client doesn't get the
+        successor. This method then marks the successor as undelivered.
+        """
         await self.finish_repair(token)
 
         async def refresh() -> Refreshed:
@@ -66,7 +74,10 @@ class Rotations:
             self._tenant._core.runtime.start(partial(self._retry, token), "jeton-repair")
 
     async def finish_repair(self, token: str) -> None:
-        """Runs the token's pending repair, if it has one. Raises `Error` if the repair fails."""
+        """Runs the pending write that makes `token` usable again, if there is such a write.
+
+        Raises `Error` if the write fails.
+        """
         if repair := self._repairs.get(token):
             await repair()
             self._repairs.pop(token, None)

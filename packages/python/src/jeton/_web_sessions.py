@@ -55,14 +55,19 @@ _KIND = "web/session"
 _ROTATED_KIND = "web/replaced"
 """The kind of the short-lived records that remember which session IDs were just replaced."""
 _REQUEST_DURATION_MAX = 60.0
-"""The assumed maximum duration of a request, in seconds."""
-_ID_PATTERN = re.compile(r"[\w-]{32,}")
-"""Matches generated session IDs, which are unique to one browser.
+"""The assumed maximum duration of a web request, in seconds.
 
-Any other cookie value, such as "null", may come from several browsers.
+The cluster remembers a replaced session ID for this long, because requests with the old cookie may
+still be running.
+"""
+_ID_PATTERN = re.compile(r"[\w-]{32,}")
+"""Matches the session IDs that an adapter generates.
+
+A generated ID belongs to one browser, so a login may end its session and reserve it. Any other
+cookie value, such as "null", may come from several browsers, and must not be reserved.
 """
 _SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
-"""HTTP methods with which a browser submits no password."""
+"""The HTTP methods of page views. Such a request carries no password, so it is rarely a login."""
 
 Parts = Mapping[str, str]
 """A session's serialized values, by name."""
@@ -82,7 +87,8 @@ class Session:
     lineage: tuple[bytes, ...]
     """The index key that all sessions of one login share, so that a logout can find them all.
 
-    It is empty unless the login can have several sessions, as a "remember me" login can.
+    A "remember me" login, for example, can have several sessions. The tuple is empty for a login
+    that can have only one.
     """
 
 
@@ -151,11 +157,14 @@ class Sessions:
         self.cookie: str | None = None
         """The request's session cookie."""
         self.guest: Session | None = None
-        """The guest session that the request uses, because its cookie is reserved."""
+        """The anonymous session that the request uses instead of its cookie's session, or None.
+
+        A request uses it if the cookie's session is suspended, or a login has just replaced it.
+        """
         self.lineage: tuple[bytes, ...] = ()
         """The `Session.lineage` for the sessions that this request creates."""
         self.origin = origin
-        """Returns the request's IP address and device. It is called only if a user logs in."""
+        """A function that returns the request's IP address and device, called only for a login."""
         self.authentication = Authentication(self._tenant)
         self.current: Session | None = None
         """The session that `open` has read, or that `save` has created."""
@@ -170,8 +179,8 @@ class Sessions:
         self.cookie = cookie
         self.current = await self.read(cookie) if cookie else None
         # Read the log position, in case this request logs a user in. Skip the read for a page view
-        # if the option `user` is a key or False. As in release 0.3.0, such an application doesn't
-        # call the cluster for a page view that has no session.
+        # if the adapter's option `user` is a session key or False. Such an application keeps the
+        # behaviour of release 0.3.0, where a page view without a session never calls the cluster.
         if self._owners.is_automatic or method not in _SAFE_METHODS:
             await self.begin(method)
         if self.current is not None:
@@ -187,27 +196,37 @@ class Sessions:
         return bool(await self._find(_KIND, cookie) or await self._find(_ROTATED_KIND, cookie))
 
     async def has_ended(self, id: str) -> bool:
-        """Returns whether a session has ended. A suspended session has not."""
+        """Returns whether a session has ended. Suspension doesn't count as an end."""
         return await self._find(_KIND, id) is None
 
     async def open_guest(self, cookie: str) -> dict[str, Any]:
-        """Returns the values of a reserved cookie's guest session."""
+        """Returns the values of the anonymous session that stands in for a cookie's session.
+
+        Use it if the cookie's own session is suspended, or a login has just replaced it.
+        """
         self.guest = await self.read(_guest_id(cookie))
         return {} if self.guest is None else self.decode(self.guest.parts)
 
     async def save_guest(self, cookie: str, parts: Parts, lifetime: Seconds = LIFETIME_MAX) -> None:
-        """Saves anonymous values for a reserved cookie."""
+        """Saves values in the anonymous session that stands in for a cookie's session.
+
+        Use it if the cookie's own session is suspended, or a login has just replaced it.
+        """
         if self.guest is None and parts:
             await self.create({}, _guest_id(cookie), lifetime)
-            # A concurrent request may already have added values. Treat the empty first version as
-            # the one that this request has read, so that `change` merges both requests' values.
+            # A concurrent request may already have added values to the guest session. Pretend that
+            # this request has read version 1, which is empty. `change` then merges the values of
+            # both requests.
             if stored := await self.read(_guest_id(cookie)):
                 self.guest = replace(stored, parts={}, version=1)
         if self.guest is not None and parts != self.guest.parts:
             self.guest = await self.change(self.guest, parts, lifetime)
 
     async def move_in(self, id: str, parts: Parts, lifetime: Seconds) -> bool:
-        """Stores a session of a previous store, and returns whether that store may delete it."""
+        """Migrates a session from the application's previous session store into Jeton.
+
+        Returns whether the previous store may now delete its copy.
+        """
         value = documents.seal(self._tenant, _KIND, id, parts, Secret(id))
         return await older_logins.move(
             self._tenant, _KIND, id, value, clamp_lifetime(lifetime), is_signed=False
@@ -282,7 +301,11 @@ class Sessions:
         return unwrap(await self._tenant.delete_record(_KIND, id)).existed
 
     async def log_out(self, id: str) -> None:
-        """Deletes a session, and the sessions to which concurrent requests have rotated it."""
+        """Deletes a session.
+
+        Concurrent requests may have moved the session to new IDs. This method deletes those
+        sessions, too.
+        """
         record = await self._find(_KIND, id)
         await self.end(id)
         record = await self._find(_ROTATED_KIND, id) or record
@@ -291,11 +314,15 @@ class Sessions:
             await self.end_lineage(key)
 
     async def end_lineage(self, key: bytes) -> None:
-        """Deletes all sessions of one login."""
+        """Deletes all sessions that have the index key `key`, which identifies one login."""
         unwrap(await self._tenant.delete_records(_KIND, key))
 
     async def retire(self, cookie: str) -> None:
-        """Ends the sessions of a cookie that a login has replaced, and reserves that cookie."""
+        """Ends the session and the guest session of a cookie, after a login has replaced it.
+
+        Also records the replacement, so that a late request with the old cookie doesn't overwrite
+        the new cookie.
+        """
         if _ID_PATTERN.fullmatch(cookie):
             step = self._tenant.step
             done = await self._tenant.transact(
@@ -309,8 +336,8 @@ class Sessions:
         """Deletes a session's old record when the session gets a new ID.
 
         Returns whether the caller may continue the session under the new ID. The result is False if
-        the session had already ended. If the record is missing only because a concurrent request
-        has just replaced the same ID, the result is True, unless that login has ended since.
+        the session had already ended. A concurrent request may have just replaced the same ID, and
+        so deleted the record. In that case, the result is True as long as the login has not ended.
         """
         step = self._tenant.step
         done = await self._tenant.transact(
@@ -342,7 +369,8 @@ class Sessions:
             return await self._save_without_session(values, parts)
         if not parts:
             if not (values.is_logged_out or self.owner or usual_users(self.decode(session.parts))):
-                # Removing the last value is no logout, so keep what other requests have added.
+                # The request has emptied an anonymous session, which is not a logout. So keep the
+                # values that other requests have added.
                 merged = await self.change(session, parts)
                 if merged is None or merged.parts:
                     return None
@@ -397,7 +425,7 @@ class Sessions:
         return await self._start(parts) if parts else None
 
     async def _removes_hidden_user(self, id: str, removed: set[str]) -> bool:
-        """Returns whether the removal of these names logs out the user of a suspended session."""
+        """Returns whether removing the keys `removed` logs out the user of a suspended session."""
         record = await self._find(_KIND, id) if removed else None
         if record is None:
             return False
@@ -432,7 +460,10 @@ class Sessions:
         return next(iter(usual_users(values).values()), "")
 
     async def _start(self, parts: Parts) -> str | None:
-        """Creates the request's session. Returns its ID, or None if its user may not log in."""
+        """Creates the request's session, and returns its ID.
+
+        Returns None if the cluster refuses the session, such as for a revoked or suspended user.
+        """
         self.current = documents.result_or_none(await self.create(parts))
         if self.current is None:
             return None
@@ -458,7 +489,10 @@ class Sessions:
         return documents.result_or_none(found)
 
     async def _set_roots(self, record: Record, roots: Roots) -> Updated | Refusal:
-        """Stores a session's owner. Refused if that user was logged out after the session began."""
+        """Stores a session's owner.
+
+        Returns a `Refusal` if that user was logged out after the session began.
+        """
         return await self._tenant.put_record(
             _KIND,
             record.key,

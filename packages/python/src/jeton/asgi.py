@@ -19,14 +19,19 @@ Receive = Callable[[], Awaitable[Message]]
 Send = Callable[[Message], Awaitable[None]]
 App = Callable[[Scope, Receive, Send], Awaitable[None]]
 Client = str | tuple[str, str] | None
-"""A client ID, a pair of ID and key thumbprint, or None if authentication failed."""
+"""The result of the callback `authenticate`.
+
+It is the OAuth client's ID, or a pair of that ID and the client's key thumbprint. None means that
+authentication failed.
+"""
 
 
 class RefreshOnce:
     """Calls your token endpoint once for each refresh token, and repeats its response.
 
-    Callers that present the same token within `grace`, as the same client, with the same key, and
-    for the same scope and resource, get the same response. Other requests pass through.
+    A caller that presents the same token again within `grace` gets the same response. Its client,
+    proof-of-possession key, scope and resource must match those of the first request. Other
+    requests pass through.
 
     ```python
     app.add_middleware(RefreshOnce, tenant=acme, authenticate=authenticate)
@@ -46,8 +51,9 @@ class RefreshOnce:
 
         * `authenticate`: authenticates a request, and returns the client ID. With DPoP or mutual
           TLS, it returns the ID and the key thumbprint. If it returns None, the request is
-          forwarded for your endpoint to reject. The result is stored as `jeton.client` in the
-          scope, so that your endpoint need not check a single-use client assertion again.
+          forwarded for your endpoint to reject. The middleware stores the result as `jeton.client`
+          in the ASGI scope, so that your endpoint need not check a single-use client assertion
+          again.
         * `grace`: how long a response is replayed. Later requests reach your endpoint.
 
         Raises `InvalidRequest` unless `grace` is positive and at most an hour.
@@ -105,7 +111,7 @@ class RefreshOnce:
 
 
 async def _read_body(receive: Receive) -> tuple[list[Message], bytes | None]:
-    """Returns the received messages and the body, which is None if oversized or incomplete."""
+    """Returns the received messages and the body. The body is None if too large or incomplete."""
     messages: list[Message] = []
     body = b""
     while True:

@@ -27,7 +27,10 @@ from jeton.watching import Watcher
 
 
 class State:
-    """The connections and background work of one event loop, or of a blocking client."""
+    """A client's connections and background work.
+
+    An asyncio client has one `State` for each event loop. A blocking client has only one.
+    """
 
     def __init__(self, runtime: Runtime, settings: Settings) -> None:
         self._runtime = runtime
@@ -79,7 +82,10 @@ class Core:
         return self._create_state(loop) if state is None else state
 
     def notice_fork(self) -> None:
-        """Detects forks that bypass `os.register_at_fork`, such as uWSGI's."""
+        """Resets the clients if this process was forked without `os.register_at_fork` running.
+
+        For example, uWSGI forks in that way.
+        """
         if os.getpid() != _owner_pid:
             with _fork_lock:
                 if os.getpid() != _owner_pid:
@@ -126,7 +132,7 @@ _fork_lock = threading.Lock()
 
 
 def _after_fork() -> None:
-    """Drops the parent's connections after a fork, and restarts views."""
+    """Runs in a forked child process: drops the inherited connections, and restarts views."""
     global _owner_pid
     forked()
     views: list[RevocationView] = []
@@ -137,8 +143,8 @@ def _after_fork() -> None:
         for vault_state in core.vaults.values():
             vault_state.running.clear()
 
-    # Update the PID only after the cleanup. Other threads wait in `notice_fork` while it differs
-    # from their own.
+    # Update `_owner_pid` only after the cleanup. Until then, other threads see an outdated process
+    # ID, and wait in `notice_fork`.
     _owner_pid = os.getpid()
     for view in views:
         view._after_fork()
@@ -169,8 +175,8 @@ class Options:
     ) -> None:
         """Creates a client, which connects on its first call or on entering a `with` block.
 
-        * `endpoints`: the client addresses of any nodes, as `host:port`. The client fails over
-          between them.
+        * `endpoints`: one or more node addresses for clients, as `host:port`. The client fails over
+          between these nodes.
         * `tls`: enables TLS. `True` trusts the system's CAs. Do not share an `ssl.SSLContext` with
           other libraries, because the client restricts it to HTTP/2.
         * `api_key`: authenticates the client without a certificate. Requires TLS, except on
@@ -182,9 +188,10 @@ class Options:
           another node with the same request ID. It doubles after each timeout.
         * `keep_alive`: the ping interval and ping timeout while responses are pending.
         * `only_endpoints`: disables the discovery of other cluster members.
-        * `prefer_leader`: `None` uses the nearest endpoint, or the leader if it is about as near,
-          because reads take a third less time there. `False` gives the leader no preference. `True`
-          always uses the leader.
+        * `prefer_leader`: selects the node to call. With `None`, the client uses the nearest
+          endpoint. It prefers the leader if the leader is about as near, because reads take a third
+          less time at the leader. With `False`, the leader gets no preference. With `True`, the
+          client always uses the leader.
 
         Durations are seconds or `timedelta`s. Raises `InvalidRequest` if an option is invalid.
         """

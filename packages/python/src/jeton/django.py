@@ -44,8 +44,8 @@ class SessionMiddleware(_SessionMiddleware):
     """Replaces Django's session middleware, and gives the session backend access to the request.
 
     With this middleware, a logout also ends a login whose password is still being checked. Set
-    `JETON_ORIGIN` to True to store each login's IP address, or to a function from the request to a
-    `jeton.Origin`.
+    `JETON_ORIGIN` to True to store each login's IP address. You can also set it to a function that
+    receives the request, and returns the `jeton.Origin` to store.
     """
 
     def process_request(self, request: HttpRequest) -> None:
@@ -58,14 +58,17 @@ class SessionMiddleware(_SessionMiddleware):
             run(sessions.begin(request.method or ""))
 
     def process_response(self, request: HttpRequest, response: HttpResponse) -> HttpResponse:
-        """Saves the session. Keeps the cookie of a missing session, unless the user logs out."""
+        """Saves the session.
+
+        If the session is missing, the browser keeps its cookie, unless the user logs out.
+        """
         response = super().process_response(request, response)
         session = getattr(request, "session", None)
         if not isinstance(session, SessionStore) or not session._missing_key:
             return response
         if session._is_guest or (session.is_empty() and not session._is_logged_out):
-            # Leave the browser's cookie unchanged. Its session may be suspended and return later,
-            # or another tab may have just received a new cookie.
+            # Leave the browser's cookie unchanged. The cookie's session may only be suspended, and
+            # may be resumed later. Or another tab may have just received a new cookie.
             response.cookies.pop(settings.SESSION_COOKIE_NAME, None)
         return response
 
@@ -85,14 +88,17 @@ class SessionStore(SessionBase):
 
     @property
     def _is_guest(self) -> bool:
-        """Whether the request keeps the key of a suspended or just replaced session.
+        """Whether the request's session key belongs to a suspended or just replaced session.
 
         Only anonymous values may be stored under that key, never a login.
         """
         return self._missing_key is not None and self.session_key == self._missing_key
 
     def load(self) -> dict[str, Any]:
-        """Returns the session's data, which has no user if the session is suspended or ended."""
+        """Returns the session's data.
+
+        If the session is suspended or has ended, the data has no user.
+        """
         key = self.session_key
         self._loaded_session = run(self._sessions.read(key)) if key else None
         if (
@@ -113,7 +119,7 @@ class SessionStore(SessionBase):
         return {}
 
     def _move_in(self, key: str, previous: SessionBase) -> None:
-        """Moves a session from the previous engine to Jeton."""
+        """Migrates a session from Django's previous session engine to Jeton."""
         if data := dict(previous.items()):
             age = max(1, previous.get_expiry_age())
             if run(self._sessions.move_in(key, self._encode(data), age)):
@@ -167,8 +173,9 @@ class SessionStore(SessionBase):
         user = "" if self._loaded_session is None else self._loaded_session.roots.subject
         if user and HASH_SESSION_KEY in data and self._sessions.authentication.has_logged_out(user):
             # This request has logged its own user out everywhere, which revoked this session. Start
-            # a new session without the password hash, which Django requires of a login. The user
-            # then stays logged in only if `update_session_auth_hash` stores a new hash.
+            # a new session, but without the password hash. Django accepts a login only if its
+            # session has that hash. So the user stays logged in only if `update_session_auth_hash`
+            # stores a new hash.
             del data[HASH_SESSION_KEY]
             self.delete()
             self.create()
@@ -225,9 +232,9 @@ class SessionStore(SessionBase):
             return
         guest = self._sessions.guest
         has_changes = self._encode(data) != (guest.parts if guest else {})
-        # Keep the new key if the request stores new values and a login has replaced the old cookie.
-        # An attacker could have planted such a cookie in this browser, and could read values that
-        # are stored under it.
+        # Normally, return to the old cookie. But keep the new key if a login has replaced the old
+        # cookie and this request stores new values. An attacker could have planted the old cookie
+        # in this browser, and could read the values that are stored under it.
         if not (has_changes and run(self._sessions.has_ended(cookie))):
             run(self._sessions.end(key))
             self._session_key = cookie
@@ -255,7 +262,9 @@ class SessionStore(SessionBase):
             session = run(self._sessions.change(session, parts, age))
         if session is None:
             if self._is_logged_out:
-                # The session may have been suspended or rotated since the request read it.
+                # The user is logging out, but the session is not readable. It may only have been
+                # suspended, or moved to a new key, since the request read it. So delete it
+                # explicitly.
                 self.delete(key)
             raise UpdateError
         self._loaded_session = session
@@ -290,7 +299,10 @@ class SessionStore(SessionBase):
 
 
 def _previous_session(key: str) -> SessionBase | None:
-    """Returns the session in the engine `JETON_PREVIOUS_ENGINE`, or None without that setting."""
+    """Returns a session from the engine that the setting `JETON_PREVIOUS_ENGINE` names.
+
+    Returns None if that setting is missing.
+    """
     engine = getattr(settings, "JETON_PREVIOUS_ENGINE", None)
     if not engine:
         return None
@@ -305,7 +317,7 @@ def _previous_session(key: str) -> SessionBase | None:
 
 @receiver(user_logged_in)
 def _restart_after_own_logout(request: HttpRequest | None = None, **_: object) -> None:
-    """Starts a new session if a request logs its user out everywhere, and then in again.
+    """Starts a new session if a request logs its user out everywhere, and then logs them in.
 
     Django's `login` would keep the revoked session, unless the user's password has changed.
     """

@@ -30,7 +30,7 @@ class _FlaskSession(Values, SessionMixin):
     sessions: Sessions
     remember_me: RememberMe | None = None
     is_restored = False
-    """Whether Flask-Login has logged the user in from its cookie, without credentials."""
+    """Whether Flask-Login has logged the user in from the "remember me" cookie in this request."""
 
     @property
     def login_id(self) -> str | None:
@@ -57,11 +57,12 @@ class JetonSessions(SessionInterface):
         """Stores sessions in `tenant`.
 
         * `user`: where a session holds its user's ID. True means the keys `user_id`, `_user_id` and
-          `user`. You can also pass one key, a function of the session, or False to store no IDs.
-          The cookie is rotated when the ID changes. Passing the ID to `tenant.log_out` ends the
-          session.
-        * `origin`: whether a login stores the client's address, or a function from the request to a
-          `jeton.Origin`. Default: only if `user` is True or a function.
+          `user`. A string names one key. A function receives the session's values, and returns the
+          user. False stores no IDs. The cookie is rotated when the ID changes. Passing the ID to
+          `tenant.log_out` ends the session.
+        * `origin`: True stores the client's IP address with each login. False stores no address.
+          You can also pass a function that receives the request, and returns the `jeton.Origin` to
+          store. The default is True if `user` is True or a function, and otherwise False.
         """
         self._tenant = tenant.strict()
         self._owners = Owners(user)
@@ -84,7 +85,7 @@ class JetonSessions(SessionInterface):
         session.sessions = sessions
         request.environ[REQUEST_KEY] = sessions.authentication
         if hasattr(app, "login_manager"):
-            # This module needs Flask-Login, which is optional.
+            # Import `_remember_me` only here, because it needs the optional package Flask-Login.
             from jeton._remember_me import RememberMe
 
             _connect_to_flask_login()
@@ -107,7 +108,7 @@ class JetonSessions(SessionInterface):
             return
         ends = datetime.now(timezone.utc) + timedelta(seconds=LIFETIME_MAX)
 
-        # Flask has this setting from 3.1 on.
+        # Read the setting with `get`, because it exists only in Flask 3.1 and later.
         partitioned = app.config.get("SESSION_COOKIE_PARTITIONED")
         response.set_cookie(
             self.get_cookie_name(app),
@@ -148,9 +149,9 @@ async def _save_with_flask_login(
         remember_me.continue_login()
 
     new = await _save(session)
-    # Check for a concurrent logout only after saving the session. A logout ends the remembered
-    # login before its sessions, so either this check sees the logout, or the logout deletes the new
-    # session.
+    # Check for a concurrent logout only after saving the session. A logout first ends the "remember
+    # me" login, and then that login's sessions. So either this check sees the logout, or the logout
+    # deletes the new session.
     if new and is_restored and await remember_me.has_ended():
         await sessions.end(new)
         return None
@@ -199,10 +200,10 @@ def _note_restoration(app: Flask, **_: object) -> None:
 
 
 def _keep_hidden_login(app: Flask, **_: object) -> None:
-    """Undoes the logout that Flask-Login's "strong" protection applies to an anonymous session.
+    """Undoes a logout by Flask-Login's "strong" session protection if the session is anonymous.
 
-    A suspended user's session looks anonymous, too, and that user's login must survive the
-    suspension.
+    The session of a suspended user looks anonymous, too. Without this function, the protection
+    would log that user out, and the login would not survive the suspension.
     """
     session = flask.session
     if not isinstance(session, _FlaskSession) or session.remember_me is None:

@@ -52,7 +52,7 @@ async def fly(
     after: int,
     timeout: Seconds | None,
 ) -> Landed:
-    """See `Tenant.single_flight`."""
+    """Runs `work` once across processes, and shares its result. See `Tenant.single_flight`."""
     # Validate arguments before doing the work.
     result_ttl = ms(result_ttl, "result_ttl") / 1000
     outcome = await join(
@@ -124,7 +124,7 @@ async def join(
 async def await_landing(
     tenant: Tenant, lock: str, secret: bytes, after: int, wait: float, deadline: float
 ) -> Landed | None:
-    """Waits until a lock holder with a fence greater than `after` publishes a result.
+    """Waits for a result from a lock holder whose fencing token is greater than `after`.
 
     Returns None on timeout, or if no caller is computing a result.
     """

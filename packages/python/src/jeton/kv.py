@@ -66,19 +66,23 @@ from jeton.transactions import Step, Transacted, When
 
 _KIND = "kv"
 _CLIENT_KIND = "mcp/client"
-"""The kind of the records that hold a second copy of FastMCP's expiring client registrations.
+"""The record kind for second copies of FastMCP's OAuth client registrations.
 
-A logout of all users ends every `kv` record that has an expiry. The copy keeps the client
-registered.
+The store copies a registration only if it has an expiry. A logout of all users ends every `kv`
+record that has an expiry, so the client stays registered only through the copy.
 """
 VALUE_BYTES_MAX = 256 * 1024
 """Maximum size of a value after encryption."""
 _READS_MAX = 1_000
-"""Maximum number of records per asyncio task for which the last read's log position is kept."""
+"""Maximum number of read positions that the store remembers for one asyncio task.
+
+A read position is the log position at which the task last read a record.
+"""
 _LOOKUPS_MAX = 100
 """Maximum number of attempts to read a value while processes disagree on the encryption key.
 
-Each process re-encrypts the value with its own first key, which moves the value to another record.
+Each process re-encrypts the value with the first key in its own list of keys. Each re-encryption
+moves the value to another record, so a read can miss the value.
 """
 _MOVING_MESSAGE = "a value keeps moving: give all processes the same first key"
 _KEY_MISMATCH_MESSAGE = (
@@ -198,8 +202,8 @@ class JetonStore(AsyncKeyValue):
         self, collection: str | None, key: str, reads: dict[bytes, int], lookups: int = 1
     ) -> _Entry | None:
         await self._verify_key()
-        # The value is stored in a different record for each encryption key. List each record's
-        # lookup key and decryption secret, starting with the newest encryption key.
+        # The record that holds the value depends on the encryption key. List each record's lookup
+        # key and decryption secret, starting with the newest encryption key.
         locations = list(zip(self._digests(collection, key), self._record_secrets, strict=True))
         reads.pop(locations[0][0], None)
         for record_key, opener in locations:
@@ -250,9 +254,9 @@ class JetonStore(AsyncKeyValue):
 
     async def _delete(self, collection: str | None, key: str, reused_from: Origin | None) -> bool:
         await self._verify_key()
-        # The value is stored in a different record for each encryption key. Delete all these
-        # records in one transaction, because another process may be moving the value from one
-        # record to another.
+        # The record that holds the value depends on the encryption key. Delete the records for all
+        # encryption keys in one transaction, because another process may be moving the value from
+        # one record to another.
         locations = self._digests(collection, key)
         removals = (
             self._tenant.step.delete_record(kind, record_key, reused_from=reused_from)
@@ -345,7 +349,10 @@ class JetonStore(AsyncKeyValue):
     async def _rewrite(
         self, collection: str | None, key: str, entry: _Entry, roots: Roots
     ) -> Updated | Transacted | Refusal:
-        """Stores an entry with `roots` and the newest key, unless it has changed since its read."""
+        """Writes an entry again, with the owners `roots` and under the newest encryption key.
+
+        The write is skipped if the entry's record has changed since it was read.
+        """
         record = entry.record
         is_part_of_login = collection in (TRANSACTIONS, CODES, TOKEN_SETS)
         return await self._put(
@@ -375,7 +382,7 @@ class JetonStore(AsyncKeyValue):
         removals = (step.delete_record(_KIND, older_key) for older_key in older)
         done = await self._tenant.transact(put, *removals, when=when, timeout=timeout)
         if isinstance(done, Stopped):
-            assert not isinstance(done.answer, Superseded)  # No step rotates a token.
+            assert not isinstance(done.answer, Superseded)  # Only a token refresh returns that.
             return done.answer
         return done
 

@@ -38,8 +38,8 @@ TTL = 15.0
 """The default lease duration in seconds."""
 # The client treats a lease as expired after 96 % of its TTL, to allow for clock drift.
 _USABLE_TTL_FRACTION = 0.96
-# A lease's TTL is divided by each of these numbers to get a duration. For example, a lease is
-# renewed after a third of its TTL.
+# Each `_DIVISOR` constant below defines a duration as a fraction of a lease's TTL. For example, a
+# lease is renewed after a third of its TTL.
 _RENEW_INTERVAL_DIVISOR = 3
 _BATCH_WINDOW_DIVISOR = 6
 _ATTEMPT_TIMEOUT_DIVISOR = 6
@@ -100,7 +100,8 @@ class Lease:
     async def lost(self) -> None:
         """Waits until the lease expires or is released."""
         while self.is_held:
-            # Poll, because timers do not advance while the machine is suspended.
+            # Wake up regularly to check the lease. A single long timer would fire too late, because
+            # timers do not advance while the machine is suspended.
             await self._ended_signal.wait(min(self._until - uptime(), _POLL_INTERVAL))
 
     async def release(self, *, timeout: Seconds | None = None) -> bool:
@@ -123,7 +124,7 @@ class Lease:
         return unwrap(result_or_refusal(response, lambda: True))
 
     def _extend(self, sent: float) -> None:
-        """Extends an unexpired lease, counting its TTL from the time the renewal was `sent`."""
+        """Extends an unexpired lease. Its TTL restarts at `sent`, the time the renewal was sent."""
         with self._lock:
             if self.is_held:
                 self._until = max(self._until, sent + self._ttl * _USABLE_TTL_FRACTION)
@@ -267,7 +268,7 @@ async def acquire(
     holder: str | None = None,
     timeout: Seconds | None = None,
 ) -> Lease | Refusal:
-    """See `Tenant.acquire`."""
+    """Acquires a lock, and returns a `Lease` or a `Refusal`. See `Tenant.acquire`."""
     ttl_ms = ms(ttl, "ttl")
     wait_s = ms(wait, "wait") / 1000
     call_timeout = tenant._timeout_seconds(timeout)
@@ -403,8 +404,9 @@ class Guard(AbstractAsyncContextManager[None]):
         self, kind: type[BaseException] | None, error: object, traceback: object
     ) -> None:
         self._cancel()
-        # Python 3.11 and later count a task's cancellations. If other code has also cancelled the
-        # task, propagate that cancellation.
+        # Raise `LeaseLost` in place of a cancellation only if this guard alone has cancelled the
+        # task. If other code has also cancelled the task, let the cancellation propagate. Only
+        # Python 3.11 and later count cancellations, and so can detect that case.
         caller = self._interrupted
         is_only_canceller = caller is not None and (
             sys.version_info < (3, 11) or caller.uncancel() == 0

@@ -78,7 +78,7 @@ _ACCESS_KIND = "mcp/access"
 class AuthorizationCode(sdk.AuthorizationCode):
     """A code that can be exchanged once."""
 
-    # MCP SDK versions before 2 lack this field.
+    # Declare `subject` here, because the base class lacks it before version 2 of the MCP SDK.
     subject: str | None = None
     """The user's ID."""
     is_replayed: bool = False
@@ -155,19 +155,21 @@ def refresh_once(
     spent token as stolen one minute after its rotation. `JetonProvider` does not need this
     function.
 
-    Two options apply only to FastMCP's providers whose `client_storage` is a `JetonStore`:
+    The following options apply only to a FastMCP provider, and only if its `client_storage` is a
+    `JetonStore`:
 
     * `user`: the owner of each login, by which `tenant.log_out` finds it. True means the `sub` of
-      the verified upstream token. You can also pass the name of a claim, a function of that token,
-      or False to store no IDs. Revoking an OAuth client also ends those of its logins that have an
-      owner. By default, logins have no owner, and a warning is logged.
-    * `origin`: whether a login with an owner stores the MCP client's address, or a function from
-      the request to a `jeton.Origin`.
+      the verified upstream token. A string names another claim. A function receives the verified
+      token, and returns the user. False stores no IDs. If a login has an owner, revoking its OAuth
+      client also ends the login. By default, logins have no owner, and a warning is logged.
+    * `origin`: True stores the MCP client's IP address with each login that has an owner. False
+      stores no address. You can also pass a function that receives the request, and returns the
+      `jeton.Origin` to store.
     """
     tenant = tenant.strict()
     is_proxy = hasattr(provider, "_get_refresh_lock")
     if is_proxy:
-        # This module needs FastMCP, which is optional.
+        # Import `_fastmcp_logins` only here, because it needs the optional package FastMCP.
         from jeton._fastmcp_logins import name_owners
 
         name_owners(provider, user, origin)
@@ -215,8 +217,9 @@ def refresh_once(
     async def exchange_once(
         client: OAuthClientInformationFull, refresh_token: Any, scopes: list[str]
     ) -> OAuthToken:
-        # If the client requested no scope, the SDK passes the list `refresh_token.scopes` itself,
-        # which `is` detects. The form has no `resource`, because the SDK never passes it.
+        # If the client requested no scope, the SDK passes the very list `refresh_token.scopes` as
+        # `scopes`. The identity test detects that case. `form` never has a `resource`, because the
+        # SDK doesn't pass the requested resource.
         form = {} if scopes is refresh_token.scopes else {"scope": " ".join(scopes)}
         presented = PresentedRefresh(
             refresh_token.token, client.client_id or "", asked=canonical_scope(form)
@@ -283,10 +286,12 @@ class JetonProvider(
         * `code_lifetime`, `access_lifetime`: the lifetimes of codes and access tokens.
         * `refresh_lifetime`, `refresh_idle`: the absolute lifetime and idle timeout of refresh
           tokens. Default: the tenant's.
-        * `replay_grace`: a reused code is always refused. After this period, reuse with the right
-          client and PKCE verifier also revokes the code's tokens.
-        * `origin`: whether a login stores the address of the request that you pass to
-          `authenticating`, or a function from that request to a `jeton.Origin`.
+        * `replay_grace`: how long after its first exchange a reused authorization code counts as a
+          retry. The provider always refuses a reused code. After this period, it also revokes the
+          code's tokens, if the request has the right client and PKCE verifier.
+        * `origin`: True stores an IP address with each login. The address comes from the request
+          that you pass to `authenticating`. False stores no address. You can also pass a function
+          that receives that request, and returns the `jeton.Origin` to store.
         """
         self._tenant = tenant.strict()
         self._record_secrets = [
@@ -371,7 +376,7 @@ class JetonProvider(
 
     @asynccontextmanager
     async def authenticating(self, request: Any) -> AsyncIterator[None]:
-        """Encloses the code that authenticates a user and then calls `approve`.
+        """Wraps the part of your program that authenticates a user and then calls `approve`.
 
         `request` is the HTTP request to your login page. If another request logs the user out
         while the block runs, the new login is refused.
@@ -531,7 +536,8 @@ class JetonProvider(
         presented = refresh_token
         family = bytes.fromhex(presented.family)
         if not family:
-            # The caller has built the token itself, instead of calling `load_refresh_token`.
+            # The token has no family ID if the caller built the token object itself, instead of
+            # calling `load_refresh_token`. Look the family up.
             family = _require_granted(await self._tenant.get_family(presented.token)).id
         response = await self._issue_access_token(
             family,
@@ -540,7 +546,8 @@ class JetonProvider(
             scopes or presented.scopes,
             presented.resource,
         )
-        # Rotate last, so that a failed write leaves the client's refresh token unspent.
+        # Rotate the refresh token only after the access token is saved. If that save fails, the
+        # client's refresh token is then still unspent.
         rotated = await self._rotations.rotate(presented.token, presented.client_id, Origin())
         response.refresh_token = _require_granted(rotated).token.expose()
         return response
@@ -596,7 +603,8 @@ class JetonProvider(
             roots=Roots(subject=subject or "", client=client, family=family),
         )
 
-        # The write is refused if the user has logged out during this request.
+        # Raise `invalid_grant` if the cluster refused the write. That happens if the user has
+        # logged out during this request.
         _require_granted(put)
         return OAuthToken(
             access_token=text,
@@ -604,7 +612,7 @@ class JetonProvider(
             scope=" ".join(scopes),
         )
 
-    # Records.
+    # Helpers that read and write encrypted records.
 
     async def _read(
         self, kind: str, key: str, *, include_suspended: bool = False

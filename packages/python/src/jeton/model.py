@@ -114,7 +114,7 @@ class Revoked:
     cause: Cause
     """The kind of revocation."""
     position: int
-    """The revocation's log position, or 0 if the cause is the expiry of a session or family."""
+    """The revocation's log position. It is 0 if the cause is that a session or family expired."""
     at: datetime
     """The time of the revocation."""
     reason: str
@@ -183,9 +183,9 @@ class Refusal:
     _is_dead: bool = field(default=False, compare=False, repr=False)
 
     def __bool__(self) -> Literal[False]:
-        # `if family.dead:` is a likely bug, because every refusal is falsy, so warn about it. The
-        # refusal in `Family.dead` or `Session.dead` must still be falsy, because a program may
-        # return it to code that tests `if result:`.
+        # Warn about `if family.dead:`. That test is a likely bug, because every refusal is falsy.
+        # Still return False for the refusal in `Family.dead` or `Session.dead`, because a program
+        # may pass that refusal to code that tests `if result:`.
         if self._is_dead:
             warnings.warn("`dead` is false like every refusal: use `is_active`", stacklevel=2)
         return False
@@ -247,7 +247,7 @@ class Stopped:
     position: int
     """The log position of the write."""
     step: int
-    """The index of the refused step among the `then` or `otherwise` steps, whichever ran."""
+    """The index of the refused step in the list of steps that ran: `then` or `otherwise`."""
     answer: Refusal | Superseded
     """The result of the refused step."""
     unmet: int | None
@@ -285,7 +285,7 @@ class ReadMark:
     position: int
     """The read reflects all writes up to this log position."""
     age: float | None
-    """The maximum staleness in seconds, by monotonic clocks, or None if unknown."""
+    """The read's maximum staleness in seconds, or None if unknown. Monotonic clocks measure it."""
 
     @classmethod
     def of(cls, it: m.ReadMark | None) -> ReadMark:
@@ -425,7 +425,7 @@ class Family:
     grant: str
     """The grant that the family belongs to, or empty."""
     parent: bytes
-    """The ID of the family from which a token exchange derived this family, or empty."""
+    """The ID of the parent family, if a token exchange created this family. Otherwise empty."""
     dead: Refusal | None
     """The reason why the family is inactive, or None if it is active.
 
@@ -590,7 +590,7 @@ class Everywhere:
     pending: tuple[str, ...]
     """The client addresses of the members that did not confirm in time."""
     safe_after: float
-    """Seconds until all reads with `max_age` reflect the position passed to `wait_for_all`."""
+    """Seconds after which every read with `max_age` reflects the awaited log position."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -610,8 +610,8 @@ class Claims:
     Pass all claims that the token has, because an omitted claim matches no revocation. With
     `position`, a check knows exactly whether the token was issued before a revocation. Without
     `position`, a view compares `issued_at` with the revocation's time, and may also deny a token
-    that was issued shortly afterwards. A check by the cluster is also exact with `family` instead
-    of `position`.
+    that was issued shortly afterwards. If the cluster does the check instead of a view, `family` is
+    enough for an exact result.
 
     `family` and `position` may be strings, as in the token. Raises `InvalidRequest` for a malformed
     claim.
@@ -698,7 +698,7 @@ class Tracked:
     """An access token's status list entry, for its `status_list` claim."""
 
     position: int
-    """The log position to use as the access token's `jpos` claim, if the token has none yet."""
+    """The log position for the access token's `jpos` claim, unless the token already has one."""
     uri: str
     """The URL of the status list."""
     idx: int
@@ -891,10 +891,10 @@ class Origin:
 
 @dataclass(frozen=True, slots=True)
 class RecordLogin:
-    """Marks a record as a login, which `jeton why` and the console show under its subject."""
+    """Marks a record as a login. `jeton why` and the console list it among its subject's logins."""
 
     ip: str = ""
-    """The login's IP address. If it is empty, a replaced record keeps its address."""
+    """The login's IP address. If it is empty, an existing record keeps its stored address."""
     anonymous: bool = False
     """Whether the record is a session in which nobody is logged in."""
 
@@ -934,7 +934,10 @@ class Record:
     roots: Roots
     """The record's owners."""
     family: bytes
-    """The ID of the family that the record refers to, or that was created from the record."""
+    """The ID of a related family.
+
+    Either the record refers to that family, or the family was created from the record.
+    """
     read: ReadMark
     """How up to date the node's state was when it served this read."""
 

@@ -47,11 +47,12 @@ class SessionMiddleware:
         """Stores sessions in `tenant`.
 
         * `user`: where a session holds its user's ID. True means the keys `user_id`, `_user_id` and
-          `user`. You can also pass one key, a function of the session, or False to store no IDs.
-          The cookie is rotated when the ID changes. Passing the ID to `tenant.log_out` ends the
-          session.
-        * `origin`: whether a login stores the client's address, or a function from the request to a
-          `jeton.Origin`. Default: only if `user` is True or a function.
+          `user`. A string names one key. A function receives the session's values, and returns the
+          user. False stores no IDs. The cookie is rotated when the ID changes. Passing the ID to
+          `tenant.log_out` ends the session.
+        * `origin`: True stores the client's IP address with each login. False stores no address.
+          You can also pass a function that receives the request, and returns the `jeton.Origin` to
+          store. The default is True if `user` is True or a function, and otherwise False.
         * `max_idle`: the idle timeout of a session.
         * `session_cookie`, `path`, `same_site`, `https_only`, `domain`: the cookie's name and
           attributes.

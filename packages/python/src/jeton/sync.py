@@ -255,7 +255,7 @@ class Tenant(_Wrapper[tenant.Tenant]):
         return self._inner.name
 
     def strict(self) -> Tenant:
-        """Returns a tenant handle that raises errors for your server's mistakes. Recommended."""
+        """Returns a tenant handle that raises exceptions for application mistakes. Recommended."""
         return Tenant(self._inner.strict())
 
     create_family = _blocking(Families.create_family)
@@ -311,9 +311,10 @@ class Tenant(_Wrapper[tenant.Tenant]):
     def acquire(self, *args: Any, **kwargs: Any) -> Lease | Refusal:
         """Acquires a lock, waiting up to `wait` in a first-come, first-served queue.
 
-        Returns a `Lease` that is renewed until released, or a `Refusal`, with `HELD` if the lock
-        stays taken. `ttl` is how long the lock outlives a crashed holder. `holder` defaults to a
-        random name. `timeout` is added to `wait`. Locks are not reentrant.
+        Returns a `Lease` or a `Refusal`. The client renews the lease until you release it. The
+        refusal has the code `HELD` if another caller still holds the lock after `wait`. `ttl` is
+        how long the lock stays taken if its holder crashes. `holder` defaults to a random name.
+        `timeout` is added to `wait`. Locks are not reentrant.
 
         Raises `Error` if the call fails.
 
@@ -404,8 +405,8 @@ class Tenant(_Wrapper[tenant.Tenant]):
         """Atomically runs several steps, built with `step`.
 
         If a condition in `when` is false, the steps in `otherwise` run instead. Returns
-        `Transacted`, `Stopped` if a step is refused, or a `Refusal` of the whole transaction.
-        Raises `Error` if the call fails.
+        `Transacted` on success. Returns `Stopped` if the cluster refuses a step, and a `Refusal` if
+        it refuses the whole transaction. Raises `Error` if the call fails.
 
         Refusal codes: `NOT_FOUND`, `REVOKED`, `LIMIT_REACHED`, `TENANT_UNKNOWN`, `NAME_REUSED` or
         `STALE_REQUEST`.

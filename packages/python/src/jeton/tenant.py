@@ -43,7 +43,10 @@ Passing `begin=None` also starts the watch now, but logs a warning, because the 
 its saved cursor.
 """
 TIMEOUT_MAX = 600.0
-"""The maximum timeout in seconds. After this time, the cluster forgets a request ID."""
+"""The maximum timeout of a call, in seconds.
+
+The cluster forgets a request ID after this time, so a later retry could take effect twice.
+"""
 
 
 class Tenant(Families, Sessions, Records, Revocations, LockStates):
@@ -74,8 +77,9 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         """Returns a handle that raises exceptions for application mistakes. Recommended.
 
         It raises an `Error` for `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`, in place of a
-        refusal. It raises `InvalidRequest` for a revocation criterion or a record's root that is
-        `None`, and for a `single_flight` secret of less than 16 bytes.
+        refusal. It raises `InvalidRequest` if you pass `None` as a revocation criterion or as a
+        record's root. It also raises `InvalidRequest` if a `single_flight` secret has fewer than 16
+        bytes.
         """
         strict = copy(self)
         strict._is_strict = True
@@ -207,7 +211,7 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         * `request_id`: 16 random bytes that make your own retries take effect only once.
 
         Registered clients, consents and used proofs are kept. Raises `Error` if the call fails or
-        is refused, such as while any node runs release 0.3.0 or older.
+        is refused. The cluster refuses the call while any node runs release 0.3.0 or older.
         """
         request = m.RevokeWhereRequest(all_users=True, reason=reason)
         try:
@@ -247,9 +251,10 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
     ) -> locks.Lease | Refusal:
         """Acquires a lock, waiting up to `wait` in a first-come, first-served queue.
 
-        Returns a `Lease` that is renewed until released, or a `Refusal`, with `HELD` if the lock
-        stays taken. `ttl` is how long the lock outlives a crashed holder. `holder` defaults to a
-        random name. `timeout` is added to `wait`. Locks are not reentrant.
+        Returns a `Lease` or a `Refusal`. The client renews the lease until you release it. The
+        refusal has the code `HELD` if another caller still holds the lock after `wait`. `ttl` is
+        how long the lock stays taken if its holder crashes. `holder` defaults to a random name.
+        `timeout` is added to `wait`. Locks are not reentrant.
 
         * `lock`: the lock's name.
 
@@ -359,8 +364,8 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         * `timeout`: the time limit, including retries. Default: the client's.
 
         If a condition in `when` is false, the steps in `otherwise` run instead. Returns
-        `Transacted`, `Stopped` if a step is refused, or a `Refusal` of the whole transaction.
-        Raises `Error` if the call fails.
+        `Transacted` on success. Returns `Stopped` if the cluster refuses a step, and a `Refusal` if
+        it refuses the whole transaction. Raises `Error` if the call fails.
 
         Refusal codes: `NOT_FOUND`, `REVOKED`, `LIMIT_REACHED`, `TENANT_UNKNOWN`, `NAME_REUSED` or
         `STALE_REQUEST`.

@@ -68,7 +68,10 @@ def start_jeton() -> Iterator[str]:
 
 
 def _wait_for_address(node: subprocess.Popen[bytes], log: Path) -> str:
-    """Reads the address from the startup message, because binaries before 0.4 print no JSON."""
+    """Waits for a node's startup message, and returns the address in that message.
+
+    The function parses the text of the log, because binaries before release 0.4 print no JSON.
+    """
     deadline = monotonic() + _NODE_START_TIMEOUT_S
     while True:
         has_ended = node.poll() is not None

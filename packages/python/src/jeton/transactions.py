@@ -41,7 +41,7 @@ class When:
 
     @classmethod
     def record_absent(cls, kind: str, key: Key) -> When:
-        """Returns the condition that a read finds no such record."""
+        """Returns the condition that a record is absent, so that `get_record` would not find it."""
         return cls(m.Comparison(record_absent=m.RecordKey(kind=kind, key=key_digest(key))))
 
     @classmethod
@@ -133,9 +133,10 @@ class _Branch:
             try:
                 request = step.send(None)
             except StopIteration:
-                # The step finished without building a request, because its token is malformed. It
-                # must stop the transaction only if its branch runs. So replace it with a step for a
-                # random, unknown token, which the cluster refuses in exactly that case.
+                # The step finished without building a request, because its token is malformed. Such
+                # a step must stop the transaction, but only if the step's branch (`then` or
+                # `otherwise`) runs. So send a step with a random token instead. If the branch runs,
+                # the cluster refuses that unknown token.
                 self._steps[index] = Steps("").touch(OpaqueToken())
                 request = self._steps[index].send(None)
 
@@ -171,7 +172,7 @@ async def transact(
     otherwise: Sequence[Step],
     timeout: Seconds | None,
 ) -> Transacted | Stopped | Refusal:
-    """See `Tenant.transact`."""
+    """Runs several steps atomically. See `Tenant.transact`."""
     otherwise = listed(otherwise, "otherwise")  # A generator can be read only once.
     try:
         branches = _Branch("then", then), _Branch("otherwise", otherwise)

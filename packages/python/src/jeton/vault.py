@@ -1,8 +1,8 @@
 """Shares an upstream server's tokens between processes.
 
-An upstream server that rotates refresh tokens revokes them when two callers present one at once. So
-of all callers that find the access token expired, in any process, one refreshes, and the others
-wait for its result.
+An upstream server that rotates refresh tokens revokes a login if two callers present the same
+refresh token. So when the access token has expired, only one caller across all processes refreshes
+it. The other callers wait for the result.
 
 ```text
  get ─▶ record: still valid ─▶ yes: return it
@@ -73,7 +73,8 @@ _MARKER = "\0marker"
 _MARKER_INDEX_KEY = "jeton/vault/1/marker"
 """The index key shared by all marker records.
 
-A marker is an empty record that shows that a vault with a certain encryption key uses the tenant.
+A vault writes one empty marker record for its encryption key. If a vault finds only the markers of
+other keys, it warns that its own key may be wrong.
 """
 _SECONDS_MAX = 1e11
 _REFRESH_FAILED_MESSAGE = "the upstream token was not refreshed"
@@ -87,9 +88,12 @@ _POLL_INTERVAL = 0.02
 _OWNED_ENTRY_LIFETIME = 400 * 86_400.0
 """The lifetime in seconds of a vault entry that has an owner. Each refresh restarts it."""
 _UPSTREAM_DELAY_MAX = 3_600.0
-"""The assumed maximum delay of an upstream response, in seconds."""
+"""The assumed maximum delay of an upstream server's response, in seconds.
+
+It is the lifetime of the placeholder record that the vault stores during an entry's first refresh.
+"""
 _TRANSIENT_REFUSALS = RefusalCode.SUSPENDED, RefusalCode.LIMIT_REACHED, RefusalCode.STALE_REQUEST
-"""Temporary refusals, after which the vault keeps refreshed tokens in memory to save later.
+"""The codes of temporary refusals. The vault keeps the refreshed tokens, and saves them later.
 
 Dropping the refreshed tokens would leave only the stored refresh token, which is already spent.
 """
@@ -164,7 +168,10 @@ class Grant:
 
 
 def _is_json(name: object, value: object) -> bool:
-    """Returns whether a token response's field is strict JSON, which all client libraries read."""
+    """Returns whether a field of a token response is strict JSON.
+
+    The vault stores only such fields, because Jeton's libraries for all languages must read them.
+    """
     try:
         json.dumps({name: value}, ensure_ascii=False, allow_nan=False).encode()
     except (TypeError, ValueError, RecursionError):
@@ -173,7 +180,10 @@ def _is_json(name: object, value: object) -> bool:
 
 
 def _seconds(value: Any) -> float | None:
-    """Parses seconds, which some servers send as a string. Returns None if invalid."""
+    """Parses a number of seconds, even if it is a string. Returns None if the value is invalid.
+
+    Some upstream servers send the number as a string.
+    """
     try:
         seconds = float(value.timestamp() if isinstance(value, datetime) else value)
     except (TypeError, ValueError, OverflowError, OSError):
@@ -182,7 +192,10 @@ def _seconds(value: Any) -> float | None:
 
 
 class RefreshFailed(Error):
-    """Refreshing a vault's tokens failed, in this call or in a call that this call waited for."""
+    """A vault failed to refresh its tokens.
+
+    The refresh ran either in this call, or in another call whose result this call awaited.
+    """
 
     reason = "REFRESH_FAILED"
     unsaved: Grant | None = None
@@ -340,7 +353,7 @@ class Vault:
                 )
 
     async def _check_secret(self) -> None:
-        """Warns once if the tenant's vault entries were all written with other encryption keys."""
+        """Warns once if the tenant has vault entries, but only under other encryption keys."""
         if self._state.has_checked_secret:
             return
         self._state.has_checked_secret = True
@@ -394,8 +407,8 @@ class Vault:
     ) -> Grant | None:
         """Returns the entry's tokens, or None if the access token needs a refresh.
 
-        `refreshed` is the fence of a refresh that has just finished. If that refresh wrote the
-        entry, the access token is accepted even if it expires within the vault's `margin`.
+        `refreshed` is the fencing token of a refresh that has just finished. If that refresh wrote
+        the entry, the access token is accepted even if it expires within the vault's `margin`.
         """
         if entry.grant is None or entry.grant.access_token in ("", request.refused):
             return None
@@ -426,7 +439,7 @@ class Vault:
         raise DeadlineExceeded("no process refreshed the token before the deadline")
 
     async def _await_refresh(self, lock: str, after: int, wait: float, end: float) -> int | None:
-        """Waits for another caller's refresh, and returns the fence of that caller's lease.
+        """Waits for another caller's refresh, and returns the fencing token of that caller's lease.
 
         Returns None on timeout, or if no refresh is running.
 
@@ -442,7 +455,7 @@ class Vault:
         return landed.fence
 
     async def _refresh(self, request: _GetRequest, lease: Lease) -> Grant:
-        """Refreshes the entry if it is still necessary, and then releases the lock."""
+        """Refreshes the entry's tokens if they still need a refresh, and then releases the lock."""
         name = request.name
         deadline = request.deadline
         try:
@@ -462,8 +475,9 @@ class Vault:
             if entry.grant is None:
                 await self._check_secret()
 
-            # `_await_refresh` finds only results with a fence above its argument. Subtract 1, so
-            # that it also finds the result of the refresh that wrote this entry.
+            # `entry.fence` is the fencing token of the refresh that wrote the entry.
+            # `_await_refresh` finds only results with a higher fencing token than its argument.
+            # Subtract 1, so that it also finds the result of that refresh.
             refreshed = await self._await_refresh(
                 lease.lock, max(0, entry.fence - 1), 0.0, deadline
             )
@@ -554,8 +568,8 @@ class Vault:
     async def _store(self, new: _RefreshResult, timeout: float) -> Refusal | None:
         """Stores refreshed tokens. After a temporary failure, they stay in memory for a retry.
 
-        The write happens even if the lease was lost, because no other caller has this refresh
-        token.
+        The vault writes even if it has lost the entry's lock, because no other caller has the new
+        refresh token.
         """
         name = new.request.name
         roots = new.request.roots
@@ -639,7 +653,11 @@ class _Entry(NamedTuple):
 
 
 class _RefreshResult(NamedTuple):
-    """Refreshed tokens to store, with the record that they replace or are derived from."""
+    """Refreshed tokens that the vault must store.
+
+    `old` is the record that the tokens replace. For a new entry, `source` identifies the
+    placeholder record from which the entry is derived.
+    """
 
     vault: Vault
     request: _GetRequest
@@ -652,7 +670,10 @@ class _RefreshResult(NamedTuple):
 
 @dataclass(slots=True)
 class _VaultState:
-    """In-memory state, shared by a client's vaults that have the same tenant and encryption key."""
+    """In-memory state of a vault.
+
+    The vaults of one client share this state if they have the same tenant and encryption key.
+    """
 
     unsaved: dict[str, _RefreshResult] = field(default_factory=dict)
     running: dict[str, Lease] = field(default_factory=dict)

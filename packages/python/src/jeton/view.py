@@ -38,9 +38,10 @@ _TOKEN_TOO_OLD_WARNING = (
 _FORKED_MESSAGE = "this view was created before the process forked: create a new view here"
 _PRUNE_INTERVAL = 60.0
 _SKEW_MS = 5_000
-"""The allowed clock skew for access tokens that have no log position (`jpos`).
+"""The allowed clock skew, in milliseconds, for access tokens without a log position (`jpos`).
 
-A cutoff also denies such a token if its `iat` is up to this long after the cutoff.
+A bulk revocation (cutoff) also denies such a token if the token's `iat` is up to this long after
+the revocation.
 """
 
 
@@ -60,7 +61,7 @@ class Marks:
     def __init__(self) -> None:
         self._revocations: dict[tuple[str | bytes, ...], _RevocationEntry] = {}
         self._cutoff_field_sets: set[tuple[bool, bool, bool, bool]] = set()
-        """The combinations of criteria that occur in the known cutoffs.
+        """The combinations of criteria that occur in the known bulk revocations (cutoffs).
 
         Each tuple says whether a cutoff specifies a subject, a client, a device and a session. A
         token check looks up only these combinations, instead of all 16.
@@ -117,8 +118,8 @@ class Marks:
         if entry := find(("access_token_revoked", claims.jti, claims.client)):
             return _denied(Basis.JTI, entry)
 
-        # Look up a suspension of the whole tenant (both names empty), of the subject and of the
-        # client.
+        # Look up three suspensions: of the whole tenant, of the token's subject, and of its client.
+        # The tenant's suspension is stored with an empty subject and an empty client.
         roots = ("", ""), (claims.subject, ""), ("", claims.client)
         if suspended := [entry for root in roots if (entry := find(("suspended", *root, b"")))]:
             return _denied(Basis.SUSPENSION, *suspended)
@@ -140,7 +141,11 @@ class Marks:
         return _denied(Basis.IAT, *hits) if hits else None
 
     def _cutoffs(self, claims: Claims) -> list[_RevocationEntry]:
-        """Returns the newest cutoffs and the reauthentication requirement that match the claims."""
+        """Returns the bulk revocations (cutoffs) that match a token's claims.
+
+        The list has the newest cutoff for each combination of criteria. It also has the subject's
+        reauthentication requirement, if there is one.
+        """
         entry = self._revocations.get(("reauthentication", claims.subject))
         found = [] if entry is None else [entry]
         names = claims.subject, claims.client, claims.device, claims.session
@@ -220,8 +225,8 @@ class RevocationView:
                 and self._last_heartbeat.place.cluster != notice.place.cluster
             ):
                 # The snapshot comes from a different cluster than the view's previous data. That
-                # cluster may retain a shorter revocation history, so accept no token until its
-                # heartbeat response has reported where the history starts.
+                # cluster may retain a shorter revocation history, so accept no token for now. The
+                # new cluster's first heartbeat response will report where its history starts.
                 self._last_heartbeat = self._confirmed_at = None
             self._revocations = marks
         elif isinstance(notice, _HeartbeatResponse):

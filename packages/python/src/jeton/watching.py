@@ -41,7 +41,7 @@ _PENDING_HEARTBEATS_MAX = 32
 _PERMANENT_FAILURES = ("TENANT_UNKNOWN", "INVALID_REQUEST")
 """Failure reasons for which a failover cannot help, because every node would report them."""
 _NO_CLUSTER = bytes(16)
-"""The placeholder cluster ID in the cursors of a snapshot's events.
+"""The placeholder cluster ID that marks the cursor of an event within a snapshot.
 
 A watch that resumes from such a cursor loads a new snapshot.
 """
@@ -328,7 +328,8 @@ class Watcher:
                 is_new_connection = self._open is None
                 if failure.reason == "NOT_FOUND":
                     failure.reason = "TENANT_UNKNOWN"
-                # The cursor is older than 24 hours, or belongs to another cluster.
+                # The watch's cursor is older than 24 hours, or belongs to another cluster. The
+                # watch can't resume from it, so load a snapshot.
                 if failure.reason in ("COMPACTED", "WRONG_CLUSTER"):
                     self._snapshot = True
                 self._fail_over(str(error), failure.retry_after or 0.0)

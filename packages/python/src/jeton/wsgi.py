@@ -22,8 +22,9 @@ App = Callable[[Environment, StartResponse], Iterable[bytes]]
 class RefreshOnce:
     """Calls your token endpoint once for each refresh token, and repeats its response.
 
-    Callers that present the same token within `grace`, as the same client, with the same key, and
-    for the same scope and resource, get the same response. Other requests pass through.
+    A caller that presents the same token again within `grace` gets the same response. Its client,
+    proof-of-possession key, scope and resource must match those of the first request. Other
+    requests pass through.
 
     ```python
     app.wsgi_app = RefreshOnce(app.wsgi_app, acme, authenticate)

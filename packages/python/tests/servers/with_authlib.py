@@ -1,7 +1,7 @@
 """An OAuth server, built with Flask and Authlib, that stores its tokens in Jeton.
 
-Arguments: the port, and nodes of Jeton. conformance/adapters/providers runs it, too, and sets
-TENANT and LIFETIME_S.
+Arguments: port, Jeton endpoints. The tests in conformance/adapters/providers also run this server,
+and set the environment variables TENANT and LIFETIME_S.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """An MCP server that is its own authorization server, and keeps everything in Jeton.
 
-Arguments: port, public URL, Jeton endpoint. conformance/adapters/providers also runs this server,
-and sets TENANT and LIFETIME_S.
+Arguments: port, public URL, Jeton endpoint. The tests in conformance/adapters/providers also run
+this server, and set the environment variables TENANT and LIFETIME_S.
 """
 
 from __future__ import annotations

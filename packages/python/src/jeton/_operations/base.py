@@ -112,7 +112,7 @@ def with_criteria(method: F) -> F:
 
     @wraps(method)
     def checked(self: RequestSender, /, **arguments: Any) -> Any:
-        if arguments.get("attributes"):  # An iterator is true even if it is empty.
+        if arguments.get("attributes"):  # Convert to a dict, because an empty iterator is truthy.
             arguments["attributes"] = pairs(arguments["attributes"])
         criteria = {name: value for name, value in arguments.items() if name in _CRITERIA}
         criteria |= {name: None for name in criteria if criteria[name] == defaults.get(name)}
@@ -207,7 +207,7 @@ class Listing(Generic[T]):
         return self
 
     async def __anext__(self) -> T:
-        # A page may be empty although another one follows.
+        # Keep fetching until a page has items, because an empty page need not be the last one.
         while not self._items:
             if self._token is None:
                 raise StopAsyncIteration

@@ -103,9 +103,9 @@ class Code:
     If the record's kind limits failed lookups, the cluster counts the failures per guesser.
     """
     revoke_on_replay: bool = False
-    """Whether a second consumption revokes the family and the grant derived from the record."""
+    """Whether consuming the record again revokes the family and the grant that came from it."""
     keep_value: bool = False
-    """Whether reads of the consumed record still return its value, and the time of consumption."""
+    """Whether the record stays readable after consumption, with its value and consumption time."""
 
     def message(self) -> m.Consumption:
         """Converts this value to its protobuf message."""
@@ -182,13 +182,15 @@ class Families(RequestSender):
         * `lifetime`, `idle`: the absolute lifetime and the idle timeout. Default: the tenant's.
         * `grace`: how long a spent token still returns its successor. Default: the tenant's, or 30
           s with `grace_until_used=True`.
-        * `grace_until_used`: True extends the grace period until the successor is first used. False
-          means unset, so the tenant's default applies. To opt out of that default, pass `grace`.
+        * `grace_until_used`: True extends the grace period until the successor is first used. With
+          False, the tenant's default applies, which may also extend the period. To get a fixed
+          period in any case, pass False together with `grace`.
         * `authenticated_at`: the result of `position()` from before the credentials were checked.
         * `cap`: a limit on the subject's active families.
         * `code`: a one-time record to consume atomically. If it is refused, no family is created.
         * `grant`: a name that you choose, by which `revoke_where` can revoke the family.
-        * `parent`: in a token exchange, the original family, whose end also ends the new family.
+        * `parent`: the original family of a token exchange. When the original family ends, the new
+          family ends, too.
         * `token`: the first token of an opaque family. Default: a new native token.
         * `idempotency_key`: makes retries with equal arguments return the same family and token.
           Different arguments fail with `NAME_REUSED`, and an expired key with `STALE_REQUEST`.
@@ -370,9 +372,8 @@ class Families(RequestSender):
         if isinstance(token, RefreshToken) and predecessor != (token.family, token.generation):
             raise ProtocolError("the successor is not of the next generation")
 
-        # If the returned successor has the secret that this call generated, an earlier attempt of
-        # this same call rotated the token. Report a replay only if another caller generated the
-        # secret.
+        # Report a replay only if another caller generated the successor's secret. If this call
+        # generated the secret, then this call rotated the token, possibly in an earlier attempt.
         issued.replayed = secret != new_secret
         issued.adopted = response.adopted is not None
         return issued
@@ -415,7 +416,7 @@ class Families(RequestSender):
         max_age: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> Family | Refusal:
-        """Returns the token's family if it is active and this token is its newest, or a `Refusal`.
+        """Returns the family if `token` is the newest token of an active family, else a `Refusal`.
 
         Unlike `refresh`, this method does not detect reuse, and checks `client` and `binding` only
         if they are given and not empty.
@@ -517,9 +518,9 @@ class Families(RequestSender):
     ) -> Updated | Refusal:
         """Updates a family that is still at `version`, and returns `Updated` or a `Refusal`.
 
-        Arguments that are None leave their fields unchanged. `grace` and `grace_until_used` are
-        changed together. So pass `grace` to turn `grace_until_used` off. If you turn it on without
-        `grace`, the grace period becomes 30 s.
+        Arguments that are None leave their fields unchanged. The options `grace` and
+        `grace_until_used` always change together. To turn `grace_until_used` off, pass `grace`
+        alone. If you pass `grace_until_used=True` without `grace`, the grace period becomes 30 s.
 
         * `family`: the family's ID.
         * `attributes`: application-defined names and values.
@@ -551,10 +552,10 @@ class Families(RequestSender):
         max_age: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> Family | Refusal:
-        """Returns a family, active or not, by its ID or any of its tokens, or else a `Refusal`.
+        """Finds a family by its ID or any of its tokens, and returns the family or a `Refusal`.
 
-        Pass an ID as bytes. A string is always treated as a token, because opaque tokens can look
-        like IDs, and IDs are not secret.
+        Inactive families are returned, too. Pass an ID as bytes. A string is always treated as a
+        token, because opaque tokens can look like IDs, and IDs are not secret.
 
         * `family`: the family's ID, or one of its tokens.
         * `at_least`: allows a stale read that reflects at least this log position.
@@ -665,7 +666,10 @@ class Families(RequestSender):
 
 
 def _parse_successor(token: Token, plain: bytes) -> bytes | OpaqueToken:
-    """Parses the decrypted successor from another caller's rotation. Raises `SealError`."""
+    """Parses a decrypted successor token that another caller's rotation has stored.
+
+    Raises `SealError` if the bytes are not a valid token.
+    """
     if isinstance(token, OpaqueToken):
         with suppress(ValueError):
             return OpaqueToken(plain.decode())

@@ -74,7 +74,8 @@ class Records(RequestSender):
 
         * `absent`: write only if the record does not exist.
         * `version`: write only if the record is at this version.
-        * `created`: write only if the record was created at this position, and not recreated since.
+        * `created`: write only if the existing record was created at this log position. The write
+          is refused if the record has been recreated since.
         * `lifetime`, `expires_at`: when the record expires.
         * `idle`: the record also expires after this long without a read or an update.
         * `index_keys`: secondary keys by which the record can be found.
@@ -184,7 +185,7 @@ class Records(RequestSender):
         max_age: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> Record | Refusal:
-        """Returns the record with `key`, the newest record with `index_key`, or a `Refusal`.
+        """Returns a record or a `Refusal`. With `index_key`, returns the newest matching record.
 
         `include_suspended` also returns a record that a suspension hides. Use this option only to
         find the records that a logout must revoke, and never to grant access.
@@ -225,7 +226,7 @@ class Records(RequestSender):
         max_age: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> Listing[Record]:
-        """Returns an iterator over the records that have an index key.
+        """Returns an iterator over the records that have the secondary key `index_key`.
 
         `include_suspended` also lists records that a suspension hides. Use this option only to find
         the records that a logout must revoke, and never to grant access.
@@ -259,10 +260,10 @@ class Records(RequestSender):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Record | Refusal:
-        """Returns a record by key or index key, or a `Refusal`, and counts failed lookups.
+        """Finds a record by its key or an index key, and returns the record or a `Refusal`.
 
-        Use this method for kinds that limit guessing. `guesser` identifies the caller, such as by
-        session or IP address.
+        The cluster counts failed lookups, so use this method for record kinds that limit guessing.
+        `guesser` identifies the caller, such as by session or IP address.
 
         * `kind`: the record's kind.
         * `key`: the record's key, or its 16-byte digest.
@@ -337,7 +338,7 @@ class Records(RequestSender):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Done | Refusal:
-        """Atomically deletes all records with an index key, and returns `Done` or a `Refusal`.
+        """Atomically deletes all records that have `index_key`, and returns `Done` or a `Refusal`.
 
         * `kind`: the record's kind.
         * `index_key`: a secondary key that was set with `index_keys`.
@@ -361,7 +362,7 @@ class Records(RequestSender):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Collected | Refusal:
-        """Deletes up to 1,000 expired records of a kind that retains records after their expiry.
+        """Deletes up to 1,000 expired records. Use it for kinds that retain expired records.
 
         Returns `Collected` or a `Refusal`.
 

@@ -120,8 +120,8 @@ class Revocations(RequestSender):
     ) -> Revocation | Refusal:
         """Revokes an access token by its `jti`, and returns a `Revocation` or a `Refusal`.
 
-        The revocation lasts until `expires_at`. If that is missing or before 2001, it lasts for the
-        tenant's maximum access token lifetime.
+        The revocation lasts until `expires_at`. If `expires_at` is missing or before 2001, the
+        revocation lasts for the tenant's maximum access token lifetime.
 
         * `client`: the OAuth client's ID.
         * `timeout`: the time limit, including retries. Default: the client's.
@@ -161,11 +161,12 @@ class Revocations(RequestSender):
     ) -> Cutoff | Refusal:
         """Atomically revokes everything that matches all criteria. Returns `Cutoff` or `Refusal`.
 
-        `grant` cannot be combined with other criteria, and also covers anything derived later from
-        the grant's records. `except_families` and `except_sessions` are exempt. `dry_run` only
-        counts the matches.
+        `grant` cannot be combined with other criteria. Revoking a grant also revokes anything that
+        is later derived from the grant's records. `except_families` and `except_sessions` are
+        exempt. `dry_run` only counts the matches.
 
-        `whole_tenant` also destroys registered clients. `log_out_all_users` ends only the logins.
+        `whole_tenant` also destroys registered clients. To end only the logins, call
+        `log_out_all_users` instead.
 
         * `subject`: the user's ID.
         * `client`: the OAuth client's ID.

@@ -1,4 +1,4 @@
-"""Single sign-on sessions (`sid`), which families of refresh tokens may be bound to."""
+"""Single sign-on sessions (`sid`). A family of refresh tokens can be bound to a session."""
 
 from __future__ import annotations
 

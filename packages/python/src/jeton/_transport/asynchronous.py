@@ -85,7 +85,8 @@ class AsyncLink(Link, asyncio.Protocol):
             out.clear()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # uvloop's transports do not inherit from `asyncio.Transport`.
+        # Use `cast` instead of a type check, because uvloop's transports do not inherit from
+        # `asyncio.Transport`.
         self._transport = cast(asyncio.Transport, transport)
         self._timer = self._loop.call_later(self.settings.keep_alive, self._check_keep_alive)
 
@@ -127,7 +128,7 @@ class AsyncLink(Link, asyncio.Protocol):
         self._abort("the client was closed")
 
     def abandon(self) -> None:
-        # The event loop may already be closed, which also ends its connections.
+        # Ignore the `RuntimeError` of a closed event loop. Its connections have already ended.
         with suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self.close)
 
@@ -222,12 +223,14 @@ class AsyncRuntime(Runtime):
     def post(
         self, loop: asyncio.AbstractEventLoop, work: Callable[[], Coroutine[Any, Any, None]]
     ) -> None:
-        # The event loop may already be closed, which also ends its connections.
+        # Ignore the `RuntimeError` of a closed event loop. Its connections have already ended, so
+        # `work` has nothing left to close.
         with suppress(RuntimeError):
             loop.call_soon_threadsafe(partial(self.start, work, "jeton-closing", shielded=True))
 
     def abandon(self) -> None:
-        # The inherited tasks belong to the parent's event loop.
+        # This method runs in the child process after a fork. Forget the inherited tasks, because
+        # they belong to the event loop of the parent process.
         self._tasks = set()
 
     async def _open_link(self, address: Address, settings: Settings, deadline: float) -> Link:
@@ -244,9 +247,9 @@ class AsyncRuntime(Runtime):
             )
             return link
 
-        # Before Python 3.12, `wait_for` wraps a coroutine in a task that `asyncio.run` cancels at
-        # exit. Pass a `_ShieldedTask`, which defers that cancellation. Work that must finish during
-        # shutdown, such as saving a refreshed token, can then still connect.
+        # Work that must finish during shutdown, such as saving a refreshed token, may still need to
+        # connect. Before Python 3.12, `wait_for` wraps a coroutine in a task, and `asyncio.run`
+        # cancels that task at exit. So pass a `_ShieldedTask`, which defers the cancellation.
         work = (
             connecting() if sys.version_info >= (3, 12) else _ShieldedTask(connecting(), loop=loop)
         )

@@ -35,7 +35,11 @@ from jeton._wire.codec import WireError
 T = TypeVar("T")
 _READ_BYTES = 65_536
 _IDLE_POLL_INTERVAL = 4.0
-"""Seconds between polls of an idle connection. Nodes wait 10 s for a ping response."""
+"""Seconds between polls of an idle connection.
+
+A poll responds to the node's pings. The interval must stay below the 10 s for which a node waits
+for that response.
+"""
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:
@@ -114,7 +118,7 @@ class _Tls:
 
 
 class BlockingLink(Link):
-    """A connection whose socket is read by the waiting callers."""
+    """A connection without a reader thread. The callers that await responses read its socket."""
 
     def __init__(
         self, address: Address, settings: Settings, credentials: Credentials, sock: socket.socket
@@ -213,7 +217,7 @@ class BlockingLink(Link):
         return True
 
     def _sleep(self, waiter: _Waiter, deadline: float) -> None:
-        """Blocks until the response arrives, or this thread must take over reading."""
+        """Blocks until the response arrives, or until this thread must start reading the socket."""
         # Use a lock as a one-shot event: the second `acquire` blocks until another thread releases
         # the lock.
         wakeup_lock = threading.Lock()
@@ -282,8 +286,8 @@ class BlockingLink(Link):
         """Reads from an idle connection, and responds to the node's pings.
 
         A node disconnects clients that ignore its pings. This method also pings the node, to detect
-        that the node has stopped responding. Calls with short timeouts end too early to detect
-        that.
+        that the node has stopped responding. A call with a short timeout can't detect such a node,
+        because the call ends too early.
         """
         if self.broken or not self._read_lock.acquire(blocking=False):
             return
@@ -401,7 +405,8 @@ def _register_worker_finalizer() -> None:
     global _worker_finalizer
     from multiprocessing.util import Finalize
 
-    # A new worker does not inherit its parent's finalizers.
+    # A forked `multiprocessing` worker does not inherit the finalizers of its parent process, so
+    # register the finalizer again if it is inactive.
     if _worker_finalizer is None or not _worker_finalizer.still_active():
         _worker_finalizer = Finalize(None, _join_shielded_threads, exitpriority=0)
 

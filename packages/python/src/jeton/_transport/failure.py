@@ -93,7 +93,7 @@ class Failure:
         message = unquote(found.get(b"grpc-message", b"").decode("ascii", "replace"))
         failure = cls(code, message)
 
-        # The code and message remain usable if the details are malformed.
+        # Ignore malformed error details, because the status code and the message are still usable.
         with suppress(WireError, binascii.Error):
             failure._add_details(found.get(b"grpc-status-details-bin", b""))
         return failure
@@ -164,7 +164,7 @@ class TimedOut(CallError):
 
 
 class PipelineFull(CallError):
-    """Too many operations are outstanding to send one more."""
+    """The request was not sent, because the connection has too many operations in flight."""
 
 
 class CallFailed(CallError):

@@ -1,7 +1,8 @@
 """Tracks the node addresses that the client may connect to.
 
-A leader hint could be forged. The client follows one only if its address is configured, or appears
-in the member list of a connected node.
+A node can redirect the client to the leader's address, but such a hint could be forged. So the
+client follows a hint only to a configured address, or to an address in the member list of a
+connected node.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from jeton._transport.settings import ENDPOINTS_MAX, Address, Settings
 UNREACHABLE_BACKOFF = 5.0
 """Seconds for which an unreachable address is skipped."""
 _STATUS_REQUEST_INTERVAL = 1.0
-"""Minimum seconds between status requests that check whether an unknown address is a member."""
+"""Minimum seconds between two fetches of the member list to verify an unknown address."""
 
 
 class Hints:
@@ -27,12 +28,12 @@ class Hints:
         self._unreachable: dict[Address, float] = {}
 
     def knows(self, address: Address) -> bool:
-        """Returns whether the address is configured, or is listed in the latest status."""
+        """Returns whether the address is configured, or is in the latest list of members."""
         return address in self._configured or address in self._members
 
     @property
     def addresses(self) -> list[Address]:
-        """The configured nodes, and then the other members."""
+        """The configured addresses, followed by the addresses of the other cluster members."""
         return list(dict.fromkeys([*self._configured, *self._members]))
 
     def may_call(self, address: Address, now: float) -> bool:

@@ -1,7 +1,7 @@
 """HTTP/2 header compression (RFC 7541).
 
-Headers are exchanged once per stream, so this module does no work for the individual operations
-that share a stream.
+Headers are exchanged once per stream, and many operations share a stream. So this module does not
+run for each operation.
 """
 
 from __future__ import annotations

@@ -134,7 +134,8 @@ class Connection:
         if not stream.pending and size <= min(stream.window, self._window, _FRAME_MAX):
             stream.window -= size
             self._window -= size
-            # Frame header (length, type, flags, stream), then gRPC prefix (uncompressed, length).
+            # Write the HTTP/2 frame header (length, type, flags, stream ID), and then the gRPC
+            # message prefix (compression flag, length).
             self.out += _pack_data_prefix(size >> 8, size & 255, 0, stream.id, 0, size - 5)
             self.out += message
             return
@@ -307,8 +308,8 @@ class Connection:
         if len(payload) % 6:
             raise WireError("settings are truncated")
         for key, value in struct.iter_unpack(">HI", payload):
-            # Only INITIAL_WINDOW_SIZE (4) matters here. It also changes the windows of open
-            # streams.
+            # The client uses only the setting INITIAL_WINDOW_SIZE (4). A new value also changes the
+            # flow control windows of the streams that are already open.
             if key == 4:
                 if value > _WINDOW_MAX:
                     raise WireError("a window is too large")

@@ -33,7 +33,7 @@ class Tls:
     server_name: str | None = None
     """The expected name in node certificates. Default: the host being connected to."""
     or_1_2: bool = False
-    """Allows TLS 1.2, for servers without a later version."""
+    """Whether to allow TLS 1.2, for servers that support no later version."""
 
     def context(self) -> ssl.SSLContext:
         """Returns an `ssl.SSLContext` with these settings.
@@ -71,8 +71,8 @@ class Tls:
 
 
 def _no_passphrase() -> NoReturn:
-    # The private key is encrypted. Without this callback, OpenSSL would prompt for its password on
-    # the terminal.
+    # OpenSSL calls this function if the private key is encrypted. Without it, OpenSSL would prompt
+    # for the passphrase on the terminal.
     raise ValueError(
         "the key is protected by a passphrase: pass an ssl.SSLContext that has loaded it"
     )

@@ -27,7 +27,7 @@ from jeton._wire.codec import WireError
 
 _STATUS_PATH = "/jeton.admin.v1.ClusterService/GetStatus"
 TRANSPORT_CODES = (Code.UNAVAILABLE, Code.CANCELLED, Code.UNKNOWN, Code.INTERNAL)
-"""Status codes that indicate a transport failure if the server gave no reason."""
+"""gRPC status codes that count as a transport failure if the response has no Jeton reason."""
 
 
 class Waiter(Protocol):
@@ -70,7 +70,7 @@ class Link(ABC):
 
     @property
     def not_started(self) -> Failure | None:
-        """Returns the `NOT_STARTED` failure if the node has no cluster yet, otherwise None."""
+        """The `NOT_STARTED` failure if the node belongs to no cluster yet, otherwise None."""
         refused = self.pipeline.refused if self.pipeline else None
         return refused if refused and refused.reason == "NOT_STARTED" else None
 
@@ -186,7 +186,7 @@ class Link(ABC):
 
 
 class Call(Sink):
-    """A gRPC call with its own HTTP/2 stream, apart from the stream that operations share."""
+    """A gRPC call that has its own HTTP/2 stream, instead of using the shared pipeline stream."""
 
     def __init__(self, link: Link, path: str, message: bytes, timeout: float | None = None) -> None:
         """Starts the call, and sends its first message.

@@ -41,7 +41,10 @@ _ALWAYS_ACCEPTED_BYTES = 128 * 1024
 """A message size that every node accepts, whatever its configuration."""
 _TAG = b"\x08"
 _FAILURE = b"\x12"
-"""The protobuf keys of a result's `tag` field (`_TAG`) and `failure` field (`_FAILURE`)."""
+"""The protobuf keys of two fields of an operation's result.
+
+`_TAG` is the key of the field `tag`, and `_FAILURE` is the key of the field `failure`.
+"""
 
 
 def _trace_parent() -> bytes:
@@ -70,7 +73,10 @@ class Request:
     name: bytes | None
     """The 16-byte request ID, or None for a read."""
     rest: bytes | Callable[[], bytes]
-    """The fields after the request ID, or a function that encodes them for each attempt."""
+    """The encoded fields that follow the request ID.
+
+    If this is a function, each attempt calls it to encode those fields.
+    """
     first: float = field(default_factory=monotonic)
     """Monotonic time of the first attempt, from which the request's age is measured."""
     parent: bytes = field(default_factory=_trace_parent)
@@ -173,8 +179,9 @@ class Pipeline(Sink):
         request = slot.request
         body = request.encode(now)
         remaining = max(1, int((slot.deadline - now) * 1000))
-        # Encode the protobuf message `Operation` by hand. Its fields are the tag that the response
-        # repeats (key 0x08), the timeout (key 0x10), the trace context and the request.
+        # Encode the protobuf message `Operation` by hand. It has four fields: the tag (key 0x08),
+        # the timeout (key 0x10), the trace context and the request. The node repeats the tag in its
+        # response, so that the client can match the response to this operation.
         head = b"\x08%b\x10%b%b%b%b" % (
             varint(slot.tag),
             varint(remaining),
@@ -223,8 +230,9 @@ class Pipeline(Sink):
         reason = self.close_reason()
         slots = list(self.slots.values())
 
-        # If the node rejected an oversized message, fail only the largest operation permanently.
-        # The other operations get errors that are retried.
+        # The node may have ended the stream because a message was too large. In that case, only the
+        # largest operation fails permanently. The other operations get errors that the client
+        # retries.
         was_message_too_large = failure is not None and failure.code == Code.OUT_OF_RANGE
         largest = max(
             (slot.sent for slot in slots if slot.sent > _ALWAYS_ACCEPTED_BYTES), default=0

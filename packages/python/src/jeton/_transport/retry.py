@@ -36,7 +36,7 @@ REDIRECTS_MAX = 3
 _BACKOFF_INITIAL = 0.01
 _BACKOFF_MAX = 0.2
 _ATTEMPT_TIME_MIN = 0.05
-"""Minimum seconds that must remain for a retry after the cluster has reported a failure."""
+"""After a failure from the cluster, the client retries only if this many seconds remain."""
 _TRANSIENT_CODES = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED)
 
 
@@ -54,7 +54,10 @@ class RetryDecision:
     backoff: float
     """Seconds to wait before the next attempt."""
     leader: str | None = None
-    """The leader's address according to the failure, not yet checked against the member list."""
+    """The leader's address that the failed node reported, if any.
+
+    The client has not yet checked this address against the member list.
+    """
 
 
 class Retry:
@@ -139,8 +142,9 @@ class Retry:
         try:
             decision = self._back_off(failure.retry_after or 0.0, failure.message, now)
         except errors.Error:
-            # No time remains for a backoff, so the call normally fails here. The exception is the
-            # call's first redirect to the leader, which needs no backoff.
+            # No time remains for a backoff, so the call normally fails here. But if the node
+            # redirects this call to the leader for the first time, follow the redirect, because a
+            # first redirect needs no backoff.
             if not hint or self._redirects or now >= self.deadline:
                 raise
             decision = RetryDecision(max(0.0, self.deadline - now))

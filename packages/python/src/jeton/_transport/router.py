@@ -4,8 +4,9 @@ All calls share one stream to the current node. If that node fails, the next rea
 member replaces it. Working connections stay open for reuse. A leader hint redirects only the
 operation that received it.
 
-At most once a second, a successful call starts a background search for a better node: a nearby one,
-or with `prefer_leader=True` the leader at any distance.
+At most once a second, a successful call starts a background search for a better node. By default,
+the search looks for a nearby node. With `prefer_leader=True`, it looks for the leader, however
+distant.
 """
 
 from __future__ import annotations
@@ -106,7 +107,10 @@ class Router:
         await self._retry(check_started, Retry(False, deadline, self.settings.connect_timeout))
 
     async def discover_members(self, link: Link, end: float) -> None:
-        """Fetches the member list once per connection, to enable failover to any member."""
+        """Fetches the member list, so that the client can fail over to any member.
+
+        Does nothing if the list was already requested on this connection.
+        """
         if self.settings.members and not link.has_discovered_members:
             link.has_discovered_members = True
             await self._learn_members(link, end)
@@ -155,7 +159,8 @@ class Router:
                 isinstance(error, CallFailed) and error.failure.code == Code.UNAUTHENTICATED
             )
             if link is not None and is_unauthenticated and link.is_outdated:
-                # The credentials were renewed, so reconnect with the new ones.
+                # The node rejected the connection's credentials, and the client has newer ones by
+                # now. Close the connection, so that the next attempt uses the new credentials.
                 link.close()
                 continue
 
@@ -261,7 +266,7 @@ class Router:
         return link
 
     async def _connect(self, address: Address, end: float) -> Link:
-        """Opens a connection. If it completes after `end`, it is kept for later calls.
+        """Opens a connection. If the handshake ends after the deadline `end`, later calls use it.
 
         If late connections were dropped, calls with a timeout shorter than the handshake would
         never succeed.
@@ -285,7 +290,11 @@ class Router:
             raise NotSent("it did not answer in time") from None
 
     def _cache_link(self, address: Address, link: Link) -> Link:
-        """Caches and returns a new connection, unless an open one to that address exists."""
+        """Caches and returns a new connection.
+
+        If an open connection to that address already exists, closes the new connection, and returns
+        the existing one.
+        """
         known = self._links.get(address)
         if known is not None and known.is_open:
             link.close()
@@ -353,7 +362,8 @@ class Router:
             new_link = await self._link_to(best, monotonic() + 2 * connect_timeout)
             if new_link.address != best or new_link.not_started is not None:
                 self._selector.forget(best)
-            # Do not override a failover that happened in the meantime.
+            # Switch only if `link` is still the current connection. Otherwise, a failover has
+            # chosen another node in the meantime, and that choice stands.
             elif self._current is link:
                 self._current = new_link
 

@@ -74,7 +74,7 @@ class Runtime(ABC):
     """Connects, waits and starts work: with asyncio, or with threads."""
 
     outlives_fork = False
-    """Whether background work can start immediately after a fork."""
+    """Whether a child process can start background work immediately after a fork."""
 
     def loop(self) -> AbstractEventLoop | None:
         """Returns the running event loop, or None outside a loop and in the blocking runtime."""

@@ -16,7 +16,7 @@ from jeton._transport.runtime import Cancel, Runtime, Signal
 from jeton._transport.settings import Address, Settings
 
 _LATENCY_TOLERANCE = 0.005
-"""A node counts as nearby if its latency exceeds the lowest by at most this many seconds."""
+"""A node counts as nearby if it is at most this many seconds slower than the fastest node."""
 _MEASURE_INTERVAL = 60.0
 """Seconds between measurements of a healthy node."""
 _MEASURE_RETRY_INTERVAL = 2.0
@@ -57,8 +57,9 @@ class NodeSelector:
     def choose(self, current: Address, leader: Address | None) -> Address:
         """Returns the node to call.
 
-        Returns the leader if its latency is close to the lowest latency. The second choice is the
-        current node, on the same condition. Otherwise returns the node with the lowest latency.
+        Returns the leader if its latency is close to the lowest latency. Otherwise returns the
+        current node, if its latency is close to the lowest. If neither is close, returns the node
+        with the lowest latency.
         """
         latencies = dict(self._latencies)
         nearest = min(latencies, key=latencies.__getitem__)
@@ -94,7 +95,8 @@ class NodeSelector:
         latency = inf
         with suppress(CallError):
             latency = await self._time_calls(address)
-        # Discard the result if a call to the node failed while the measurement was running.
+        # Store the result only if `_next_measurement_at` is still infinite. `forget` changes that
+        # time if a call to the node fails during the measurement.
         if self._next_measurement_at[address] == inf:
             self._latencies[address] = latency
             self._next_measurement_at[address] = monotonic() + (

@@ -67,7 +67,10 @@ class Settings:
     members: bool = True
     prefer_leader: bool | None = None
     cluster: bytes = b""
-    """The cluster ID last reported by a configured endpoint. Discovered nodes must match it."""
+    """The cluster ID that a configured endpoint last reported.
+
+    A node that the client has discovered from the member list must have the same cluster ID.
+    """
 
     def credentials(self, address: Address) -> Credentials:
         """Returns the current credentials for a connection to `address`.

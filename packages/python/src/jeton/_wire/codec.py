@@ -172,8 +172,8 @@ def fields(data: bytes) -> list[tuple[int, Any]]:
     offset = 0
     end = len(data)
 
-    # This loop dominates a call's CPU time, so varint decoding is inlined, and unrolled for the
-    # first two bytes.
+    # This loop uses most of a call's CPU time. So it decodes varints inline, and handles their
+    # first two bytes without an inner loop.
     try:
         while offset < end:
             key = data[offset]

@@ -13,7 +13,10 @@ __all__ = ["AuthorizationServer"]
 
 
 class AuthorizationServer(_AuthorizationServer):
-    """Authlib's server for Django, which takes `query_client` and `save_token` as in Flask."""
+    """Authlib's server for Django, with the callbacks `query_client` and `save_token`.
+
+    Authlib's server for Flask takes the same callbacks.
+    """
 
     def __init__(
         self,
@@ -24,7 +27,7 @@ class AuthorizationServer(_AuthorizationServer):
     ) -> None:
         """Creates a server that follows the setting `AUTHLIB_OAUTH2_PROVIDER`.
 
-        * `query_client`: returns the client with an ID, or None.
+        * `query_client`: receives a client ID, and returns that client, or None.
         * `save_token`: usually `Store.save_token`.
         * `options`: further arguments for Authlib's server.
         """

@@ -50,11 +50,13 @@ class _Parameters(OAuth2Payload):
 
 class _Request(OAuth2Request):
     def __init__(self, request: Request, issuer: str, parameters: str) -> None:
-        # Use the public URL, because a proxy may terminate TLS.
+        # Build the URL from `issuer`, the server's public URL. The request's own URL may be plain
+        # HTTP, because a proxy may terminate TLS.
         url = urljoin(issuer, request.url.path)
         super().__init__(request.method, url, headers=request.headers)
         self._request = request
-        # Invalid UTF-8 becomes replacement characters, which match no stored value.
+        # `parse_qsl` turns invalid UTF-8 into replacement characters. That is safe, because such a
+        # parameter matches no stored value.
         self.payload = _Parameters(parse_qsl(parameters, keep_blank_values=True))
 
     @property
@@ -83,7 +85,7 @@ class AuthorizationServer(_AuthorizationServer):
     ) -> None:
         """Creates a server whose public URL is `issuer`.
 
-        * `query_client`: returns the client with an ID, or None.
+        * `query_client`: receives a client ID, and returns that client, or None.
         * `save_token`: usually `Store.save_token`.
         * `scopes_supported`: the scopes that clients may request. Default: any.
         * `access_lifetime`: the access token lifetime in seconds. Use `register_token_generator` to
@@ -113,7 +115,7 @@ class AuthorizationServer(_AuthorizationServer):
         self._save_token(token, request)
 
     def create_oauth2_request(self, request: OAuth2Request) -> OAuth2Request:
-        """Returns `request` unchanged, because the dependency has already converted it."""
+        """Returns `request` unchanged, because `asked` or `posted` has already converted it."""
         return request
 
     def get_consent_grant(self, request: OAuth2Request, end_user: object = None) -> Any:  # type: ignore[override]
@@ -147,7 +149,10 @@ class AuthorizationServer(_AuthorizationServer):
     def create_authorization_response(  # type: ignore[override]
         self, request: OAuth2Request, grant_user: object = None, grant: Any = None
     ) -> Response:
-        """Returns a redirect to the client with a code, or an error if `grant_user` is None."""
+        """Returns a redirect to the OAuth client.
+
+        The redirect carries an authorization code. If `grant_user` is None, it carries an error.
+        """
         response: Response = super().create_authorization_response(request, grant_user, grant)  # type: ignore[assignment]
         return response
 
@@ -164,8 +169,8 @@ class AuthorizationServer(_AuthorizationServer):
             # With `response_mode=form_post`, the body is HTML.
             kind = JSONResponse if isinstance(body, dict) else Response
             return kind(body, status, headers)
-        # `iss` prevents mix-up attacks (RFC 9207). Status 303 keeps the browser from posting the
-        # user's credentials to the client.
+        # Add the parameter `iss`, which prevents mix-up attacks (RFC 9207). Redirect with status
+        # 303, so that the browser doesn't post the user's credentials to the OAuth client.
         location = add_params_to_uri(headers["Location"], [("iss", self.issuer)])
         return RedirectResponse(location, 303)
 

@@ -36,7 +36,8 @@ class _StoredGrant(grants.BaseGrant):
     def save_token(self, token: dict[str, Any]) -> Any:
         """Calls the server's `save_token`, and ensures that the code or refresh token is spent.
 
-        `Store.save_token` spends it. If the server saves its tokens elsewhere, this method does.
+        Normally, `Store.save_token` spends the code or refresh token. If the server saves its
+        tokens outside Jeton, this method spends it instead.
         """
         saved = super().save_token(token)  # type: ignore[no-untyped-call]
         if not hasattr(self.request, "_saved_in_jeton"):
@@ -110,15 +111,19 @@ class RefreshTokenGrant(_StoredGrant, grants.RefreshTokenGrant):
                     self.store._rotations.mark_undelivered(request.refresh_token.text)
                 raise
 
-        # Wrap the method on the instance, so that failures in Authlib's hooks are caught, too. An
-        # override in this class would miss them, because Authlib runs the hooks around it.
+        # Wrap `create_token_response` on the instance, so that the wrapper also catches failures in
+        # Authlib's hooks. An overriding method would miss those failures, because Authlib runs its
+        # hooks before and after that method.
         self.create_token_response = create_or_mark_undelivered  # type: ignore[method-assign]
 
     @_tenant_must_exist()
     def authenticate_refresh_token(  # type: ignore[override]  # Authlib accepts None.
         self, refresh_token: str
     ) -> Token | None:
-        """Returns a refresh token, even if spent, or None if its family is unknown or has ended."""
+        """Returns a refresh token, even a spent one.
+
+        Returns None if the token's family is unknown or has ended.
+        """
         return self.store.presented(refresh_token)
 
     def authenticate_user(self, refresh_token: Token) -> Any:

@@ -62,7 +62,7 @@ class Token(TokenMixin):
         return self.user
 
     def get_client(self) -> Any:
-        """Returns the client for Authlib's UserInfo endpoint, or None without `load_client`."""
+        """Returns the client for Authlib's UserInfo endpoint, or None if `load_client` is unset."""
         return self.client
 
 

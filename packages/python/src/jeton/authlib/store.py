@@ -67,12 +67,13 @@ _POLL_KIND = "authlib/poll"
 _NONCE_KIND = "authlib/nonce"
 _ASSERTION_KIND = "authlib/assertion"
 _DAY = 86_400
-"""One day in seconds. Nonces are kept this long, and so are access tokens after they expire.
+"""One day in seconds.
 
-An expired access token is retained so that a client can still present it to log out.
+The store keeps a nonce for one day. It also keeps an access token for one day after its expiry, so
+that a client can still present the token to log out.
 """
 _authentication: ContextVar[Authentication | None] = ContextVar("jeton.authlib", default=None)
-"""The authentication of the enclosing `Store.authenticating` block."""
+"""The user authentication of the current `with store.authenticating()` block, or None."""
 
 
 def identify(user: Any) -> str:
@@ -103,19 +104,24 @@ class Store:
     ) -> None:
         """Creates a store in `tenant`.
 
-        * `load_user`: returns the user with an ID, or None if the user no longer exists.
-        * `user_id`: returns a user's ID. Default: `user.get_user_id()`, or `user.id`.
+        * `load_user`: receives a user ID, and returns that user. It returns None if the user no
+          longer exists.
+        * `user_id`: receives a user, and returns that user's ID. Default: `user.get_user_id()`, or
+          `user.id`.
         * `pepper`: at least 16 random bytes, equal in all processes. The device grant requires it,
           because user codes are guessable.
         * `code_lifetime`: the lifetime of authorization codes.
         * `refresh_lifetime`, `refresh_idle`: the absolute lifetime and idle timeout of refresh
           tokens. Default: the tenant's.
-        * `replay_grace`: a reused code is always refused. Within this period, reuse counts as a
-          retry. Later reuse with the right client and PKCE verifier also revokes the code's tokens
-          (RFC 6749 section 4.1.2).
-        * `load_client`: returns the client with an ID. Authlib's UserInfo endpoint requires it.
-        * `origin`: whether logins and refreshes store the client's address, or a function from the
-          web framework's request to a `jeton.Origin`.
+        * `replay_grace`: how long after its first exchange a reused authorization code counts as a
+          retry. The store always refuses a reused code. After this period, it also revokes the
+          code's tokens, if the request has the right client and PKCE verifier (RFC 6749 section
+          4.1.2).
+        * `load_client`: receives a client ID, and returns that client. Authlib's UserInfo endpoint
+          requires this option.
+        * `origin`: True stores the client's IP address with each login and refresh. False stores no
+          address. You can also pass a function that receives the web framework's request, and
+          returns the `jeton.Origin` to store.
         """
         self._tenant = tenant.strict()
         self._load_user = load_user
@@ -131,7 +137,7 @@ class Store:
 
     @contextmanager
     def authenticating(self, position: int | None = None) -> Iterator[None]:
-        """Encloses the code that authenticates a user and then issues a code or a token.
+        """Wraps the part of your program that authenticates a user and issues a code or a token.
 
         Use it in a `with` statement, or as the decorator of a route. If another request logs the
         user out meanwhile, the new login is refused. If you have authenticated the user earlier,
@@ -154,7 +160,10 @@ class Store:
         return origin_of(self._origin, getattr(request, "_request", None))
 
     def bind(self, kind: type[T]) -> type[T]:
-        """Returns a subclass of a grant or endpoint class that uses this store."""
+        """Subclasses the grant or endpoint class `kind`, so that it uses this store.
+
+        Returns the subclass.
+        """
         return type(kind.__name__, (kind,), {"store": self, "__doc__": kind.__doc__})
 
     def user(self, user_id: str | None) -> Any:
@@ -178,7 +187,8 @@ class Store:
         scope = token.get("scope") or ""
         presented = request.refresh_token
         if isinstance(presented, Token):
-            # Rotate last, so that a failed write leaves the client's refresh token unspent.
+            # Save the access token before rotating the refresh token. If the save fails, the
+            # client's refresh token is then still unspent.
             self._save_access_token(
                 token, scope, Roots(user or "", client, family=presented.family)
             )
@@ -191,7 +201,7 @@ class Store:
         """Spends the request's code or refresh token, after the server saved `token` elsewhere.
 
         `rotates` is true if the server uses Jeton's refresh grant. A new login then gets a refresh
-        token from Jeton. Otherwise, it keeps the one that the server generated.
+        token from Jeton. Otherwise, the login keeps the refresh token that the server generated.
         """
         if not self._has_warned:
             self._has_warned = True
@@ -210,8 +220,8 @@ class Store:
     ) -> None:
         """Consumes the request's code, if it has one, and stores the tokens of a new login."""
         source = self._source(request)
-        # Read the log position at which the user authenticated only if there is no code. A login
-        # that is made from a code inherits that position from the code.
+        # A login that is made from a code inherits the log position of the user's authentication
+        # from that code. So read the position only if the request has no code.
         position = self._authenticated_at(user, request) if user and source is None else None
         if isinstance(request.authorization_code, AuthorizationCode):
             origin = request.authorization_code.origin
@@ -310,7 +320,8 @@ class Store:
             **more,
         )
 
-        # The write is refused if the user has logged out during this request.
+        # Raise `invalid_grant` if the cluster refused the write. That happens if the user has
+        # logged out during this request.
         _require_granted(put)
 
     def query_token(self, text: str, hint: str | None = None) -> Token | None:
@@ -320,7 +331,10 @@ class Store:
         return self.access_token(text) or self.refresh_token(text)
 
     def access_token(self, text: str) -> Token | None:
-        """Returns an access token, which may have expired, or None if it is unknown or revoked."""
+        """Returns an access token, even an expired one.
+
+        Returns None if the token is unknown or revoked.
+        """
         record = self._get(_ACCESS_KIND, text)
         return None if record is None else self._token_from_record(text, record)
 
@@ -414,7 +428,8 @@ class Store:
             "code_challenge": data.get("code_challenge"),
             "code_challenge_method": data.get("code_challenge_method"),
             "nonce": data.get("nonce"),
-            # Authlib sets these three attributes from its authorization session.
+            # Authlib sets `auth_time`, `acr` and `amr` on the request from its authorization
+            # session.
             "auth_time": getattr(request, "auth_time", int(time())),
             "acr": getattr(request, "acr", None),
             "amr": list(getattr(request, "amr", None) or ()),
@@ -554,7 +569,8 @@ class Store:
             step.update_record(_DECISION_KIND, key, version=record.version, value=sealed)
         ]
 
-        # Earlier releases did not store the device code's digest.
+        # The field `device` holds the device code's digest. Records of earlier releases lack that
+        # field, so skip the device code's record for them.
         if "device" in value:
             device = bytes.fromhex(value["device"])
             waiting = self._get(_DEVICE_KIND, device)
@@ -597,7 +613,7 @@ class Store:
         code = "".join(char for char in user_code.upper() if char.isalnum())
         return self._pepper.digest(code), self._pepper.opener(code)
 
-    # Records.
+    # Helpers that read and write encrypted records.
 
     def _get(self, kind: str, key: Key) -> Record | None:
         return documents.result_or_none(self._tenant.get_record(kind, key))

@@ -15,7 +15,10 @@ _SCOPE = "jeton.cookies"
 
 
 def cookies_of(request: HTTPConnection) -> dict[str, str]:
-    """Returns the dictionary of cookies to set. Raises `Error` without the middleware."""
+    """Returns the dictionary of cookies that the response will set.
+
+    Raises `Error` if the `Cookies` middleware is not installed.
+    """
     cookies: dict[str, str] | None = request.scope.get(_SCOPE)
     if cookies is None:
         raise Error("refreshed tokens would be lost: call guard.install(app)")

@@ -59,7 +59,10 @@ _CLOCK_SKEW = 5.0
 _CHECK_TIMEOUT = 1.0
 """Timeout in seconds for a revocation check at the cluster, used if the local view is stale."""
 _REFRESH_TIMEOUT = 15.0
-"""Seconds that a request waits for another request's refresh. The refresh has no time limit."""
+"""Seconds that a request waits for another request's token refresh.
+
+The refresh itself has no time limit.
+"""
 _SECRET_BYTES_MIN = 16
 _WARNING_INTERVAL = 10.0
 _log = logging.getLogger("jeton")
@@ -94,16 +97,17 @@ class Guard(SecurityBase):
 
         * `keys`: the issuer's JWK set, its URL, or an async function that returns it.
         * `algorithms`: the accepted signature algorithms. Default: the common asymmetric ones.
-        * `max_staleness`: the age of the revocation view beyond which the guard queries the
-          cluster.
-        * `family_claim`: the claim with the family ID in hexadecimal. A token without this claim
-          stays valid if its family is revoked by region, or to enforce a limit on the user's logins
-          (`jeton.Cap`).
+        * `max_staleness`: the maximum age of the guard's local copy of the revocations. If the copy
+          is older, the guard queries the cluster.
+        * `family_claim`: the claim with the family ID in hexadecimal. Without this claim, a token
+          survives two kinds of revocation of its family: a revocation by region, and an eviction by
+          a limit on the user's logins (`jeton.Cap`).
         * `device_claim`: the claim with the device ID. Tokens without it survive a revocation by
           device.
         * `cookie`: the access token's cookie, used if there is no authorization header.
-        * `refresh_cookie`, `refresh`: the refresh token's cookie, and a function that exchanges it
-          when the access token expires. Call `install`, so that the new cookies are set.
+        * `refresh_cookie`, `refresh`: the name of the refresh token's cookie, and a function that
+          exchanges the refresh token. The guard calls the function when the access token has
+          expired. Call `install`, so that the new cookies are set.
         * `secure`: whether browsers send the cookies over TLS only.
         * `cookie_domain`, `cookie_max_age`: the cookies' `Domain` and `Max-Age`, which must match
           those set at login. With another domain, the browser keeps two sets of cookies, and a
@@ -193,7 +197,7 @@ class Guard(SecurityBase):
             return header, False
 
         # Prevent CSRF by rejecting cross-site requests that can change state. WebSocket handshakes
-        # have no method in ASGI, so they count as such requests.
+        # have no method in ASGI, so they count as requests that can change state.
         is_safe = request.scope.get("method") in ("GET", "HEAD", "OPTIONS")
         if not is_safe and request.headers.get("sec-fetch-site") == "cross-site":
             raise _auth_error(403, "invalid_request", "another site has sent this")
@@ -256,8 +260,8 @@ class Guard(SecurityBase):
             return Claims(
                 subject=text("sub"),
                 client=client,
-                # A `jti` is revoked together with a client ID, so omit the `jti` if the token names
-                # no client.
+                # The cluster identifies a revoked access token by its `jti` and its client ID
+                # together. So omit the `jti` if the token names no client.
                 jti=client and text("jti"),
                 device=text(self._device_claim),
                 session=text("sid"),
@@ -269,7 +273,10 @@ class Guard(SecurityBase):
             raise _auth_error(401, "invalid_token", str(error)) from None
 
     async def _refresh_from_cookie(self, request: HTTPConnection) -> str | None:
-        """Refreshes from the cookie, and returns the new access token, or None if refused."""
+        """Exchanges the refresh token in the request's cookie, and returns the new access token.
+
+        Returns None if the request has no such cookie, or the issuer refuses the token.
+        """
         old = request.cookies.get(self._refresh_cookie) if self._refresh_cookie else None
         if not old or self._refresh is None or not self._cookie or not self._refresh_cookie:
             return None
@@ -303,7 +310,8 @@ class Guard(SecurityBase):
     async def _exchange(self, old: str) -> dict[str, Any] | None:
         """Exchanges a refresh token once across all processes, and shares the response.
 
-        All client libraries use the same lock name.
+        Jeton's libraries for all languages use the same lock name, so their processes share the
+        exchange, too.
         """
         assert self._refresh is not None
         tenant = self._tenant
@@ -315,9 +323,9 @@ class Guard(SecurityBase):
         secret = encoded(old.ljust(_SECRET_BYTES_MIN, "\0"))
         found = await flight.join(tenant, name, secret, ttl=TTL, after=0, timeout=_REFRESH_TIMEOUT)
         if isinstance(found, flight.Landed):
-            # Another caller has done the exchange, and this is its result. The result is JSON
-            # `null` if the issuer refused the token and that caller used Jeton's library for
-            # another language.
+            # Another caller has done the exchange, and this is its result. The result can be JSON
+            # `null`, because Jeton's libraries for other languages publish `null` if the issuer
+            # refuses the token.
             shared: dict[str, Any] | None = json.loads(found.result)
             return shared
 

@@ -23,10 +23,13 @@ KeySource = KeySet | str | Callable[[], Awaitable[KeySet]]
 """A key set, its URL (`jwks_uri`), or an async function that returns it."""
 
 _FETCH_INTERVAL_MIN = 10.0
-"""Minimum seconds between key set fetches caused by tokens with an unknown signing key."""
+"""Minimum seconds between two fetches of the key set that unknown signing keys trigger."""
 _FETCH_TIMEOUT = 5.0
 _CACHE_TTL = 300.0
-"""Seconds for which keys are cached. A key that the issuer withdraws is accepted for this long."""
+"""Seconds for which the issuer's keys are cached.
+
+If the issuer withdraws a key, the guard may still accept that key for this long.
+"""
 
 
 class FetchFailed(Exception):
@@ -91,8 +94,8 @@ class Keys:
             parsed = self._parsed_keys[algorithm] = []
             for jwk in self._jwks:
                 if jwk.get("alg", algorithm) == algorithm:
-                    # Skip keys whose type does not fit the algorithm, for which PyJWT raises an
-                    # error.
+                    # Skip a key if its type does not fit the algorithm. PyJWT raises an error for
+                    # such a key.
                     with suppress(jwt.PyJWTError, ValueError):
                         parsed.append(jwt.PyJWK(dict(jwk), algorithm))
         return self._parsed_keys[algorithm]
@@ -123,7 +126,7 @@ class Keys:
         self._fetched_at = monotonic()
 
     def _set_keys(self, source: KeySet) -> None:
-        # An empty list is allowed, and makes every token invalid.
+        # Require a list of keys. The list may be empty, and every token is then invalid.
         keys = source.get("keys") if isinstance(source, Mapping) else None
         if not isinstance(keys, list | tuple):
             raise ValueError("is not a key set: it has no list `keys`")
@@ -132,7 +135,7 @@ class Keys:
 
 
 def _download_key_set(url: str) -> KeySet:
-    # Some firewalls block urllib's default user agent.
+    # Send a custom user agent, because some firewalls block urllib's default one.
     request = Request(url, headers={"user-agent": f"jeton-client/{__version__}"})
     with urlopen(request, timeout=_FETCH_TIMEOUT) as response:
         found: KeySet = json.load(response)
