@@ -162,7 +162,7 @@ class _HeartbeatResponse:
 
     @property
     def is_incomplete(self) -> bool:
-        """Whether a background sweep is still writing the events of a revocation."""
+        """Whether the feed still lacks revocation events that a background sweep is writing."""
         return self.message.incomplete
 
     def covers(self, claims: Claims) -> bool:
