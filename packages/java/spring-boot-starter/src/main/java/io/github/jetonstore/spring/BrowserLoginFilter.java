@@ -13,6 +13,7 @@ import jakarta.servlet.ServletException;
 import jakarta.servlet.ServletRequest;
 import jakarta.servlet.ServletResponse;
 import jakarta.servlet.http.HttpServletRequest;
+import jakarta.servlet.http.HttpServletResponse;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.List;
@@ -25,6 +26,7 @@ import java.util.function.Supplier;
 import org.springframework.core.annotation.Order;
 import org.springframework.security.oauth2.core.AuthorizationGrantType;
 import org.springframework.security.oauth2.server.authorization.settings.AuthorizationServerSettings;
+import org.springframework.security.web.util.OnCommittedResponseWrapper;
 import org.springframework.util.function.SingletonSupplier;
 
 /**
@@ -102,10 +104,27 @@ final class BrowserLoginFilter implements Filter {
     LoginGuard guard = LoginGuard.attach(request, this::checkAsNeeded, sessions.get());
     try {
       preparation.accept(guard);
-      chain.doFilter(new BrowserRequest(request, guard), response);
+      chain.doFilter(
+          new BrowserRequest(request, guard), flushBeforeCommit(request, response, guard));
     } finally {
       guard.finish(request);
     }
+  }
+
+  /**
+   * Wraps a response, so that it is sent only after the cluster has stored the request's logout.
+   */
+  private static ServletResponse flushBeforeCommit(
+      HttpServletRequest request, ServletResponse response, LoginGuard guard) {
+    if (!(response instanceof HttpServletResponse http)) {
+      return response;
+    }
+    return new OnCommittedResponseWrapper(http) {
+      @Override
+      protected void onResponseCommitted() {
+        guard.flush(request);
+      }
+    };
   }
 
   /**

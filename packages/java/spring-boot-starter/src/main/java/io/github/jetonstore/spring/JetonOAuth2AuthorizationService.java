@@ -13,6 +13,7 @@ import io.github.jetonstore.NewFamily;
 import io.github.jetonstore.NewRecord;
 import io.github.jetonstore.OpaqueToken;
 import io.github.jetonstore.Pepper;
+import io.github.jetonstore.RecordChange;
 import io.github.jetonstore.RecordKey;
 import io.github.jetonstore.Records;
 import io.github.jetonstore.RefreshContext;
@@ -27,14 +28,17 @@ import io.github.jetonstore.Tenant;
 import io.github.jetonstore.Token;
 import io.github.jetonstore.Transaction;
 import io.github.jetonstore.TransactionResult;
+import io.github.jetonstore.When;
 import io.github.jetonstore.spring.ReadMark.By;
 import jakarta.servlet.http.HttpServletRequest;
 import java.time.Duration;
 import java.time.Instant;
+import java.time.temporal.ChronoUnit;
 import java.util.HexFormat;
 import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.function.Function;
 import java.util.stream.Stream;
 import org.springframework.security.core.context.SecurityContextHolder;
 import org.springframework.security.oauth2.core.AuthorizationGrantType;
@@ -54,6 +58,7 @@ import org.springframework.security.oauth2.server.authorization.authentication.O
 import org.springframework.security.oauth2.server.authorization.client.RegisteredClient;
 import org.springframework.security.oauth2.server.authorization.client.RegisteredClientRepository;
 import org.springframework.security.oauth2.server.authorization.context.AuthorizationServerContextHolder;
+import org.springframework.security.oauth2.server.authorization.settings.AuthorizationServerSettings;
 import org.springframework.util.Assert;
 import org.springframework.util.StringUtils;
 import tools.jackson.databind.json.JsonMapper;
@@ -71,10 +76,16 @@ import tools.jackson.databind.json.JsonMapper;
  * <p>The family has the digest of the authorization's id as its own id, so a refresh token leads to
  * the authorization. All records but the hints belong to the family, the user and the client, and
  * end with them. They are sealed: the cluster sees only digests.
+ *
+ * <p>A login without a refresh token has no family. The authorization's record then stands for the
+ * login, and the login's access token is accepted only while that record exists.
  */
 public final class JetonOAuth2AuthorizationService implements OAuth2AuthorizationService {
   private static final String KIND = "spring:authorization";
   private static final String ACCESS_KIND = "spring:access-token";
+
+  /** The request attribute with the key of the authorization whose token is being exchanged. */
+  private static final String SUBJECT_LOGIN_ATTRIBUTE = "jeton.subject-login";
 
   /** The maximum lifetime of a stored record, just below the cluster's limit of 400 days. */
   static final Duration LIFETIME_MAX = Duration.ofDays(399);
@@ -249,6 +260,17 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     return code != null && code.isActive() && authorization.getAccessToken() == null;
   }
 
+  /** Returns whether the user has approved a device that has not fetched its tokens yet. */
+  private static boolean hasApprovedDeviceCode(OAuth2Authorization authorization) {
+    var deviceCode = authorization.getToken(AuthorizationFormat.TOKENS.get(DEVICE_CODE));
+    var userCode = authorization.getToken(AuthorizationFormat.TOKENS.get(USER_CODE));
+    return deviceCode != null
+        && deviceCode.isActive()
+        && userCode != null
+        && userCode.isInvalidated()
+        && authorization.getAccessToken() == null;
+  }
+
   private Optional<Refusal> save(OAuth2Authorization authorization, ReadMark readMark) {
     RecordKey key = key(readMark.family);
     OAuth2Authorization.Token<OAuth2RefreshToken> refresh = authorization.getRefreshToken();
@@ -264,6 +286,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     String address = address();
     Optional<Long> authenticatedAt = authenticatedAt(authorization, readMark);
     Transaction steps = new Transaction();
+    // Refuse a token exchange if the subject token's login has ended since Spring looked it up.
+    subjectLogin(authorization).map(When::recordExists).ifPresent(steps::when);
     Step<Rotation<OpaqueToken>> rotation = null;
     if (refreshToken != null && readMark.refreshToken == null) {
       NewFamily family = family(authorization, client).id(readMark.family).ip(address);
@@ -296,9 +320,10 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
         // Without a refresh token there is no family to represent the login, so mark this record as
         // the login.
         record.login(readMark.hasAccessToken ? "" : address);
-      } else if (!address.isEmpty() && hasOnlyCode(authorization)) {
-        // Store the browser's IP address with the authorization code, so that revoking that address
-        // also ends a code that has not been exchanged yet.
+      } else if (!address.isEmpty()
+          && (hasOnlyCode(authorization) || hasApprovedDeviceCode(authorization))) {
+        // Store the browser's IP address with the authorization code or device code, so that
+        // revoking that address also ends a code that has not been exchanged yet.
         record.login(address);
         if (isNew
             && registered
@@ -323,6 +348,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
 
       put = Step.putRecord(record);
       steps.then(put).then(hintSteps(authorization, key));
+    } else if (refreshToken == null && isUserLogin(authorization)) {
+      extensionStep(key, expiresAt(authorization)).ifPresent(steps::then);
     }
     OAuth2Authorization.Token<OAuth2AccessToken> access = authorization.getAccessToken();
     if (access != null) {
@@ -357,6 +384,9 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     }
 
     TransactionResult.Performed performed = result.orElseThrow();
+    if (performed.unmet().isPresent()) {
+      throw new OAuth2AuthenticationException(OAuth2ErrorCodes.INVALID_GRANT);
+    }
     if (rotation != null
         && performed.answer(rotation) instanceof Rotation.Next<OpaqueToken> next
         && next.how() == Rotation.How.REPLAYED) {
@@ -377,6 +407,27 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     readMark.refreshToken = refreshToken;
     readMark.hasAccessToken = access != null;
     return Optional.empty();
+  }
+
+  /** Returns the key of the authorization from which this request's token exchange derives. */
+  private static Optional<RecordKey> subjectLogin(OAuth2Authorization exchanged) {
+    if (!AuthorizationGrantType.TOKEN_EXCHANGE.equals(exchanged.getAuthorizationGrantType())) {
+      return Optional.empty();
+    }
+    return CurrentRequest.get()
+        .map(request -> (RecordKey) request.getAttribute(SUBJECT_LOGIN_ATTRIBUTE));
+  }
+
+  /**
+   * Returns a step that extends an authorization's record, if the record would expire before the
+   * given time. A login's record must last as long as the access token that depends on it.
+   */
+  private Optional<Step<Long>> extensionStep(RecordKey key, Instant expiresAt) {
+    Instant end = capAtMaxLifetime(expiresAt).truncatedTo(ChronoUnit.MILLIS);
+    return valueIfActive(tenant.records().get(key))
+        .flatMap(StoredRecord::expiresAt)
+        .filter(end::isAfter)
+        .map(earlier -> Step.updateRecord(new RecordChange(key).expiresAt(end)));
   }
 
   private static boolean isUserLogin(OAuth2Authorization authorization) {
@@ -532,8 +583,22 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   @Override
   public OAuth2Authorization findByToken(String token, OAuth2TokenType tokenType) {
     Assert.hasText(token, "token cannot be empty");
+    try {
+      return lookUp(token, tokenType);
+    } catch (JetonException e) {
+      // These two endpoints of Spring report every exception as an invalid request. Make them
+      // respond with 503, so that the OAuth client keeps its token and tries again.
+      if (isAt(AuthorizationServerSettings::getOidcUserInfoEndpoint)
+          || isAt(AuthorizationServerSettings::getOidcLogoutEndpoint)) {
+        CurrentRequest.get().ifPresent(request -> LoginGuard.failRequest(request, e));
+      }
+      throw e;
+    }
+  }
+
+  private OAuth2Authorization lookUp(String token, OAuth2TokenType tokenType) {
     if (tokenType == null) {
-      return Optional.ofNullable(find(ACCESS_KIND, token, By.ACCESS_TOKEN))
+      return Optional.ofNullable(findByAccessToken(token))
           .or(() -> Optional.ofNullable(findByRefreshToken(token, false)))
           .or(() -> Optional.ofNullable(findByIndexKey(token, null)))
           .or(() -> isRevoking() ? findHint(token) : Optional.empty())
@@ -541,7 +606,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     }
 
     return switch (tokenType.getValue()) {
-      case OAuth2ParameterNames.ACCESS_TOKEN -> find(ACCESS_KIND, token, By.ACCESS_TOKEN);
+      case OAuth2ParameterNames.ACCESS_TOKEN -> findByAccessToken(token);
       case OAuth2ParameterNames.REFRESH_TOKEN -> findByRefreshToken(token, true);
       case OidcParameterNames.ID_TOKEN ->
           Optional.ofNullable(findByIndexKey(token, tokenType.getValue()))
@@ -555,6 +620,27 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   private OAuth2Authorization find(String kind, String key, By by) {
     return firstNonNull(
         keys(kind, key, null).map(candidate -> read(tenant.records().get(candidate), by, null)));
+  }
+
+  /** Finds an authorization by an access token, or returns null if the token's login has ended. */
+  private OAuth2Authorization findByAccessToken(String token) {
+    OAuth2Authorization found = find(ACCESS_KIND, token, By.ACCESS_TOKEN);
+    if (found == null) {
+      return null;
+    }
+
+    // If the login has no family, a revocation by IP address or creation time ends only the
+    // authorization's record. The access token's record stays, so read both.
+    RecordKey login = key(familyId(found));
+    if (found.getRefreshToken() == null
+        && isUserLogin(found)
+        && valueIfActive(tenant.records().get(login)).isEmpty()) {
+      return null;
+    }
+    CurrentRequest.get()
+        .filter(request -> token.equals(request.getParameter("subject_token")))
+        .ifPresent(request -> request.setAttribute(SUBJECT_LOGIN_ATTRIBUTE, login));
+    return found;
   }
 
   /**
@@ -689,8 +775,12 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     // Delete the access token's record even if the lookup found nothing. Nodes before release 0.4.0
     // hide suspended records from all reads, but can still delete them.
     keys(ACCESS_KIND, token, null).forEach(key -> records.delete(key).orElseThrow());
-    // The cluster refuses to revoke another OAuth client's token.
-    tenant.tokens().revoke(token, caller);
+    // The cluster refuses to revoke another OAuth client's token. Any other refusal fails the
+    // request, because the token may still be valid.
+    Answer<?> revocation = tenant.tokens().revoke(token, caller);
+    if (!revocation.isRefusedWith(Code.CLIENT_MISMATCH, Code.NOT_FOUND)) {
+      revocation.orElseThrow();
+    }
     return null;
   }
 
@@ -705,11 +795,16 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
    * way for revocation and for introspection, so only the request's path distinguishes the two.
    */
   private static boolean isRevoking() {
+    return isAt(AuthorizationServerSettings::getTokenRevocationEndpoint);
+  }
+
+  /** Returns whether the current request is for the given endpoint of the authorization server. */
+  private static boolean isAt(Function<AuthorizationServerSettings, String> setting) {
     var server = AuthorizationServerContextHolder.getContext();
     if (server == null) {
       return false;
     }
-    String endpoint = server.getAuthorizationServerSettings().getTokenRevocationEndpoint();
+    String endpoint = setting.apply(server.getAuthorizationServerSettings());
     return CurrentRequest.get()
         .filter(request -> request.getRequestURI().endsWith(endpoint))
         .isPresent();

@@ -1,5 +1,6 @@
 package io.github.jetonstore.spring;
 
+import io.github.jetonstore.JetonException;
 import io.github.jetonstore.spring.LoginCheck.Status;
 import jakarta.servlet.http.HttpServletRequest;
 import jakarta.servlet.http.HttpSession;
@@ -62,6 +63,9 @@ final class LoginGuard {
   private BrowserLogin known;
 
   private boolean hidesLogin;
+
+  /** The error of a call to the cluster without which this request must not succeed, or null. */
+  private volatile JetonException failedCall;
 
   private LoginGuard(
       BiFunction<HttpServletRequest, BrowserLogin, LoginCheck> checker,
@@ -172,13 +176,46 @@ final class LoginGuard {
     known.store();
   }
 
-  /** Deletes the record of a login that the request has ended. */
-  void finish(HttpServletRequest finished) {
+  /**
+   * Makes the request fail before its response is sent, even if Spring or the application catches
+   * the exception of the failed call.
+   */
+  static void failRequest(HttpServletRequest request, JetonException failure) {
+    if (request.getAttribute(ATTRIBUTE) instanceof LoginGuard guard) {
+      guard.failedCall = failure;
+    }
+  }
+
+  /**
+   * Deletes the record of a login that the request has ended.
+   *
+   * @throws JetonException if this deletion or an earlier call of the request has failed, so that
+   *     the response must not report success
+   */
+  void flush(HttpServletRequest current) {
     lock.lock();
     try {
-      owned.ifPresent(session -> session.finish(finished));
+      if (failedCall != null) {
+        throw failedCall;
+      }
+      owned.ifPresent(session -> session.finish(current));
+    } catch (JetonException e) {
+      failedCall = e;
+      throw e;
     } finally {
       lock.unlock();
+    }
+  }
+
+  /**
+   * Calls {@link #flush} as the request leaves a filter. A failure is thrown only once, so that the
+   * outer filters don't report it again.
+   */
+  void finish(HttpServletRequest finished) {
+    try {
+      flush(finished);
+    } finally {
+      failedCall = null;
     }
   }
 

@@ -30,7 +30,7 @@ final class OutageFilter implements Filter {
       throws IOException, ServletException {
     try {
       chain.doFilter(request, response);
-    } catch (RuntimeException e) {
+    } catch (RuntimeException | ServletException e) {
       boolean isPermanent = e instanceof UnreadableAuthorizationException;
       boolean hasSpentToken = UndeliveredTokens.markSpentBy(request);
       if (!(isPermanent || hasSpentToken || isOutage(e))
@@ -39,11 +39,9 @@ final class OutageFilter implements Filter {
         throw e;
       }
 
-      http.setContentType("application/json");
       if (isPermanent) {
         LOG.log(System.Logger.Level.ERROR, "A request got the status 500", e);
-        http.setStatus(HttpServletResponse.SC_INTERNAL_SERVER_ERROR);
-        http.getWriter().write("{\"error\":\"server_error\"}");
+        respond(http, HttpServletResponse.SC_INTERNAL_SERVER_ERROR, "server_error");
         return;
       }
 
@@ -51,9 +49,28 @@ final class OutageFilter implements Filter {
         loggedAt = System.nanoTime();
         LOG.log(System.Logger.Level.WARNING, "A request got the status 503", e);
       }
-      http.setStatus(HttpServletResponse.SC_SERVICE_UNAVAILABLE);
       http.setHeader("Retry-After", "1");
-      http.getWriter().write("{\"error\":\"temporarily_unavailable\"}");
+      respond(http, HttpServletResponse.SC_SERVICE_UNAVAILABLE, "temporarily_unavailable");
+    }
+  }
+
+  /**
+   * Replaces the body that the application has begun with an OAuth error. The cookies stay, because
+   * Spring may already have rotated a remember-me cookie or changed the session's id.
+   */
+  private static void respond(HttpServletResponse response, int status, String error)
+      throws IOException {
+    String body = "{\"error\":\"" + error + "\"}";
+    response.resetBuffer();
+    response.setStatus(status);
+    response.setContentType("application/json");
+    if (response.containsHeader("Content-Length")) {
+      response.setContentLength(body.length());
+    }
+    try {
+      response.getWriter().write(body);
+    } catch (IllegalStateException applicationUsesTheStream) {
+      response.getOutputStream().print(body);
     }
   }
 

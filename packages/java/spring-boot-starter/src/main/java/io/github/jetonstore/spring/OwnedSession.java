@@ -16,7 +16,6 @@ import org.springframework.security.core.Authentication;
 
 /** Applies one request's logins and logouts to the {@link SessionRecords}. */
 final class OwnedSession {
-  private static final System.Logger LOG = System.getLogger("jeton");
   private static final String ATTRIBUTE = OwnedSession.class.getName();
 
   private final SessionRecords records;
@@ -150,6 +149,8 @@ final class OwnedSession {
   /**
    * Deletes the record of a login that the request has ended. If the request has only moved the
    * login to a new session, the record stays.
+   *
+   * @throws JetonException if the record can't be deleted
    */
   void finish(HttpServletRequest finished) {
     String former = formerRecordId;
@@ -160,10 +161,6 @@ final class OwnedSession {
             .equals(Optional.of(former))) {
       return;
     }
-    try {
-      records.end(former);
-    } catch (JetonException e) {
-      LOG.log(System.Logger.Level.WARNING, "The record of an ended web session was not deleted", e);
-    }
+    records.end(former);
   }
 }

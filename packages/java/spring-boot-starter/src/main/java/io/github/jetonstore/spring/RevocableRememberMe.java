@@ -14,13 +14,16 @@ import java.nio.charset.StandardCharsets;
 import java.time.Duration;
 import java.util.Base64;
 import java.util.Objects;
+import java.util.Optional;
 import org.springframework.aop.framework.AopProxyUtils;
 import org.springframework.beans.DirectFieldAccessor;
 import org.springframework.security.core.Authentication;
 import org.springframework.security.core.context.SecurityContextHolder;
 import org.springframework.security.web.authentication.RememberMeServices;
 import org.springframework.security.web.authentication.rememberme.AbstractRememberMeServices;
+import org.springframework.security.web.authentication.rememberme.PersistentRememberMeToken;
 import org.springframework.security.web.authentication.rememberme.PersistentTokenBasedRememberMeServices;
+import org.springframework.security.web.authentication.rememberme.PersistentTokenRepository;
 import org.springframework.security.web.authentication.rememberme.TokenBasedRememberMeServices;
 import org.springframework.web.util.WebUtils;
 
@@ -34,6 +37,9 @@ final class RevocableRememberMe implements RememberMeServices {
   private final String cookieName;
   private final int validitySeconds;
 
+  /** The repository of persistent cookies, or null if the services use another kind of cookie. */
+  private final PersistentTokenRepository repository;
+
   RevocableRememberMe(AbstractRememberMeServices services, RememberedLogins logins) {
     this.services = services;
     this.logins = logins;
@@ -44,6 +50,10 @@ final class RevocableRememberMe implements RememberMeServices {
     DirectFieldAccessor fields = new DirectFieldAccessor(target);
     this.cookieName = (String) fields.getPropertyValue("cookieName");
     this.validitySeconds = (Integer) fields.getPropertyValue("tokenValiditySeconds");
+    this.repository =
+        target instanceof PersistentTokenBasedRememberMeServices
+            ? (PersistentTokenRepository) fields.getPropertyValue("tokenRepository")
+            : null;
   }
 
   String cookieName() {
@@ -78,9 +88,10 @@ final class RevocableRememberMe implements RememberMeServices {
     }
 
     long origin = login == null ? LoginGuard.OLDEST_POSITION : login.originPosition();
-    // Check the user before Spring rotates the cookie. Otherwise each request of a suspended user
-    // would rotate it, and Spring would treat her parallel requests with the old cookie as theft.
-    if (login != null && isDenied(login.roots().subject(), origin, request, response)) {
+    // Check the user before Spring rotates the cookie. Otherwise Spring would treat the next
+    // request with the same refused cookie as theft, and delete all of the user's cookies.
+    String owner = login == null ? ownerInRepository(presented) : login.roots().subject();
+    if (owner != null && isDenied(owner, origin, request, response)) {
       return null;
     }
     RotationResponse rotation = new RotationResponse(response);
@@ -88,7 +99,7 @@ final class RevocableRememberMe implements RememberMeServices {
     if (user != null && !BrowserLogin.isSubject(user.getName())) {
       return OwnedSession.find(request).isPresent() ? null : user;
     }
-    if (user == null || login == null && isDenied(user.getName(), origin, request, response)) {
+    if (user == null || owner == null && isDenied(user.getName(), origin, request, response)) {
       return null;
     }
     Cookie cookie = Objects.requireNonNullElse(rotation.successor, presented);
@@ -98,6 +109,18 @@ final class RevocableRememberMe implements RememberMeServices {
     OwnedSession.find(request)
         .ifPresent(session -> session.onRestore(RememberedLogins.key(id(cookie))));
     return user;
+  }
+
+  /**
+   * Returns the user for whom Spring has stored a persistent cookie. Returns null if there is no
+   * such user, or if her name is not a valid subject.
+   */
+  private String ownerInRepository(Cookie cookie) {
+    return Optional.ofNullable(repository)
+        .map(tokens -> tokens.getTokenForSeries(seriesOrSignature(cookie)))
+        .map(PersistentRememberMeToken::getUsername)
+        .filter(BrowserLogin::isSubject)
+        .orElse(null);
   }
 
   /**
@@ -128,7 +151,9 @@ final class RevocableRememberMe implements RememberMeServices {
    * Handles a remember-me cookie that Spring sets in the response. Stores a login for a new cookie,
    * and ends the login of the cookie that Spring deletes or replaces.
    *
-   * @return false if the new login was refused, so that the browser must keep its former cookie
+   * @return false if the new cookie must not be sent, so that the browser keeps its former cookie
+   * @throws JetonException if the change can't be stored. The browser keeps its former cookie, so
+   *     that the user can repeat her login or logout
    */
   boolean onSetCookie(HttpServletRequest request, Cookie cookie) {
     Authentication user = SecurityContextHolder.getContext().getAuthentication();
@@ -152,12 +177,16 @@ final class RevocableRememberMe implements RememberMeServices {
       if (presented != null && (isDeleted || !id(presented).equals(id(cookie)))) {
         end(request, presented);
       }
+      return true;
     } catch (JetonException e) {
-      // Only log the failure. Throwing would skip the rest of Spring's logout, and leave the web
-      // session active.
-      LOG.log(System.Logger.Level.WARNING, "The change of a remember-me cookie was not stored", e);
+      if (isDeleted || OwnedSession.find(request).isPresent()) {
+        LoginGuard.failRequest(request, e);
+        throw e;
+      }
+      // Without jeton.owners, users can log in during an outage. They only get no new cookie.
+      LOG.log(System.Logger.Level.WARNING, "A login got no remember-me cookie", e);
+      return false;
     }
-    return true;
   }
 
   /**
@@ -194,6 +223,10 @@ final class RevocableRememberMe implements RememberMeServices {
    * is unsuitable, because Spring accepts several encodings of the same cookie.
    */
   private Digest id(Cookie cookie) {
+    return Digest.of(cookieName + "=" + seriesOrSignature(cookie));
+  }
+
+  private String seriesOrSignature(Cookie cookie) {
     String value = Objects.toString(cookie.getValue(), "");
     try {
       byte[] decoded = Base64.getDecoder().decode(value.replace("=", ""));
@@ -206,7 +239,7 @@ final class RevocableRememberMe implements RememberMeServices {
     } catch (IllegalArgumentException otherFormat) {
       // The cookie doesn't have Spring's format, so use its whole value as the id.
     }
-    return Digest.of(cookieName + "=" + value);
+    return value;
   }
 
   /** Captures the cookie with which the services replace the presented one. */

@@ -1,5 +1,6 @@
 package io.github.jetonstore.spring;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.awaitility.Awaitility.await;
 import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
@@ -7,6 +8,8 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.springframework.test.util.ReflectionTestUtils.getField;
+import static org.springframework.test.util.ReflectionTestUtils.setField;
 
 import io.github.jetonstore.AccessClaims;
 import io.github.jetonstore.DevNode;
@@ -16,12 +19,16 @@ import io.github.jetonstore.RecordKey;
 import io.github.jetonstore.Tenant;
 import jakarta.servlet.FilterChain;
 import jakarta.servlet.http.HttpServletRequest;
+import jakarta.servlet.http.HttpServletResponse;
 import jakarta.servlet.http.HttpSession;
 import java.net.HttpCookie;
+import java.net.URLDecoder;
 import java.time.Instant;
+import java.util.Base64;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.concurrent.Callable;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicReference;
 import org.junit.jupiter.api.AfterAll;
@@ -35,6 +42,7 @@ import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.boot.health.contributor.Status;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.mock.web.MockHttpServletRequest;
+import org.springframework.mock.web.MockHttpServletResponse;
 import org.springframework.mock.web.MockHttpSession;
 import org.springframework.security.authentication.TestingAuthenticationToken;
 import org.springframework.security.core.context.SecurityContextImpl;
@@ -471,6 +479,162 @@ class AuthorizationServerTest {
     } finally {
       service.setOrigin(false);
     }
+  }
+
+  private static Login.Response exchangeToken(Login login, Login.Response tokens) throws Exception {
+    return login.call(
+        "token",
+        "grant_type",
+        "urn:ietf:params:oauth:grant-type:token-exchange",
+        "subject_token",
+        tokens.text("access_token"),
+        "subject_token_type",
+        "urn:ietf:params:oauth:token-type:access_token");
+  }
+
+  @Test
+  void revocationOfAnAddressEndsAccessTokensWithoutARefreshToken() throws Exception {
+    var service = server.getBean(JetonOAuth2AuthorizationService.class);
+    service.setOrigin(true);
+    try {
+      Login login = new Login(server, "xia", "spa");
+      Login.Response tokens = login.tokens();
+      Login.Response exchanged = exchangeToken(login, tokens);
+      Login.Response others = new Login(server, "dave", "spa").tokens();
+      jeton("revoke", "--subject", "xia", "--ip", "127.0.0.1");
+      for (Login.Response ended : List.of(tokens, exchanged)) {
+        assertEquals("false", login.introspect(ended, "access_token").text("active"));
+        assertEquals("invalid_grant", exchangeToken(login, ended).text("error"));
+      }
+      assertEquals(401, login.userInfo(tokens, "access_token").status());
+      assertEquals(200, login.userInfo(others, "access_token").status());
+    } finally {
+      service.setOrigin(false);
+    }
+  }
+
+  @Test
+  void revocationOfAnAddressEndsTheDeviceCodesThatItHasApproved() throws Exception {
+    var service = server.getBean(JetonOAuth2AuthorizationService.class);
+    service.setOrigin(true);
+    try {
+      Login login = new Login(server, "xola", "asking");
+      Login.Response codes = login.call("device_authorization", "scope", "notes");
+      String page = "/oauth2/device_verification";
+      String code = codes.text("user_code");
+      String state = login.open(page, "user_code", code).text("state");
+      login.submit(
+          page, "client_id", "asking", "scope", "notes", "state", state, "user_code", code);
+      jeton("revoke", "--subject", "xola", "--ip", "127.0.0.1");
+      String grant = "urn:ietf:params:oauth:grant-type:device_code";
+      String[] poll = {"grant_type", grant, "device_code", codes.text("device_code")};
+      assertEquals("invalid_grant", login.call("token", poll).text("error"));
+    } finally {
+      service.setOrigin(false);
+    }
+  }
+
+  /**
+   * Sends a request in which all calls for remember-me cookies fail, as if an outage began after
+   * the check of the request's login. Returns the response's status.
+   */
+  private static int statusDuringOutage(Callable<Login.Response> request) throws Exception {
+    useForCookies(server.getBean(JetonClient.class).tenant("missing").strict());
+    try {
+      return request.call().status();
+    } finally {
+      useForCookies(tenant.strict());
+    }
+  }
+
+  private static void useForCookies(Tenant used) {
+    for (Object services :
+        (List<?>) getField(server.getBean(RememberMeFilter.class), "installed")) {
+      setField(getField(services, "logins"), "tenant", used);
+    }
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"/logout", "/persistent/logout", "/pages/logout", "/connect/logout"})
+  void logoutFailsIfItsCookieCannotBeEndedAndCanBeRepeated(String page) throws Exception {
+    String path = page.startsWith("/persistent") ? "/persistent" : "";
+    Login login = rememberedLogin(path, "nora");
+    List<HttpCookie> copy = login.lastingCookies();
+    String hint = login.tokens().text("id_token");
+    Callable<Login.Response> logout =
+        () ->
+            page.equals(path + "/logout")
+                ? login.submit(page)
+                : login.open(page, "id_token_hint", hint);
+    assertEquals(503, statusDuringOutage(logout));
+    assertThat(logout.call().status()).isIn(200, 302);
+    assertEquals("nobody", login.userAfterRestart(path, copy));
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"", "/persistent"})
+  void loginFailsAndKeepsTheFormerCookieIfTheNewOneCannotBeStored(String path) throws Exception {
+    Login login = rememberedLogin(path, "nell");
+    String former = login.lastingCookies().get(0).getValue();
+    String[] form = {"username", "nell", "password", Login.PASSWORD, "remember-me", "on"};
+    assertEquals(503, statusDuringOutage(() -> login.submit(path + "/login", form)));
+    assertEquals(former, login.lastingCookies().get(0).getValue());
+    assertEquals("nell", login.userAfterRestart(path, login.lastingCookies()));
+  }
+
+  @Test
+  void logoutFailsIfItsSessionsRecordCannotBeDeleted() throws Exception {
+    var records = new SessionRecords(server.getBean(JetonOAuth2AuthorizationService.class));
+    var filter =
+        new BrowserLoginFilter(
+            () -> tenant, AuthorizationServerSettings.builder()::build, () -> Optional.of(records));
+    var request = new MockHttpServletRequest("POST", "/logout");
+    logIn(request.getSession(), "nia");
+    Tenant failing = server.getBean(JetonClient.class).tenant("missing").strict();
+    FilterChain logout =
+        (wrapped, output) -> {
+          setField(records, "records", failing.records());
+          ((HttpServletRequest) wrapped).getSession().invalidate();
+          ((HttpServletResponse) output).sendRedirect("/login?logout");
+        };
+    var response = new MockHttpServletResponse();
+    new OutageFilter()
+        .doFilter(request, response, (same, output) -> filter.doFilter(same, output, logout));
+    assertEquals(503, response.getStatus());
+  }
+
+  @Test
+  void userInfoAndLogoutEndpointsReportAnOutageAs503() throws Exception {
+    Login login = new Login(server, "noel", "web");
+    Login.Response tokens = login.tokens();
+    var service = server.getBean(JetonOAuth2AuthorizationService.class);
+    Tenant working = service.tenant();
+    setField(service, "tenant", server.getBean(JetonClient.class).tenant("missing").strict());
+    try {
+      assertEquals(503, login.userInfo(tokens, "access_token").status());
+      assertEquals(
+          503, login.open("/connect/logout", "id_token_hint", tokens.text("id_token")).status());
+    } finally {
+      setField(service, "tenant", working);
+    }
+    assertEquals("noel", login.user());
+  }
+
+  @Test
+  void revokedCookieWithoutRecordsIsNotTreatedAsTheft() throws Exception {
+    Login login = rememberedLogin("/persistent", "opal");
+    List<HttpCookie> revoked = login.lastingCookies();
+    // Leave the cookie as a logout of all users does, without affecting the other tests' users.
+    tenant.logOut("opal");
+    String value = new String(Base64.getDecoder().decode(revoked.get(0).getValue()), UTF_8);
+    String id = "series=" + URLDecoder.decode(value.split(":")[0], UTF_8);
+    assertTrue(
+        tenant.records().delete(RecordKey.of(RememberedLogins.KNOWN_KIND, id)).orElseThrow());
+
+    Login phone = rememberedLogin("/persistent", "opal");
+    assertEquals("nobody", login.userAfterRestart("/persistent", revoked));
+    assertEquals("nobody", login.userAfterRestart("/persistent", revoked));
+    assertEquals("opal", phone.userAfterRestart("/persistent", phone.lastingCookies()));
   }
 
   @ParameterizedTest

@@ -383,6 +383,48 @@ class AuthorizationServiceTest {
   }
 
   @Test
+  void tokenExchangeFailsIfAPredicateEndsItsSubjectTokenMeanwhile() {
+    String subjectToken = random();
+    OAuth2Authorization subject =
+        OAuth2Authorization.from(withAccessToken(subjectToken, later)).principalName("lea").build();
+    OAuth2Authorization exchanged =
+        OAuth2Authorization.from(withAccessToken(random(), later))
+            .principalName("lea")
+            .authorizationGrantType(AuthorizationGrantType.TOKEN_EXCHANGE)
+            .build();
+    var request = new MockHttpServletRequest();
+    request.setParameter("subject_token", subjectToken);
+    RequestContextHolder.setRequestAttributes(new ServletRequestAttributes(request));
+    service.setOrigin(true);
+    try {
+      service.save(subject);
+      assertNotNull(service.findByToken(subjectToken, OAuth2TokenType.ACCESS_TOKEN));
+      tenant
+          .revocations()
+          .revoke(new RevokeWhere().subject("lea").ip(request.getRemoteAddr()))
+          .orElseThrow();
+      assertThrows(OAuth2AuthenticationException.class, () -> service.save(exchanged));
+    } finally {
+      service.setOrigin(false);
+      RequestContextHolder.resetRequestAttributes();
+    }
+    assertNull(service.findById(exchanged.getId()));
+  }
+
+  @Test
+  void loginWithoutARefreshTokenLastsAsLongAsItsExtendedAccessToken() {
+    String access = random();
+    OAuth2Authorization login = withAccessToken(access, later);
+    service.save(login);
+    Instant end = later.plusSeconds(3600);
+    var extended = new OAuth2AccessToken(OAuth2AccessToken.TokenType.BEARER, access, now, end);
+    service.save(
+        OAuth2Authorization.from(service.findByToken(access, null)).token(extended).build());
+    RecordKey key = RecordKey.of("spring:authorization", login.getId());
+    assertTrue(tenant.records().get(key).orElseThrow().expiresAt().orElseThrow().isAfter(end));
+  }
+
+  @Test
   void accessTokenIsDeniedAfterRemovalOrRevocationEvenIfItIsLongLived() {
     String removed = random();
     service.save(withAccessToken(removed, later));

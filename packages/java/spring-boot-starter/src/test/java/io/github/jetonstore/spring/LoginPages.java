@@ -2,6 +2,7 @@ package io.github.jetonstore.spring;
 
 import io.github.jetonstore.Tenant;
 import jakarta.servlet.Filter;
+import jakarta.servlet.ServletException;
 import jakarta.servlet.http.HttpServletRequest;
 import jakarta.servlet.http.HttpServletResponse;
 import java.io.IOException;
@@ -54,6 +55,7 @@ class LoginPages {
         .GET("/pages/me", LoginPages::showUser)
         .GET("/persistent/pages/me", LoginPages::showUser)
         .GET("/pages/callback", request -> logIn(request, tenant.getObject()))
+        .GET("/pages/logout", LoginPages::logOut)
         .GET("/pages/downgrade", LoginPages::removePosition)
         .build();
   }
@@ -118,6 +120,11 @@ class LoginPages {
     var login = UsernamePasswordAuthenticationToken.authenticated(user, null, List.of());
     request.session().setAttribute("SPRING_SECURITY_CONTEXT", new SecurityContextImpl(login));
     return ServerResponse.ok().build();
+  }
+
+  private static ServerResponse logOut(ServerRequest request) throws ServletException {
+    request.servletRequest().logout();
+    return ServerResponse.ok().body("logged out");
   }
 
   /** Makes the session look as release 0.3.0 has stored it. */

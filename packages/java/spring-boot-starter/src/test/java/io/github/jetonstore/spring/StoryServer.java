@@ -124,7 +124,7 @@ class StoryServer {
   @Bean
   RegisteredClientRepository registeredClients() {
     return new InMemoryRegisteredClientRepository(
-        Stream.of("web", "keeping", "reference", "asking", "hasty", "brief")
+        Stream.of("web", "keeping", "reference", "asking", "hasty", "brief", "spa")
             .map(StoryServer::client)
             .toList());
   }
@@ -142,7 +142,12 @@ class StoryServer {
         .clientId(name)
         .clientSecret(name)
         .authorizationGrantType(AuthorizationGrantType.AUTHORIZATION_CODE)
-        .authorizationGrantType(AuthorizationGrantType.REFRESH_TOKEN)
+        .authorizationGrantTypes(
+            grants -> {
+              if (!name.equals("spa")) {
+                grants.add(AuthorizationGrantType.REFRESH_TOKEN);
+              }
+            })
         .authorizationGrantType(AuthorizationGrantType.CLIENT_CREDENTIALS)
         .authorizationGrantType(AuthorizationGrantType.DEVICE_CODE)
         .authorizationGrantType(AuthorizationGrantType.TOKEN_EXCHANGE)
