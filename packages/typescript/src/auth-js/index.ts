@@ -49,6 +49,9 @@ const SIGN_IN_METHODS = ["getUserByAccount", "getAuthenticator", "useVerificatio
 const SIGN_OUT_RETRY_TIMEOUT_MS = 600_000;
 const SIGN_OUT_RETRY_INTERVAL_MS = 1_000;
 const PENDING_SIGN_OUTS_MAX = 1_000;
+const ABANDONED_SIGN_OUT_WARNING =
+  "jetonSessions has given up a sign-out that kept failing, so its session stays valid until it " +
+  "expires. Check the cluster and the users' database";
 
 /** The sign-in of one request. Its fields are removed when the session is created. */
 interface SignIn {
@@ -92,7 +95,11 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
 
   const pendingSignOuts = new Set<string>();
   const retrySignOut = async (sessionToken: string): Promise<void> => {
-    if (pendingSignOuts.has(sessionToken) || pendingSignOuts.size >= PENDING_SIGN_OUTS_MAX) {
+    if (pendingSignOuts.has(sessionToken)) {
+      return;
+    }
+    if (pendingSignOuts.size >= PENDING_SIGN_OUTS_MAX) {
+      tenant.warn(ABANDONED_SIGN_OUT_WARNING);
       return;
     }
     pendingSignOuts.add(sessionToken);
@@ -106,6 +113,9 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
       );
     }
     pendingSignOuts.delete(sessionToken);
+    if (!hasEnded) {
+      tenant.warn(ABANDONED_SIGN_OUT_WARNING);
+    }
   };
 
   const adapter: Adapter = {

@@ -46,13 +46,17 @@ export class LoginRefusedError extends Error {
 }
 
 /** An error that better-auth treats as its own `APIError`, and sends with status 503. */
-class SignOutFailedError extends Error {
+class UnavailableError extends Error {
   override readonly name = "APIError";
-  override readonly message = "The session could not be ended. Please try again";
   readonly status = "SERVICE_UNAVAILABLE";
   readonly statusCode = 503;
   readonly headers = {};
-  readonly body = { code: "FAILED_TO_SIGN_OUT", message: this.message };
+  readonly body: { readonly code: string; readonly message: string };
+
+  constructor(code: string, problem: string) {
+    super(`${problem}. Please try again`);
+    this.body = { code, message: this.message };
+  }
 }
 
 /** What the plugin needs from its storage. */
@@ -63,8 +67,24 @@ interface StorageHooks {
   readonly exists: (token: string) => Promise<boolean | undefined>;
 }
 
-/** The field of a call's `context` that holds its authentication. */
-const AUTHENTICATION_FIELD = "jetonAuthentication";
+/** What the plugin knows about one endpoint call. */
+export class Call {
+  /** The call's authentication, if sessions have owners. */
+  readonly authentication: Authentication | undefined;
+  /** The sessions whose tokens the caller has presented. */
+  readonly sessions = new Map<string, SessionState>();
+  /** The origins of the one-time values that the call has read. */
+  readonly valueOrigins = new Map<string, bigint>();
+  /** The error of a read or write of sessions, if one has failed. */
+  storageError: Error | undefined;
+
+  constructor(authentication: Authentication | undefined) {
+    this.authentication = authentication;
+  }
+}
+
+/** The field of an endpoint's `context` that holds its {@link Call}. */
+const CALL_FIELD = "jetonCall";
 
 /**
  * Returns the current value of one of better-auth's `AsyncLocalStorage` objects. Every loaded copy
@@ -80,10 +100,14 @@ export function currentEndpoint(): EndpointContext | undefined {
   return currentStore("endpointContextAsyncStorage");
 }
 
-/** Returns the authentication of the current endpoint call, if the plugin is installed. */
+/** Returns what the plugin knows about the current endpoint call, if the plugin is installed. */
+export function currentCall(): Call | undefined {
+  return valueAt(currentEndpoint(), `context.${CALL_FIELD}`) as Call | undefined;
+}
+
+/** Returns the current call's authentication, if the plugin is installed and sessions have owners. */
 export function currentAuthentication(): Authentication | undefined {
-  return valueAt(currentEndpoint(), `context.${AUTHENTICATION_FIELD}`) as
-    Authentication | undefined;
+  return currentCall()?.authentication;
 }
 
 /** What one request has written, including the calls that its hooks have made through `auth.api`. */
@@ -114,51 +138,78 @@ export function currentWrites(): RequestWrites | undefined {
  */
 type SessionState = "requested" | "suspended" | "deleted";
 
-/** For each call, the sessions whose tokens the caller has presented. */
-const presentedSessions = new WeakMap<Authentication, Map<string, SessionState>>();
-
 /** Records the state of a session, if the current call has that session's cookie. */
 export function noteSession(token: string, state: SessionState): void {
-  const call = currentAuthentication();
-  if (call === undefined || !currentEndpoint()?.headers?.get("cookie")?.includes(token)) {
-    return;
-  }
-  const sessions = presentedSessions.get(call) ?? new Map<string, SessionState>();
-  presentedSessions.set(call, sessions);
-  if (sessions.get(token) !== "deleted") {
-    sessions.set(token, state);
+  const sessions = currentCall()?.sessions;
+  const isPresented = currentEndpoint()?.headers?.get("cookie")?.includes(token);
+  if (isPresented && sessions?.get(token) !== "deleted") {
+    sessions?.set(token, state);
   }
 }
 
 /**
- * Removes the headers with which better-auth would delete the cookie of a suspended session, or
- * renew the cookie of an ended one. The renewal could replace the cookie of a newer login.
+ * Corrects the cookies and the status of a response.
  *
- * @throws SignOutFailedError if a sign-out has not ended its session. better-auth itself would only
- * log the failure.
+ * @throws UnavailableError if better-auth reports success although the storage has failed. It
+ * ignores such failures when it signs out, lists the sessions to revoke, or updates their user.
  */
 async function correctResponse(endpoint: object, storage: StorageHooks): Promise<object> {
-  const call = currentAuthentication();
-  const sessions = call && presentedSessions.get(call);
-  if (sessions === undefined) {
+  const call = currentCall();
+  if (call === undefined) {
     return {};
   }
 
-  const states = new Set(sessions.values());
-  if (valueAt(endpoint, "path") === "/sign-out" && !states.has("deleted")) {
+  const states = new Set(call.sessions.values());
+  const isSignOut = valueAt(endpoint, "path") === "/sign-out";
+  if (isSignOut && states.size > 0 && !states.has("deleted")) {
     withholdCookies(endpoint);
-    throw new SignOutFailedError();
+    throw new UnavailableError("FAILED_TO_SIGN_OUT", "The session could not be ended");
   }
 
-  const token = valueAt(endpoint, "context.newSession.session.token") as string | undefined;
-  const keepsCookies =
-    token === undefined
-      ? states.has("suspended") && !states.has("deleted")
-      : sessions.has(token) && (await storage.exists(token)) === false;
-  if (keepsCookies) {
+  const returned = valueAt(endpoint, "context.returned");
+  if (call.storageError !== undefined && valueAt(returned, "statusCode") === 401) {
+    // better-auth treats a session that it couldn't read as missing. Throw the storage's own error,
+    // because an `APIError` would keep the status 401, which looks like a logout.
+    throw call.storageError;
+  }
+
+  if (await mustKeepCookies(endpoint, call, storage)) {
     withholdCookies(endpoint);
   }
+  if (call.storageError !== undefined && !isSignOut && !(returned instanceof Error)) {
+    throw new UnavailableError("SESSION_STORAGE_FAILED", "The sessions could not be read or saved");
+  }
   return {};
+}
+
+/**
+ * Returns whether the browser must keep its session cookie, whatever the response says. That cookie
+ * may belong to a suspended session, or to a newer login than the one that this call has seen.
+ */
+async function mustKeepCookies(
+  endpoint: object,
+  { sessions }: Call,
+  storage: StorageHooks,
+): Promise<boolean> {
+  const token = valueAt(endpoint, "context.newSession.session.token") as string | undefined;
+  if (token === undefined) {
+    const states = new Set(sessions.values());
+    const isUnauthorized = valueAt(endpoint, "context.returned.statusCode") === 401;
+    return (states.has("suspended") || isUnauthorized) && !states.has("deleted");
+  }
+  if (sessions.has(token)) {
+    return (await storage.exists(token)) === false;
+  }
+  if (!currentWrites()?.logouts.size) {
+    return false;
+  }
+
+  // This request has ended all sessions and created a new one, which the second request of a double
+  // click may have ended in turn. Ask better-auth, because it also rejects sessions by their age.
+  const reader = valueAt(endpoint, "context.internalAdapter") as {
+    findSession(token: string): Promise<unknown>;
+  };
+  return (await reader.findSession(token).catch(() => "unknown")) === null;
 }
 
 /** Removes the response's changes to the cookies that identify a session. */
@@ -186,22 +237,25 @@ export function createPlugin(tenant: Tenant, owners: Owners, storage: StorageHoo
   };
 
   const handler = async (endpoint: object): Promise<object> => {
-    const authentication = new Authentication(tenant.strict());
-    Reflect.set(valueAt(endpoint, "context") as object, AUTHENTICATION_FIELD, authentication);
+    const authentication = owners.areNamed ? new Authentication(tenant.strict()) : undefined;
+    Reflect.set(valueAt(endpoint, "context") as object, CALL_FIELD, new Call(authentication));
     if (valueAt(endpoint, "body") !== undefined) {
-      await authentication.begin();
+      await authentication?.begin();
     } else if (valueAt(endpoint, "path") !== "/get-session") {
-      await authentication.beginPageView();
+      await authentication?.beginPageView();
     }
     return {};
   };
 
-  const matcher = (): boolean => owners.areNamed;
+  const matcher = (): boolean => true;
   const hooks = {
     before: [{ matcher, handler }],
     after: [
       { matcher, handler: (endpoint: object) => correctResponse(endpoint, storage) },
-      { matcher, handler: (endpoint: object) => endReplacedSession(endpoint).then(() => ({})) },
+      {
+        matcher: () => owners.areNamed,
+        handler: (endpoint: object) => endReplacedSession(endpoint).then(() => ({})),
+      },
     ],
   };
   return { id: "jeton", init, hooks };

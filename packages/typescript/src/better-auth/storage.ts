@@ -27,12 +27,16 @@ import { checkDatabaseSessions, readsDatabase, type FoundSession } from "./datab
 import {
   createPlugin,
   currentAuthentication,
+  currentCall,
   currentEndpoint,
   currentWrites,
   LoginRefusedError,
   noteSession,
   type JetonPlugin,
 } from "./endpoint.js";
+import { Impersonations } from "./impersonations.js";
+import { LogoutMarkers } from "./logout-markers.js";
+import { isAtPath, isOneTimeValue, noteRead, originOfRewrite } from "./pending-sign-ins.js";
 import {
   entriesOf,
   isSessionList,
@@ -68,13 +72,6 @@ const SESSION_TOKEN_PATTERN = /^[A-Za-z0-9]{32}$/u;
  */
 const LOGOUT_TIME_KEY_PREFIX = "revoked-sessions-before-";
 /**
- * The prefix of a marker record that is recreated whenever a user logs out of all sessions. A
- * sign-in that began before the marker's log position is refused. Comparing the session's creation
- * time with the logout time isn't enough, because the logout may come between the password check
- * and the session's creation.
- */
-const LOGOUT_MARKER_KEY_PREFIX = "jeton-logout-";
-/**
  * The prefix of a marker record which shows that a session has been in Jeton. Without the marker,
  * the database's copy of an ended session would look like a session that is yet to be migrated.
  *
@@ -94,6 +91,8 @@ export class JetonStorage {
   readonly #owners: Owners;
   readonly #records: SealedRecords;
   readonly #sessions: ReadSessions;
+  readonly #logouts: LogoutMarkers;
+  readonly #impersonations: Impersonations;
   readonly #previous: PreviousStorage | undefined;
   /**
    * For each key, the increments that will be sent together once the key's current write has
@@ -136,6 +135,8 @@ export class JetonStorage {
       isSession,
       lifetimeOf: (text) => lifetimeUntil((JSON.parse(text) as StoredSession).session.expiresAt),
     });
+    this.#logouts = new LogoutMarkers(this.#records);
+    this.#impersonations = new Impersonations(this.#records);
     this.#previous = previous;
   }
 
@@ -146,21 +147,7 @@ export class JetonStorage {
    * `DEADLINE_EXCEEDED` if the call fails.
    */
   readonly get = async (key: string): Promise<string | null> => {
-    if (key.startsWith(LOGOUT_TIME_KEY_PREFIX)) {
-      return await this.#readCutoff(key);
-    }
-
-    if (isSessionList(key)) {
-      const reading = trackListRead(key);
-      reading.text = (await this.#readList(key)).text;
-      return reading.text ?? null;
-    }
-
-    const current = SESSION_TOKEN_PATTERN.test(key)
-      ? await this.#readSession(key)
-      : await this.#sessions.readValue(key);
-    noteRead(key, current);
-    return current.text ?? null;
+    return await noteFailure(key, this.#get(key));
   };
 
   /**
@@ -170,23 +157,7 @@ export class JetonStorage {
    * `DEADLINE_EXCEEDED` if the call fails.
    */
   readonly set = async (key: string, value: string, ttl?: number): Promise<void> => {
-    if (ttl !== undefined && ttl <= 0) {
-      await this.delete(key);
-    } else if (isSessionList(key)) {
-      await this.#merge(key, value);
-    } else if (SESSION_TOKEN_PATTERN.test(key)) {
-      await this.#saveSession(key, value, lifetimeFromTtl(ttl));
-    } else if (key.startsWith(LOGOUT_TIME_KEY_PREFIX)) {
-      await this.#writeCutoff(key, value, ttl);
-      await this.#markLogout(key.slice(LOGOUT_TIME_KEY_PREFIX.length), value, ttl);
-    } else {
-      // The sign-in may continue in a later request, as with a second factor. Store the position at
-      // which the sign-in began with this value, so that a logout in between still refuses it.
-      const signIn = isVerificationAt("/sign-in/", key) ? currentAuthentication() : undefined;
-      const authenticatedAt = signIn && afterOwnLogout(await signIn.positionFor(""));
-      accepted(await this.#records.put(key, value, { ...lifetimeFromTtl(ttl), authenticatedAt }));
-      await this.#previous?.delete(key);
-    }
+    await noteFailure(key, this.#set(key, value, ttl));
   };
 
   /**
@@ -196,22 +167,7 @@ export class JetonStorage {
    * `DEADLINE_EXCEEDED` if the call fails.
    */
   readonly delete = async (key: string): Promise<void> => {
-    if (isSessionList(key)) {
-      await this.#merge(key, undefined);
-      return;
-    }
-
-    await this.#previous?.delete(key);
-    if (SESSION_TOKEN_PATTERN.test(key)) {
-      await this.#records.end(key);
-      noteSession(key, "deleted");
-      return;
-    }
-
-    const emptied = await this.#records.put(key, undefined, { lifetimeMs: TOMBSTONE_LIFETIME_MS });
-    if (acceptedOr(emptied, "SUSPENDED") === undefined) {
-      await this.#records.delete(key);
-    }
+    await noteFailure(key, this.#delete(key));
   };
 
   /**
@@ -247,6 +203,78 @@ export class JetonStorage {
     return (await batch.before) + offset;
   };
 
+  async #get(key: string): Promise<string | null> {
+    if (key.startsWith(LOGOUT_TIME_KEY_PREFIX)) {
+      return await this.#readCutoff(key);
+    }
+
+    if (isSessionList(key)) {
+      const reading = trackListRead(key);
+      reading.text = (await this.#readList(key)).text;
+      return reading.text ?? null;
+    }
+
+    const current = SESSION_TOKEN_PATTERN.test(key)
+      ? await this.#readSession(key)
+      : await this.#sessions.readValue(key);
+    noteRead(key, current);
+    return current.text ?? null;
+  }
+
+  async #set(key: string, value: string, ttl?: number): Promise<void> {
+    if (ttl !== undefined && ttl <= 0) {
+      await this.delete(key);
+    } else if (isSessionList(key)) {
+      await this.#merge(key, value);
+    } else if (SESSION_TOKEN_PATTERN.test(key)) {
+      await this.#saveSession(key, value, lifetimeFromTtl(ttl));
+    } else if (key.startsWith(LOGOUT_TIME_KEY_PREFIX)) {
+      await this.#writeCutoff(key, value, ttl);
+      await this.#markLogout(key.slice(LOGOUT_TIME_KEY_PREFIX.length), ttl);
+    } else {
+      const call = currentAuthentication();
+      if (call !== undefined && isOneTimeValue(key)) {
+        await this.#saveOneTimeValue(key, value, lifetimeFromTtl(ttl), call);
+      } else {
+        accepted(await this.#records.put(key, value, lifetimeFromTtl(ttl)));
+      }
+      await this.#previous?.delete(key);
+    }
+  }
+
+  async #delete(key: string): Promise<void> {
+    if (isSessionList(key)) {
+      await this.#merge(key, undefined);
+      return;
+    }
+
+    await this.#previous?.delete(key);
+    if (SESSION_TOKEN_PATTERN.test(key)) {
+      await this.#records.end(key);
+      noteSession(key, "deleted");
+      return;
+    }
+
+    const emptied = await this.#records.put(key, undefined, { lifetimeMs: TOMBSTONE_LIFETIME_MS });
+    if (acceptedOr(emptied, "SUSPENDED") === undefined) {
+      await this.#records.delete(key);
+    }
+  }
+
+  /** Stores a one-time value with the position at which its sign-in began. */
+  async #saveOneTimeValue(
+    key: string,
+    text: string,
+    lifetime: Lifetime,
+    call: Authentication,
+  ): Promise<void> {
+    const authenticatedAt =
+      originOfRewrite(key, text) ??
+      (isAtPath("/sign-in/") ? afterOwnLogout(await call.positionFor("")) : undefined);
+    // Create a new record, because a replaced record would keep the origin of the user's last code.
+    accepted(await this.#records.recreate(key, text, { ...lifetime, authenticatedAt }));
+  }
+
   async #readSession(token: string): Promise<CurrentValue> {
     const context = valueAt(currentEndpoint(), "context");
     if (this.#owners.areNamed && !this.#checksDatabase && readsDatabase(context)) {
@@ -256,11 +284,34 @@ export class JetonStorage {
     }
 
     noteSession(token, "requested");
-    const current = await this.#sessions.readEvenIfSuspended(token);
+    const current = await this.#readWithAdministrator(token);
     if (current.suspendedText !== undefined) {
       noteSession(token, "suspended");
     }
     return current;
+  }
+
+  /** Reads a session. An impersonation is suspended and ended with its administrator's session. */
+  async #readWithAdministrator(token: string): Promise<CurrentValue> {
+    const current = await this.#sessions.readEvenIfSuspended(token);
+    const { text, position } = current;
+    if (text === undefined || !isSession(text)) {
+      return current;
+    }
+    const administratorToken = await this.#impersonations.administratorToken(token, text);
+    if (administratorToken === undefined) {
+      return current;
+    }
+
+    const administrator = await this.#readWithAdministrator(administratorToken);
+    if (administrator.text !== undefined) {
+      return current;
+    }
+    if (administrator.suspendedText !== undefined) {
+      return { text: undefined, suspendedText: text, position };
+    }
+    await this.#records.end(token);
+    return { text: undefined, position };
   }
 
   /** Returns whether a session is active. Copies it to Jeton if only the database has ever had it. */
@@ -324,6 +375,8 @@ export class JetonStorage {
     }
 
     currentWrites()?.sessions.add(token);
+    await this.#logouts.exempt(token);
+    await this.#impersonations.link(token, text);
     const ip = valueAt(JSON.parse(text), "session.ipAddress");
     const put = await this.#sessions.create(token, text, lifetime, {
       authentication: tracked ?? new Authentication(this.#tenant),
@@ -351,23 +404,23 @@ export class JetonStorage {
    * then reads the sessions. So either the sign-in sees the marker, or this method sees the
    * session.
    */
-  async #markLogout(userId: string, time: string, ttl: number | undefined): Promise<void> {
+  async #markLogout(userId: string, ttl: number | undefined): Promise<void> {
     const own = currentWrites();
     if (own === undefined) {
       return;
     }
-    const key = LOGOUT_MARKER_KEY_PREFIX + userId;
-    const put = await this.#records.recreate(key, time, lifetimeFromTtl(ttl));
-    if (acceptedOr(put, "SUSPENDED") === undefined) {
+    const position = await this.#logouts.mark(userId, lifetimeFromTtl(ttl));
+    if (position === undefined) {
       return;
     }
-    own.logouts.set(userId, put.position);
+    own.logouts.set(userId, position);
 
     // End the sessions that were stored during this logout. better-auth misses them, because it
     // deletes only the sessions that it listed before its database transaction.
     const endIfOlder = async (token: string): Promise<void> => {
       const stored = own.sessions.has(token) ? undefined : await this.#records.findToEnd(token);
-      if (stored?.text !== undefined && stored.record.originPosition < put.position) {
+      const isOlder = stored?.text !== undefined && stored.record.originPosition < position;
+      if (isOlder && !(await this.#logouts.isExempt(token))) {
         await this.delete(token);
       }
     };
@@ -377,9 +430,8 @@ export class JetonStorage {
 
   /** Returns whether another request has ended all of the user's sessions since a sign-in began. */
   async #beganBeforeLogout(signIn: Authentication, userId: string): Promise<boolean> {
-    const marker = await this.#records.findToEnd(LOGOUT_MARKER_KEY_PREFIX + userId);
     const start = afterOwnLogout(await signIn.positionFor(userId), userId);
-    return start < (marker?.record.createdPosition ?? 0n);
+    return start < (await this.#logouts.latest(userId));
   }
 
   /**
@@ -393,7 +445,7 @@ export class JetonStorage {
       // A session is suspended if `findToEnd` finds it, but an ordinary read doesn't. Call
       // `findToEnd` first, so that a session created between the reads doesn't look suspended.
       const stored = await this.#records.findToEnd(token);
-      const { text, suspendedText } = await this.#sessions.read(token);
+      const { text, suspendedText } = await this.#readWithAdministrator(token);
       if (text === undefined && (suspendedText ?? stored) !== undefined) {
         await this.delete(token);
       }
@@ -537,26 +589,24 @@ function afterOwnLogout(start: bigint, userId?: string): bigint {
 }
 
 /**
- * Uses a read's position as the start of the current call's authentication. If the call continues a
- * sign-in, with a second factor or a magic link, the earlier request's start applies.
+ * Waits for an operation on a key. If the key concerns sessions and the operation fails, notes the
+ * failure in the current call, because better-auth ignores some of these errors.
  */
-function noteRead(key: string, { text, found, position }: CurrentValue): void {
-  currentAuthentication()?.beginAt(position);
-  const continuesSignIn =
-    isVerificationAt("/two-factor/verify-", key) || isVerificationAt("/magic-link/verify", key);
-  if (continuesSignIn && text !== undefined && found !== undefined) {
-    currentAuthentication()?.continueFrom(found.record.originPosition);
+async function noteFailure<T>(key: string, operation: Promise<T>): Promise<T> {
+  try {
+    return await operation;
+  } catch (error) {
+    const call = currentCall();
+    const concernsSessions =
+      SESSION_TOKEN_PATTERN.test(key) ||
+      isSessionList(key) ||
+      key.startsWith(LOGOUT_TIME_KEY_PREFIX);
+    const isRefusal = error instanceof LoginRefusedError || error instanceof RefusedError;
+    if (call !== undefined && concernsSessions && !isRefusal) {
+      call.storageError = error as Error;
+    }
+    throw error;
   }
-}
-
-/**
- * Returns whether `key` names a one-time value, and the current endpoint's path begins with
- * `pathPrefix`.
- */
-function isVerificationAt(pathPrefix: string, key: string): boolean {
-  const endpoint = currentEndpoint();
-  const isAtPath = String(valueAt(endpoint, "path")).startsWith(pathPrefix);
-  return isAtPath && key.startsWith("verification:");
 }
 
 /** Returns whether a value is a session. An application may store other values under similar keys. */

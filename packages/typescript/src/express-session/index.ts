@@ -101,6 +101,8 @@ export class JetonStore extends Store {
    * because an attacker can't have planted that cookie (session fixation).
    */
   readonly #freshSessions = new WeakSet<SessionData>();
+  /** The sessions that have ended because their own request removed the user. */
+  readonly #loggedOutSessions = new WeakSet<object>();
 
   /**
    * Creates a store in the given tenant.
@@ -268,8 +270,9 @@ export class JetonStore extends Store {
     const isSameLogin = (text: string): boolean =>
       generationOf(JSON.parse(text), id) === generationOf(session, id);
     const check = async (): Promise<boolean> =>
-      isJustSaved ||
-      ((await this.#sessions.exists(id, isSameLogin)) ?? this.#freshSessions.has(session));
+      !this.#loggedOutSessions.has(session) &&
+      (isJustSaved ||
+        ((await this.#sessions.exists(id, isSameLogin)) ?? this.#freshSessions.has(session)));
     guardCookie(valueAt(this.#responses.get(request), "raw"), cookie, check);
   }
 
@@ -323,7 +326,7 @@ export class JetonStore extends Store {
       Reflect.deleteProperty(session, REMOVED_FIELDS);
       const newId = changeId(session);
       if (newId === undefined) {
-        await this.#refuseOwnerChange(id, subject);
+        await this.#refuseOwnerChange(id, session, subject);
         return;
       }
       if (!wasSuspended) {
@@ -360,6 +363,11 @@ export class JetonStore extends Store {
     const isRegenerating = generationOf(session, id) !== generation;
     if (isRegenerating) {
       this.#freshSessions.add(session);
+      if (this.#loggedOutSessions.has(requestOf(session)?.session ?? {})) {
+        // The logout has consumed the store id, so the regenerated session needs another.
+        await this.#save(detachFromStoreId(session) ?? this.#refuseOutdated(session), session);
+        return;
+      }
     }
 
     for (;;) {
@@ -369,6 +377,12 @@ export class JetonStore extends Store {
         found,
       } = await this.#sessions.readEvenIfSuspended(id);
       const stored = activeText ?? suspendedText;
+      if (stored === undefined && !isRegenerating && this.#removesOwner(id, session)) {
+        // A logout succeeds even if its session has already ended.
+        await this.#logOut(id, session);
+        return;
+      }
+
       // If the stored session has ended, `regenerate()` may store a new one in two cases. Either
       // this request made the revocation itself, as in a password change, and may keep its user. Or
       // the record is gone and the new session has no user, as in a switch of users.
@@ -394,7 +408,7 @@ export class JetonStore extends Store {
         subject === this.#sessions.subjectOf(stored);
       const isRewrite = keepsOwner && !isRegenerating;
       if (!isRewrite && !this.#freshSessions.has(session)) {
-        await this.#refuseOwnerChange(id, subject);
+        await this.#refuseOwnerChange(id, session, subject);
         return;
       }
       if (isRewrite && suspendedText !== undefined) {
@@ -439,6 +453,13 @@ export class JetonStore extends Store {
     await this.#save(newId ?? this.#refuseOutdated(session), session);
   }
 
+  /** Returns whether a session had an owner when its request read it, and has none now. */
+  #removesOwner(id: string, session: SessionData): boolean {
+    const remembered = this.#reads.get(requestOf(session) ?? {});
+    const read = remembered?.id === id ? remembered.read : this.#sessions.lastRead(id);
+    return read?.subject !== undefined && this.#owners.subjectOf(session) === undefined;
+  }
+
   /** Throws the error by which Fastify recognizes a session that has ended or changed. */
   #refuseOutdated(session: SessionData): never {
     const request = requestOf(session);
@@ -468,7 +489,7 @@ export class JetonStore extends Store {
       this.#owners.hasInvalidOwner(session) || this.#owners.subjectOf(session) !== undefined;
     const isSameLogin = generationOf(stored, id) === generationOf(placeholder, id);
     if (isSameLogin && hasOwner(stored) && !hasOwner(changed)) {
-      await this.#end(id);
+      await this.#logOut(id, placeholder);
     }
   }
 
@@ -520,14 +541,24 @@ export class JetonStore extends Store {
    * Handles a change of user in a session that can't get a new id. If the user was removed, ends
    * the session. If a new user was set, throws, to prevent session fixation.
    */
-  async #refuseOwnerChange(id: string, subject: string | undefined): Promise<void> {
+  async #refuseOwnerChange(
+    id: string,
+    session: SessionData,
+    subject: string | undefined,
+  ): Promise<void> {
     if (subject !== undefined) {
       const problem =
         "has a new user but its old id, which somebody else may know: " +
         "call session.regenerate() before you set the user";
       throw invalid({ field: "session", problem });
     }
+    await this.#logOut(id, session);
+  }
+
+  /** Ends a session from which its request has removed the user. */
+  async #logOut(id: string, session: SessionData): Promise<void> {
     await this.#end(id);
+    this.#loggedOutSessions.add(session);
   }
 
   /**

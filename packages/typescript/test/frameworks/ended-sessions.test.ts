@@ -14,6 +14,9 @@ import fastifySession from "@fastify/session";
 import { betterAuth, type BetterAuthOptions } from "better-auth";
 import { memoryAdapter } from "better-auth/adapters/memory";
 import { createAuthMiddleware } from "better-auth/api";
+import { admin } from "better-auth/plugins/admin";
+import { emailOTP } from "better-auth/plugins/email-otp";
+import { phoneNumber } from "better-auth/plugins/phone-number";
 import { twoFactor } from "better-auth/plugins/two-factor";
 import express from "express";
 import session from "express-session";
@@ -425,3 +428,221 @@ for (const hasSecondFactor of [false, true]) {
     assert.equal(await api.getSession({ headers }), null);
   });
 }
+
+for (const isIdentical of [true, false]) {
+  const name = isIdentical
+    ? "a double-clicked password change leaves the browser logged in"
+    : "a password change refuses a concurrent change to another password";
+  test(`better-auth: ${name}`, async (t) => {
+    const outsideRequest = AsyncLocalStorage.snapshot();
+    const storage = jetonStorage(tenant, { secret, subject: true });
+    const pause = t.mock.fn<(step: string) => Promise<void>>(() => Promise.resolve());
+    const set: typeof storage.set = async (key, value, ttl) => {
+      await pause(key.startsWith("revoked-") ? "logout" : "");
+      await storage.set(key, value, ttl);
+    };
+    const { get, getAndDelete, increment } = storage;
+    const { api } = betterAuth({
+      ...baseOptions(),
+      databaseHooks: { account: { update: { before: () => pause("update") } } },
+      secondaryStorage: { get, set, getAndDelete, increment, delete: storage.delete },
+      plugins: [storage.trackLogins],
+    });
+    await api.signUpEmail({ body: account });
+
+    // The second request runs while the first waits, before or after it has stored its session.
+    for (const step of isIdentical ? ["update", "logout"] : ["update"]) {
+      const first = cookiesOf(await api.signInEmail({ body: account, asResponse: true }));
+      let cookie = first;
+      const change = async (newPassword: string): Promise<number> => {
+        const body = { currentPassword: account.password, newPassword, revokeOtherSessions: true };
+        const headers = { cookie: first };
+        const response = await api.changePassword({ body, headers, asResponse: true });
+        cookie = cookiesOf(response).includes("session_token") ? cookiesOf(response) : cookie;
+        return response.status;
+      };
+      pause.mock.mockImplementation(async (reached) => {
+        if (reached === step) {
+          pause.mock.mockImplementation(() => Promise.resolve());
+          await outsideRequest(() => change(isIdentical ? "new password" : "other password"));
+        }
+      });
+      assert.equal(await change("new password"), isIdentical ? 200 : 401, step);
+      assert.equal(await change("new password"), 401, step);
+      if (isIdentical) {
+        assert(await api.getSession({ headers: { cookie } }), step);
+      }
+    }
+  });
+}
+
+test("better-auth: an impersonation is suspended and ended with its administrator", async () => {
+  const storage = jetonStorage(tenant, { secret, subject: true });
+  const { api } = betterAuth({
+    ...baseOptions(),
+    secondaryStorage: storage,
+    plugins: [storage.trackLogins, admin({ defaultRole: "admin", allowImpersonatingAdmins: true })],
+  });
+  const subject = (await api.signUpEmail({ body: account })).user.id;
+  const body = { ...account, email: "dave@example.com" };
+  const own = await api.signUpEmail({ body, returnHeaders: true });
+  const signIn = async (): Promise<{ cookie: string }> => ({
+    cookie: cookiesOf(await api.signInEmail({ body: account, asResponse: true })),
+  });
+
+  for (const end of [
+    () => tenant.logOut(subject),
+    () => tenant.revocations.requireReauthentication(subject),
+    async () => await api.revokeOtherSessions({ headers: await signIn() }),
+  ]) {
+    const call = { body: { userId: own.response.user.id }, headers: await signIn() };
+    const response = await api.impersonateUser({ ...call, asResponse: true });
+    const headers = { cookie: cookiesOf(response).replaceAll(/[^ ]+=; /gu, "") };
+    await tenant.revocations.suspend({ subject });
+    assert.equal(await api.getSession({ headers }), null);
+    await tenant.revocations.resume({ subject });
+    assert(await api.getSession({ headers }));
+    await end();
+    assert.equal(await api.getSession({ headers }), null);
+  }
+  assert(await api.getSession({ headers: { cookie: cookiesOf(own) } }));
+});
+
+test("better-auth: a logout ends the codes that were sent before it, even after a wrong guess", async () => {
+  const storage = jetonStorage(tenant, { secret, subject: true });
+  let sent = "";
+  const { api } = betterAuth({
+    ...baseOptions(),
+    secondaryStorage: storage,
+    plugins: [
+      storage.trackLogins,
+      emailOTP({ sendVerificationOTP: ({ otp }) => Promise.resolve(void (sent = otp)) }),
+      phoneNumber({
+        sendOTP: ({ code }) => void (sent = code),
+        signUpOnVerification: { getTempEmail: () => "phone@example.com" },
+      }),
+    ],
+  });
+  const { email } = account;
+  const phone = { phoneNumber: "+15550100" };
+  const ways = [
+    {
+      send: () => api.sendVerificationOTP({ body: { email, type: "sign-in" } }),
+      present: (otp: string) => api.signInEmailOTP({ body: { email, otp } }),
+    },
+    {
+      send: () => api.sendPhoneNumberOTP({ body: phone }),
+      present: (code: string) => api.verifyPhoneNumber({ body: { ...phone, code } }),
+    },
+  ];
+
+  for (const { send, present } of ways) {
+    await send();
+    const { user } = await present(sent);
+    await send();
+    await tenant.logOut(user.id);
+    await assert.rejects(present("wrong"), { statusCode: 400 });
+    await assert.rejects(present(sent), { statusCode: 401 });
+    await send();
+    assert((await present(sent)).token);
+  }
+});
+
+test("better-auth: a logout ends a sign-in whose user is at an OAuth provider", async (t) => {
+  const storage = jetonStorage(tenant, { secret, subject: true });
+  const profile = { id: "7", name: "Carol", email: account.email, emailVerified: true };
+  const getUserInfo = (): Promise<never> =>
+    Promise.resolve({ user: profile, data: profile } as never);
+  const { api, handler } = betterAuth({
+    ...baseOptions(),
+    socialProviders: { github: { clientId: "id", clientSecret: "secret", getUserInfo } },
+    secondaryStorage: storage,
+    plugins: [storage.trackLogins],
+  });
+  t.mock.method(globalThis, "fetch", () => Promise.resolve(Response.json({ access_token: "a" })));
+  const signIn = async (meanwhile?: () => Promise<unknown>): Promise<string | undefined> => {
+    const start = await api.signInSocial({ body: { provider: "github" }, returnHeaders: true });
+    await meanwhile?.();
+    const state = new URL(start.response.url ?? "").searchParams.get("state") ?? "";
+    const url = `http://127.0.0.1:3000/api/auth/callback/github?code=code&state=${state}`;
+    const response = await handler(new Request(url, { headers: { cookie: cookiesOf(start) } }));
+    return (await api.getSession({ headers: { cookie: cookiesOf(response) } }))?.user.id;
+  };
+
+  const subject = (await signIn()) ?? assert.fail();
+  assert.equal(await signIn(() => tenant.logOut(subject)), undefined);
+  assert.equal(await signIn(), subject);
+});
+
+for (const subject of [true, false]) {
+  test(`better-auth, subject ${String(subject)}: a failed read looks like neither a revocation nor a logout`, async (t) => {
+    const storage = jetonStorage(tenant, { secret, subject });
+    const { api } = betterAuth({
+      ...baseOptions(),
+      secondaryStorage: storage,
+      plugins: [storage.trackLogins],
+    });
+    const call = { body: account, asResponse: true } as const;
+    const headers = { cookie: cookiesOf(await api.signUpEmail(call)) };
+    const other = { cookie: cookiesOf(await api.signInEmail(call)) };
+    const reads = t.mock.method(tenant.records, "get");
+
+    // Fail the first read of the request, then the second, and so on, until the request succeeds.
+    let isRevoked = false;
+    for (let index = 0; !isRevoked; index++) {
+      assert(index < 20);
+      const failing = reads.mock.callCount() + index;
+      reads.mock.mockImplementationOnce(outage, failing);
+      isRevoked = await api.revokeOtherSessions({ headers }).then(
+        () => true,
+        (error: unknown) => {
+          assert.notEqual(Reflect.get(error as object, "statusCode"), 401);
+          return false;
+        },
+      );
+      assert.equal(isRevoked, reads.mock.callCount() <= failing);
+    }
+    reads.mock.restore();
+    assert.equal(await api.getSession({ headers: other }), null);
+  });
+}
+
+test("Fastify: a logout can remove the user, save, and then regenerate the session", async () => {
+  const store = new JetonStore(tenant, { secret, subject: true });
+  const app = fastify();
+  await app.register(fastifyCookie);
+  const options = { store, secret, saveUninitialized: false, cookie: { secure: false } };
+  await app.register(fastifySession, options);
+  app.addHook("onRequest", store.trackLogins);
+  app.get("/in", (request) => (request.session.user = "heidi"));
+  app.get("/", (request) => [request.session.user, request.session.seen].join(""));
+  app.get<{ Params: { state: string } }>("/out/:state", async (request) => {
+    if (request.params.state === "revoked") {
+      await tenant.logOut("heidi");
+    }
+    Reflect.set(request.session, "user", null);
+    await request.session.save();
+    await request.session.save();
+    await request.session.regenerate();
+    return (request.session.seen = 1);
+  });
+
+  const cookiesFrom = ({
+    cookies,
+  }: {
+    cookies: { name: string; value: string }[];
+  }): Record<string, string> => Object.fromEntries(cookies.map(({ name, value }) => [name, value]));
+  for (const state of ["active", "revoked", "suspended"]) {
+    const cookies = cookiesFrom(await app.inject("/in"));
+    if (state === "suspended") {
+      await tenant.revocations.suspend({ subject: "heidi" });
+    }
+    const logout = await app.inject({ url: `/out/${state}`, cookies });
+    if (state === "suspended") {
+      await tenant.revocations.resume({ subject: "heidi" });
+    }
+    assert.equal(logout.statusCode, 200, state);
+    assert.equal((await app.inject({ url: "/", cookies })).body, "", state);
+    assert.equal((await app.inject({ url: "/", cookies: cookiesFrom(logout) })).body, "1", state);
+  }
+});
