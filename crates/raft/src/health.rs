@@ -7,6 +7,7 @@
 pub(crate) mod backlog;
 mod handshakes;
 mod members;
+mod new_connections;
 pub(crate) mod other_clusters;
 pub(crate) mod problem;
 pub(crate) mod reports;
@@ -58,6 +59,8 @@ pub(crate) struct HealthMonitor {
     /// Which clusters this node has found at which addresses.
     sightings: Mutex<Sightings>,
     refused_handshakes: Mutex<Vec<Alarm>>,
+    /// The members to which this node can't open new connections.
+    failed_connections: Mutex<Vec<Alarm>>,
     pub(crate) file_checks: FileChecks,
     /// Problems that the server layer has reported.
     server_alarms: Mutex<Vec<Alarm>>,
@@ -93,6 +96,7 @@ impl HealthMonitor {
             other_clusters: Mutex::default(),
             sightings: Mutex::default(),
             refused_handshakes: Mutex::default(),
+            failed_connections: Mutex::default(),
             file_checks: FileChecks::new(),
             server_alarms: Mutex::default(),
             describe_node: OnceLock::new(),
@@ -116,6 +120,7 @@ impl HealthMonitor {
         alarms.extend(self.replica.yield_state().alarm());
         alarms.extend(self.other_clusters.lock().clone());
         alarms.extend(self.refused_handshakes.lock().clone());
+        alarms.extend(self.failed_connections.lock().clone());
         alarms.extend(self.file_checks.alarms());
         alarms.extend(self.disk_space.low_space_problem());
         alarms.extend(self.stall_percentage.alarm());

@@ -430,6 +430,12 @@ impl Node {
         self.inner.components.replica.log().incomplete_segment()
     }
 
+    /// Tests a new connection to each member. A failure appears in [`NodeStatus::problems`] until
+    /// the next call.
+    pub fn check_new_connections(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.inner.components.monitor.check_new_connections())
+    }
+
     /// Writes the file `LIVES` again if it is missing or damaged. Blocks.
     ///
     /// # Errors

@@ -158,7 +158,7 @@ impl Replica {
 
         let peers =
             Peers::new(dependencies.connector.clone(), identity, Arc::clone(&dependencies.disk))
-                .for_replication(config.timers, Arc::clone(&progress.follower_waiters));
+                .for_replication(&config, Arc::clone(&progress.follower_waiters));
         names.set_addresses(Arc::clone(peers.addresses()));
 
         let raft_config = config.to_openraft_config(identity.cluster.to_string());

@@ -35,7 +35,12 @@ fn makes_member_unhealthy(problem: &HealthProblem) -> bool {
         | HealthProblem::WritesRefused(_) => true,
         // Open connections still work, but a change of leader needs new ones.
         HealthProblem::SelfReported { alarm, .. } => {
-            matches!(alarm.kind, AlarmKind::CertificateExpired | AlarmKind::CertificateRefused)
+            matches!(
+                alarm.kind,
+                AlarmKind::CertificateExpired
+                    | AlarmKind::CertificateRefused
+                    | AlarmKind::ConnectionsFail
+            )
         }
         _ => false,
     }

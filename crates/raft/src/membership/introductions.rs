@@ -76,6 +76,9 @@ pub(crate) struct Introductions {
     incarnation: Incarnation,
     boot_history: Mutex<BootHistory>,
     old_addresses: OldAddressProbes,
+    /// One boot id of each copy that was refused while its original ran. A supervisor restarts such
+    /// a copy again and again, and it must stay refused when the original is away for a moment.
+    refused_copies: Mutex<BTreeSet<u64>>,
     /// The data directory. The reference is weak, so that it doesn't keep the directory locked
     /// after the node has stopped.
     dir: Weak<DataDir>,
@@ -111,6 +114,7 @@ impl Introductions {
             incarnation: incarnation.unwrap_or(Incarnation([0; 16])),
             boot_history: Mutex::new(boot_history),
             old_addresses: OldAddressProbes::default(),
+            refused_copies: Mutex::default(),
             dir: Arc::downgrade(join_handler.dir()),
             known_to_leader: AtomicBool::new(false),
         })
@@ -362,13 +366,18 @@ impl Introductions {
     async fn check_move(&self, peer: &Introduction, previous: &Member) -> Result<(), PeerRefusal> {
         let node = peer.identity.node;
         let address = &previous.peer_addr;
+        if peer.boot_ids.iter().any(|boot_id| self.refused_copies.lock().contains(boot_id)) {
+            return Err(PeerRefusal::Impostor(refused_copy_message(node, address)));
+        }
+
         let client = self.new_client();
         match self.old_addresses.probe(&client, self.replica.peers(), peer, previous).await {
             OldAddress::Vacated => Ok(()),
             OldAddress::Occupied { boot_id } if self.known_boot_id(node) == Some(boot_id) => {
-                Err(PeerRefusal::Impostor(format!(
-                    "node {node} still runs at {address}: this is a copy of its data directory"
-                )))
+                // A copy on a full disk can't record a boot id of its own.
+                let own_boot_id = peer.boot_ids.last().filter(|last| **last != boot_id);
+                self.refused_copies.lock().extend(own_boot_id);
+                Err(PeerRefusal::Impostor(refused_copy_message(node, address)))
             }
             // This node knows neither process, perhaps because it is an old copy itself.
             OldAddress::Occupied { .. } => Err(PeerRefusal::Undecided(format!(
@@ -489,6 +498,14 @@ impl Introductions {
         );
         self.replica.stop_after_removal(reason).await;
     }
+}
+
+/// Returns the error message for a copy of the member `node`, which runs at `address`.
+fn refused_copy_message(node: NodeId, address: &str) -> String {
+    format!(
+        "this is a copy of the data directory of node {node}, which ran at {address} when the copy \
+         was started. Don't start the copy again, and leave node {node} as it is"
+    )
 }
 
 /// Returns the error message for a node that runs on an old copy of its data directory.

@@ -47,6 +47,10 @@ impl PeerHandler for NodeComponents {
         (self.replica.cluster(), self.replica.id())
     }
 
+    fn member_address(&self, node: NodeId) -> Option<String> {
+        self.replica.peers().addresses().get(node).map(|member| member.peer_addr)
+    }
+
     fn raft(&self) -> &Raft {
         self.replica.raft()
     }

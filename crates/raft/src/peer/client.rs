@@ -41,13 +41,13 @@ use super::handler::{
     CallError, ForwardSink, HealthReport, Introduction, IntroductionResponse, NodeIdentity,
     ReportResponse,
 };
-use super::headers::request_with_headers;
+use super::headers::{add_sender_address, request_with_headers};
 use super::join_handler::{Offer, OfferResponse, ProbeResponse};
 use super::pb::door_service_client::DoorServiceClient;
 use super::pb::leader_service_client::LeaderServiceClient;
 use super::pb::raft_service_client::RaftServiceClient;
 use super::{MESSAGE_BYTES_MAX, pb};
-use crate::config::Timers;
+use crate::config::{NodeConfig, Timers};
 use crate::store::follower_waiters::FollowerWaiters;
 use crate::types::leadership::{ConfirmedIndex, LeadershipId};
 use crate::types::{AppendResult, LogId, Member, NodeId, TypeConfig, Vote};
@@ -80,6 +80,8 @@ pub struct Peers {
     acknowledgements: Arc<Acknowledgements>,
     vote_streams: Arc<VoteStreams>,
     identity: NodeIdentity,
+    /// The peer address that this node advertises, unless it only fetches files.
+    own_address: Option<Arc<str>>,
     disk: Arc<dyn Disk>,
     /// Tracks whether any request is waiting for followers to apply entries.
     waiters: Arc<FollowerWaiters>,
@@ -103,6 +105,7 @@ impl Peers {
             acknowledgements: Arc::default(),
             vote_streams: Arc::default(),
             identity,
+            own_address: None,
             disk,
             waiters: Arc::default(),
             throttled_index: Arc::default(),
@@ -112,10 +115,15 @@ impl Peers {
         }
     }
 
-    /// Sets this node's timers, and `waiters`, which tracks the requests that are waiting for
-    /// followers to apply entries.
-    pub(crate) fn for_replication(self, timers: Timers, waiters: Arc<FollowerWaiters>) -> Self {
-        Self { waiters, timers, ..self }
+    /// Sets this node's timers and address, and `waiters`, which tracks the requests that are
+    /// waiting for followers to apply entries.
+    pub(crate) fn for_replication(
+        self,
+        config: &NodeConfig,
+        waiters: Arc<FollowerWaiters>,
+    ) -> Self {
+        let own_address = Some(config.peer_addr.as_str().into());
+        Self { waiters, timers: config.timers, own_address, ..self }
     }
 
     /// Returns and clears the error of the last snapshot transfer that may have failed because this
@@ -177,7 +185,11 @@ impl Peers {
     /// `to`.
     pub(super) fn request_to<T>(&self, message: T, to: NodeId) -> Request<T> {
         let NodeIdentity { cluster, node } = self.identity;
-        request_with_headers(message, cluster, node, to)
+        let mut request = request_with_headers(message, cluster, node, to);
+        if let Some(address) = &self.own_address {
+            add_sender_address(request.metadata_mut(), address);
+        }
+        request
     }
 
     pub(super) fn raft_client(

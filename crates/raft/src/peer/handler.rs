@@ -39,6 +39,11 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// Returns this node's cluster id and node id. Every peer RPC is checked against them.
     fn identity(&self) -> (ClusterId, NodeId);
 
+    /// Returns the peer address at which this node knows the member `node`, if any.
+    fn member_address(&self, _node: NodeId) -> Option<String> {
+        None
+    }
+
     /// Returns the openraft instance, which handles appends, votes, pre-votes, snapshots and
     /// leadership transfers.
     fn raft(&self) -> &Raft;

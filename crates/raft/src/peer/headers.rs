@@ -1,4 +1,4 @@
-//! The headers of every call between members: cluster, sender, and receiver.
+//! The headers of every call between members: cluster, sender, the sender's address, and receiver.
 
 use jeton_core::ids::ClusterId;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -8,6 +8,8 @@ use crate::types::NodeId;
 
 const CLUSTER_HEADER: &str = "jeton-cluster";
 const SENDER_HEADER: &str = "jeton-from";
+/// The peer address that the sender advertises. Releases up to 0.3.0 don't send it.
+const SENDER_ADDRESS_HEADER: &str = "jeton-from-address";
 const RECEIVER_HEADER: &str = "jeton-to";
 /// Present if the caller of `Append` accepts receipts, the empty responses that keep a slow
 /// connection alive. Releases up to 0.3.0 don't.
@@ -33,6 +35,31 @@ pub(super) fn request_with_headers<T>(
         }
     }
     request
+}
+
+/// Adds the peer address that the sender advertises.
+pub(super) fn add_sender_address(headers: &mut MetadataMap, address: &str) {
+    if let Ok(value) = MetadataValue::try_from(address) {
+        headers.insert(SENDER_ADDRESS_HEADER, value);
+    }
+}
+
+/// Checks that the sender advertises `known_address`, at which this node knows that member.
+///
+/// A process at another address may run on a copy of the member's data directory. Copies of a
+/// majority can elect a leader, whose log would overwrite acknowledged entries. So a member that
+/// has moved is refused until this node has accepted its introduction.
+pub(super) fn check_sender_address(
+    headers: &MetadataMap,
+    sender: NodeId,
+    known_address: &str,
+) -> Result<(), Status> {
+    if headers.get(SENDER_ADDRESS_HEADER).is_some_and(|address| address != known_address) {
+        return Err(Status::unavailable(format!(
+            "it knows node {sender} at {known_address}, and has not accepted another address"
+        )));
+    }
+    Ok(())
 }
 
 /// Checks that a call is addressed to this cluster and this node, and returns the sender's node id.

@@ -156,8 +156,8 @@ impl<H: PeerHandler> PeerServer<H> {
         self.shared.running.get().ok_or_else(|| Status::unavailable("the node is starting"))
     }
 
-    /// Checks that a request is addressed to this node, and that its sender's certificate is
-    /// accepted. Returns the running node and the sender's id.
+    /// Checks that a request is addressed to this node, and that its sender's certificate and
+    /// address are accepted. Returns the running node and the sender's id.
     fn authorize_request<T>(
         &self,
         request: &Request<T>,
@@ -167,6 +167,9 @@ impl<H: PeerHandler> PeerServer<H> {
         let from = headers::check_headers(request.metadata(), cluster, node)?;
         let name_check = self.shared.names.check_member_certificate(from, tls_handshake(request));
         name_check.map_err(Status::permission_denied)?;
+        if let Some(address) = running_node.handler.member_address(from) {
+            headers::check_sender_address(request.metadata(), from, &address)?;
+        }
 
         end_probation(request);
         Ok((running_node, from))

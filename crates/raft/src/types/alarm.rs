@@ -42,6 +42,8 @@ pub enum AlarmKind {
     SweepBacklog,
     /// The other members would refuse this node's certificate on a new connection.
     CertificateRefused,
+    /// The node reaches a member only on connections that are already open.
+    ConnectionsFail,
     /// The node runs, but would fail at its next start.
     RestartFails,
     /// The node is configured to read its rows from sled, but can't.
@@ -50,7 +52,7 @@ pub enum AlarmKind {
 
 impl AlarmKind {
     /// All kinds that this release knows.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::CertificateExpired,
         Self::CertificateExpiring,
         Self::CertificateAddress,
@@ -67,6 +69,7 @@ impl AlarmKind {
         Self::ReceiverFails,
         Self::SweepBacklog,
         Self::CertificateRefused,
+        Self::ConnectionsFail,
         Self::RestartFails,
         Self::SledUnusable,
     ];
@@ -91,6 +94,7 @@ impl AlarmKind {
             Self::ReceiverFails => "receiver_fails",
             Self::SweepBacklog => "sweep_backlog",
             Self::CertificateRefused => "certificate_refused",
+            Self::ConnectionsFail => "connections_fail",
             Self::RestartFails => "restart_fails",
             Self::SledUnusable => "sled_unusable",
         }

@@ -1,13 +1,16 @@
 //! Tests of the readiness and reachability that nodes report.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use jeton_core::command::{Operation, RevokeFamily};
 use jeton_core::reply::Event;
-use jeton_raft::{EventSink, HealthProblem, Node, NodeId};
+use jeton_raft::peer::{Connector, TcpConnector};
+use jeton_raft::{AlarmKind, EventSink, HealthProblem, Node, NodeId};
 use parking_lot::{Condvar, Mutex};
 use tokio::time::Instant;
+use tonic::transport::{Channel, Endpoint};
 
 use crate::harness::{
     Cluster, command, create_tenant_and_family, new_family, poll_delay, propose_with_retry,
@@ -217,5 +220,51 @@ async fn leader_with_stalled_apply_transfers_leadership_and_recovers() {
 
     gates[stalled_leader].set_closed(false);
     wait_until_ready(&cluster.nodes[stalled_leader]).await;
+    cluster.stop().await;
+}
+
+/// Like a stateful firewall, leaves open connections alone when it begins to block.
+#[derive(Default)]
+struct Firewall {
+    is_blocking: AtomicBool,
+}
+
+impl Connector for Firewall {
+    fn connect(&self, endpoint: Endpoint) -> Channel {
+        if self.is_blocking.load(Ordering::Relaxed) {
+            return TcpConnector.connect(Endpoint::from_static("http://127.0.0.1:1"));
+        }
+        TcpConnector.connect(endpoint)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_cannot_open_new_connections_is_unhealthy() {
+    let firewall = Arc::new(Firewall::default());
+    let cluster = Cluster::start_with_dependencies(3, |index, dependencies| {
+        if index == 0 {
+            dependencies.connector = firewall.clone();
+        }
+    })
+    .await;
+    let node = &cluster.nodes[0];
+    let has_alarm =
+        || node.status().alarms.iter().any(|(_, alarm)| alarm.kind == AlarmKind::ConnectionsFail);
+    let wait_for_tolerance = async |tolerance| {
+        let deadline = test_deadline();
+        while node.status().failure_tolerance != Some(tolerance) {
+            poll_delay(deadline).await;
+        }
+    };
+    wait_for_tolerance(1).await;
+
+    firewall.is_blocking.store(true, Ordering::Relaxed);
+    node.check_new_connections().await;
+    assert!(has_alarm());
+    wait_for_tolerance(0).await;
+
+    firewall.is_blocking.store(false, Ordering::Relaxed);
+    node.check_new_connections().await;
+    assert!(!has_alarm());
     cluster.stop().await;
 }

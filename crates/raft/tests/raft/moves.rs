@@ -40,6 +40,19 @@ impl Cluster {
         };
     }
 
+    /// Copies a node's directory. The copy has the current boot id, like a snapshot of the running
+    /// node, but its files are copied during a restart so that they fit together.
+    async fn copy_as_if_running(&mut self, index: usize) -> tempfile::TempDir {
+        let data = self.slots[index].config().data_dir;
+        let copy = tempfile::TempDir::new().unwrap();
+        self.nodes[index].shutdown().await;
+        copy_dir(&data, copy.path());
+        self.restart(index).await;
+        self.nodes[index].wait_ready(test_deadline()).await.unwrap();
+        std::fs::copy(data.join("LIVES"), copy.path().join("LIVES")).unwrap();
+        copy
+    }
+
     /// Waits until every node has the current addresses of all members.
     async fn wait_for_address_updates(&self) {
         let deadline = test_deadline();
@@ -152,7 +165,9 @@ async fn copied_data_directory_cannot_replace_its_node() {
     let data = slot.config().data_dir;
     let scratch = tempfile::TempDir::new().unwrap();
     let stale_copy = scratch.path().join("old");
+    let other_stale_copy = scratch.path().join("other");
     copy_dir(&data, &stale_copy);
+    copy_dir(&data, &other_stale_copy);
     cluster.restart(index).await;
     cluster.nodes[index].wait_ready(test_deadline()).await.unwrap();
 
@@ -161,10 +176,10 @@ async fn copied_data_directory_cannot_replace_its_node() {
     let reason = copy_failure_reason(&cluster, &stale_copy).await;
     assert!(reason.contains("copy of"), "{reason}");
 
-    // The copy is refused again, even when the original is stopped.
+    // Such a copy is refused even when the original is stopped.
     cluster.nodes[index].shutdown().await;
 
-    let reason = copy_failure_reason(&cluster, &stale_copy).await;
+    let reason = copy_failure_reason(&cluster, &other_stale_copy).await;
     assert!(reason.contains("an old copy"), "{reason}");
 
     // The original directory still works.
@@ -180,14 +195,7 @@ async fn copied_data_directory_cannot_replace_a_node_that_is_briefly_unreachable
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
     let index = (cluster.leader().await + 1) % 3;
 
-    cluster.nodes[index].shutdown().await;
-    let scratch = tempfile::TempDir::new().unwrap();
-    copy_dir(&cluster.slots[index].config().data_dir, scratch.path());
-    cluster.restart(index).await;
-    cluster.nodes[index].wait_ready(test_deadline()).await.unwrap();
-    // With the current boot history, the copy looks as if it was made from the running node.
-    let boot_history = cluster.slots[index].config().data_dir.join("LIVES");
-    std::fs::copy(boot_history, scratch.path().join("LIVES")).unwrap();
+    let copy = cluster.copy_as_if_running(index).await;
 
     let addresses = cluster.peer_addresses();
     network.block(addresses.iter().map(|from| (from.as_str(), addresses[index].as_str())));
@@ -196,11 +204,80 @@ async fn copied_data_directory_cannot_replace_a_node_that_is_briefly_unreachable
         tokio::time::sleep(Duration::from_millis(1500)).await;
         network.heal();
     };
-    tokio::join!(copy_failure_reason(&cluster, scratch.path()), heal);
+    tokio::join!(copy_failure_reason(&cluster, copy.path()), heal);
 
     cluster.wait_for_address_updates().await;
     propose_with_retry(&cluster.nodes[index], family.rotate().0).await;
     assert_eq!(cluster.nodes[index].status().health, NodeHealth::Serving);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_copy_stays_refused_while_its_original_restarts() {
+    let mut cluster = Cluster::start(3).await;
+    let family = create_tenant_and_family(&cluster.nodes[0]).await;
+    let index = (cluster.leader().await + 1) % 3;
+    let copy = cluster.copy_as_if_running(index).await;
+
+    let reason = copy_failure_reason(&cluster, copy.path()).await;
+    assert!(reason.contains("Don't start the copy again"), "{reason}");
+    cluster.nodes[index].shutdown().await;
+    let reason = copy_failure_reason(&cluster, copy.path()).await;
+    assert!(reason.contains("Don't start the copy again"), "{reason}");
+
+    cluster.restart(index).await;
+    propose_with_retry(&cluster.nodes[index], family.rotate().0).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_ignores_a_leader_that_copies_of_the_other_members_have_elected() {
+    let mut cluster = Cluster::start(3).await;
+    let family = create_tenant_and_family(&cluster.nodes[0]).await;
+    let copies = [cluster.copy_as_if_running(1).await, cluster.copy_as_if_running(2).await];
+    propose_with_retry(&cluster.nodes[0], family.rotate().0).await;
+
+    // The copies form a majority in an isolated network.
+    let listeners = [
+        TcpListener::bind("127.0.0.1:0").await.unwrap(),
+        TcpListener::bind("127.0.0.1:0").await.unwrap(),
+    ];
+    let addresses = listeners.each_ref().map(|listener| listener.local_addr().unwrap().to_string());
+    let originals = cluster.peer_addresses();
+    let network = Network::new(Duration::ZERO);
+    let block = |targets: &[String]| {
+        for from in &addresses {
+            network.block(targets.iter().map(|to| (from.as_str(), to.as_str())));
+        }
+    };
+    block(&originals);
+
+    let mut copied_nodes = Vec::new();
+    for (number, listener) in listeners.into_iter().enumerate() {
+        let mut config = cluster.slots[0].config();
+        config.data_dir = copies[number].path().to_owned();
+        config.peer_addr.clone_from(&addresses[number]);
+        config.bootstrap_expect = 0;
+        config.join = addresses.to_vec();
+        let mut dependencies = cluster.slots[0].dependencies(Some(listener));
+        network.attach(&addresses[number], &mut dependencies);
+        copied_nodes.push(Node::start(config, dependencies).await.unwrap());
+    }
+    for node in &copied_nodes {
+        node.wait_ready(test_deadline()).await.unwrap();
+    }
+
+    network.heal();
+    block(&originals[1..]);
+    // The length of the fault.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let view = read(&cluster.nodes[0], &family, Consistency::Linearizable).await.unwrap();
+    assert_eq!(view.generation, Generation(1));
+    assert_eq!(cluster.nodes[0].status().health, NodeHealth::Serving);
+
+    for node in &copied_nodes {
+        node.shutdown().await;
+    }
     cluster.stop().await;
 }
 

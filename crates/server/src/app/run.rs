@@ -151,6 +151,7 @@ impl App {
             let check = Arc::clone(&components.restart_check);
             let config = Arc::new(components.config.clone());
             tasks.spawn(Arc::clone(&check).run_file_checks(services.node.clone()));
+            tasks.spawn(health::restart_check::run_connection_checks(services.node.clone()));
             tasks.spawn(check.run(load, certificates.clone(), services.node.clone(), config));
         }
         components.start_tasks(&mut tasks, &services, transmitter, disk);

@@ -28,6 +28,7 @@ const RESTART_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const RESTART_CHECK_PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a verification of the files is this many times its duration.
 const FILE_CHECK_PAUSE_FACTOR: u32 = 4;
+const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(1500);
 const PEER_TLS_ADVICE: &str = "correct the peer_tls settings; to replace the CA, first add the new \
                                one to peer_tls_authorities on every node";
@@ -137,6 +138,14 @@ impl RestartCheck {
             *self.findings.lock() = RestartFindings { alarms, request };
             tokio::time::sleep(RESTART_CHECK_PAUSE).await;
         }
+    }
+}
+
+/// Periodically tests new connections to the other members, as a restart needs them. Never returns.
+pub(crate) async fn run_connection_checks(node: Node) {
+    loop {
+        tokio::time::sleep(CONNECTION_CHECK_INTERVAL).await;
+        node.check_new_connections().await;
     }
 }
 

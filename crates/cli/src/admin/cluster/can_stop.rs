@@ -19,7 +19,8 @@ use jeton_cli_base::output::exit::{CheckStatus, Exit};
 use jeton_cli_base::output::{CliOutput, OutputFormat};
 
 /// The kinds of problems that would keep a stopped node from starting or rejoining its cluster.
-const RESTART_BLOCKERS: [&str; 3] = ["restart_fails", "certificate_refused", "certificate_ended"];
+const RESTART_BLOCKERS: [&str; 4] =
+    ["restart_fails", "connections_fail", "certificate_refused", "certificate_ended"];
 
 /// How long the command waits for a node's restart checks, unless `--timeout` is longer.
 const RESTART_CHECKS_TIMEOUT: Duration = Duration::from_secs(120);

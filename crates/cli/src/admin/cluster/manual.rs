@@ -20,9 +20,8 @@ pub fn page(kind: &str) -> &'static str {
         "behind" | "writes_refused" | "disk_full" | "disk_low" | "sled_unusable" => {
             "docs/operate/resources.md#full-disks"
         }
-        "commits_stalled" | "member_behind" | "member_not_ready" | "member_cut_off" => {
-            "docs/reference/health.md#failure-tolerance"
-        }
+        "commits_stalled" | "member_behind" | "member_not_ready" | "member_cut_off"
+        | "connections_fail" => "docs/reference/health.md#failure-tolerance",
         "settings_differ" => "docs/reference/health.md#settings-that-must-agree",
         "restart_fails" => "docs/reference/health.md#check-before-you-stop-a-node",
         "sweep_backlog" => "docs/operate/resources.md#slow-disks",
