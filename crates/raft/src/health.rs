@@ -15,7 +15,7 @@ mod round_trips;
 pub(crate) mod stalls;
 pub(crate) mod status;
 mod symptoms;
-mod tolerance;
+pub(crate) mod tolerance;
 
 use std::sync::{Arc, OnceLock};
 

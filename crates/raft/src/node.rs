@@ -43,8 +43,8 @@ use tokio::time::Instant;
 
 use crate::bootstrap::StartProgress;
 use crate::config::NodeConfig;
-use crate::health::HealthMonitor;
 use crate::health::status::NodeStatus;
+use crate::health::{HealthMonitor, tolerance};
 use crate::host::worker;
 use crate::leader::transfer::LeaderTransfer;
 use crate::maintenance::backup::{self, Backup};
@@ -601,6 +601,15 @@ impl Node {
     /// Returns a [`MembershipError`], for example if the remaining voters would have no quorum.
     pub fn remove(&self, node: NodeId, deadline: Instant) -> BoxFuture<'_, MembershipResult<()>> {
         self.on_runtime(timeout_error, async move |parts| {
+            let status = parts.monitor.status();
+            if parts.replica.is_leader()
+                && let Some(problem) = tolerance::find_obstacle_to_removal(&status, node)
+            {
+                return Err(MembershipError::refused(format!(
+                    "the cluster would stop without node {node}, because {problem}: {}",
+                    problem.advice()
+                )));
+            }
             parts.membership.remove(node, deadline).await
         })
     }

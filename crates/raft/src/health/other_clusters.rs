@@ -235,7 +235,7 @@ impl HealthMonitor {
 
             let owner = if members.contains(address) {
                 AddressOwner::Member
-            } else if self.sightings.lock().was_own_address(address) {
+            } else if self.was_members_address(address) {
                 AddressOwner::FormerMember
             } else {
                 AddressOwner::Unknown
@@ -249,6 +249,13 @@ impl HealthMonitor {
         }
         self.sightings.lock().record(self.replica.cluster(), found_clusters);
         alarms
+    }
+
+    /// Returns whether a member has used `address`. A node that has just moved knows its own former
+    /// address only from the log.
+    fn was_members_address(&self, address: &str) -> bool {
+        self.sightings.lock().was_own_address(address)
+            || self.replica.peers().addresses().was_logged(address)
     }
 
     /// Returns whether this cluster was restored or recovered from data that `other` also holds.

@@ -23,6 +23,38 @@ pub(super) fn assess(status: &mut NodeStatus, voter_sets: &[BTreeSet<NodeId>]) {
     status.failure_tolerance = failure_tolerance(voter_sets, &unhealthy);
 }
 
+/// Returns a problem that would keep the remaining voters from committing once the voter `removed`
+/// is gone. The voters with these problems respond to heartbeats, so a quorum check misses them.
+pub(crate) fn find_obstacle_to_removal(
+    status: &NodeStatus,
+    removed: NodeId,
+) -> Option<&HealthProblem> {
+    let voters = status.members.iter().filter(|member| member.voter);
+    let mut remaining: BTreeSet<NodeId> = voters.map(|member| member.id).collect();
+    if !remaining.remove(&removed) {
+        return None;
+    }
+
+    let mut usable = remaining.clone();
+    let mut obstacle = None;
+    for problem in &status.problems {
+        let unusable = match problem {
+            HealthProblem::MemberBehind { node, .. } => node,
+            // The current leader reaches both ends of the link, but its successor may not.
+            HealthProblem::MemberCutOff { node, peer }
+                if status.leader == Some(removed) && remaining.contains(peer) =>
+            {
+                node
+            }
+            _ => continue,
+        };
+        if usable.remove(unusable) {
+            obstacle = Some(problem);
+        }
+    }
+    obstacle.filter(|_| usable.len() <= remaining.len() / 2)
+}
+
 /// Whether the cluster can't rely on the member with this problem when another member fails.
 fn makes_member_unhealthy(problem: &HealthProblem) -> bool {
     match problem {

@@ -504,7 +504,8 @@ impl Introductions {
 fn refused_copy_message(node: NodeId, address: &str) -> String {
     format!(
         "this is a copy of the data directory of node {node}, which ran at {address} when the copy \
-         was started. Don't start the copy again, and leave node {node} as it is"
+         was started. Don't start the copy again, and don't replace node {node}. If this is the \
+         original, keep its directory, which may have the only current data"
     )
 }
 

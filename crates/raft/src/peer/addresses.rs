@@ -2,7 +2,7 @@
 //! log, and the member itself, which announces a new address when it has moved
 //! ([`crate::membership::introductions`]). The more recent address wins.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
 
@@ -11,7 +11,11 @@ use crate::types::{Member, NodeId};
 /// The current address of each member. An address comes from the membership in the Raft log, unless
 /// the member has announced a newer address.
 #[derive(Default)]
-pub(crate) struct MemberAddresses(Mutex<BTreeMap<NodeId, KnownAddress>>);
+pub(crate) struct MemberAddresses {
+    known: Mutex<BTreeMap<NodeId, KnownAddress>>,
+    /// All peer addresses that the log has contained since this node started.
+    ever_logged: Mutex<BTreeSet<String>>,
+}
 
 struct KnownAddress {
     /// The address in the log; `None` until the log was read.
@@ -25,10 +29,12 @@ impl MemberAddresses {
         &self,
         members: impl Iterator<Item = (&'a NodeId, &'a Member)>,
     ) {
-        let mut known_addresses = self.0.lock();
+        let mut known_addresses = self.known.lock();
         let mut previous_addresses = std::mem::take(&mut *known_addresses);
 
         for (node, member) in members {
+            self.ever_logged.lock().insert(member.peer_addr.clone());
+
             // If the member's address in the log has changed, use that new address. Otherwise keep
             // the current address, which the member may have announced itself.
             let current_addresses = match previous_addresses.remove(node) {
@@ -46,7 +52,7 @@ impl MemberAddresses {
 
     /// Records an address that the member reported. Returns whether the address changed.
     pub(crate) fn record_move(&self, node: NodeId, to: &Member) -> bool {
-        let mut known_addresses = self.0.lock();
+        let mut known_addresses = self.known.lock();
         match known_addresses.get_mut(&node) {
             Some(known) if known.current_addresses == *to => return false,
             Some(known) => known.current_addresses = to.clone(),
@@ -60,23 +66,28 @@ impl MemberAddresses {
 
     /// The current addresses of a member.
     pub(crate) fn get(&self, node: NodeId) -> Option<Member> {
-        self.0.lock().get(&node).map(|known| known.current_addresses.clone())
+        self.known.lock().get(&node).map(|known| known.current_addresses.clone())
     }
 
     /// Returns a member's addresses as recorded in the Raft log, or `None` if the latest membership
     /// read from the log doesn't contain the node.
     pub(crate) fn get_from_log(&self, node: NodeId) -> Option<Member> {
-        self.0.lock().get(&node)?.in_log.clone()
+        self.known.lock().get(&node)?.in_log.clone()
+    }
+
+    /// Returns whether the log has listed a member at `address` since this node started.
+    pub(crate) fn was_logged(&self, address: &str) -> bool {
+        self.ever_logged.lock().contains(address)
     }
 
     /// The peer addresses of all members.
     pub(crate) fn all(&self) -> Vec<String> {
-        self.0.lock().values().map(|known| known.current_addresses.peer_addr.clone()).collect()
+        self.known.lock().values().map(|known| known.current_addresses.peer_addr.clone()).collect()
     }
 
     /// Returns the members that have announced a new address which is not yet in the Raft log.
     pub(crate) fn uncommitted_moves(&self) -> BTreeMap<NodeId, Member> {
-        let known_addresses = self.0.lock();
+        let known_addresses = self.known.lock();
         let changed_addresses = known_addresses.iter().filter(|(_, address)| {
             address.in_log.as_ref().is_some_and(|logged| *logged != address.current_addresses)
         });

@@ -4,11 +4,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use jeton_core::ids::Generation;
-use jeton_raft::{Consistency, Node, NodeHealth, StartError};
+use jeton_raft::{AlarmKind, Consistency, Node, NodeHealth, StartError};
 use tokio::net::TcpListener;
 
 use crate::harness::{
-    Cluster, create_tenant_and_family, poll_delay, propose_with_retry, read, test_deadline,
+    Cluster, create_tenant_and_family, new_family, poll_delay, propose_with_retry, read,
+    start_single_node, test_deadline, wait_for_alarm,
 };
 use crate::network::Network;
 
@@ -334,5 +335,31 @@ async fn moved_node_keeps_serving_when_another_cluster_reuses_its_old_address() 
     assert_eq!(foreign_node.status().health, NodeHealth::Serving);
     assert_eq!(foreign_node.status().members.len(), 1);
     foreign_node.shutdown().await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn moved_node_does_not_yield_to_an_older_cluster_at_its_old_address() {
+    let (slot, stranger) = start_single_node().await;
+    create_tenant_and_family(&stranger).await;
+    stranger.shutdown().await;
+    let mut cluster = Cluster::start(3).await;
+    create_tenant_and_family(&cluster.nodes[0]).await;
+
+    let old_addresses = cluster.peer_addresses();
+    let listener = cluster.stop_and_change_address(2).await;
+    let mut config = slot.config();
+    config.peer_listen = old_addresses[2].parse().unwrap();
+    let stranger = Node::start(config, slot.dependencies(None)).await.unwrap();
+    stranger.wait_ready(test_deadline()).await.unwrap();
+
+    cluster.start_at_new_address(2, listener, &old_addresses).await;
+    cluster.wait_for_address_updates().await;
+    // The length of the fault: the node searches for other clusters every 5 s.
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    wait_for_alarm(&cluster.nodes[2], AlarmKind::OtherCluster).await;
+    assert_eq!(cluster.nodes[2].duplicate_cluster_reason(), None);
+    new_family(&cluster.nodes[2]).await;
+    stranger.shutdown().await;
     cluster.stop().await;
 }

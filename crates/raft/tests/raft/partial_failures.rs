@@ -111,6 +111,29 @@ async fn leader_whose_disk_hangs_transfers_leadership_and_forwards_its_writes() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn healthy_voter_cannot_be_removed_while_the_disk_of_another_hangs() {
+    let disks: [_; 3] = std::array::from_fn(|_| HangingDisk::new());
+    let cluster = start_on_disks(&disks).await;
+    let leader_index = cluster.leader().await;
+    let leader = &cluster.nodes[leader_index];
+    let hung_index = (leader_index + 1) % 3;
+    let healthy_voter = cluster.nodes[(leader_index + 2) % 3].id();
+
+    let hang = disks[hung_index].hang().await;
+    let deadline = test_deadline();
+    while !leader.status().problems.iter().any(|problem| problem.kind() == "member_behind") {
+        poll_delay(deadline).await;
+    }
+    let refusal = leader.remove(healthy_voter, test_deadline()).await.unwrap_err().to_string();
+    assert!(refusal.contains("would stop without node"), "{refusal}");
+
+    leader.remove(cluster.nodes[hung_index].id(), test_deadline()).await.unwrap();
+    new_family(leader).await;
+    drop(hang);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn leader_keeps_leadership_if_the_disks_of_all_nodes_hang() {
     let disks: [_; 3] = std::array::from_fn(|_| HangingDisk::new());
     let cluster = start_on_disks(&disks).await;
