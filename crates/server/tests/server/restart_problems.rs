@@ -214,7 +214,7 @@ async fn requested_file_check_finds_and_purges_a_damaged_log_segment() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requested_file_check_repairs_a_damaged_base_file() {
+async fn requested_file_check_reports_a_damaged_base_file_that_has_no_other_copy() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(&dir.path().join("data"));
     let (server, _reload) = start(dir, config).await;
@@ -226,10 +226,9 @@ async fn requested_file_check_repairs_a_damaged_base_file() {
     let mut paths = files.map(|file| file.unwrap().path());
     let base = paths.find(|path| path.to_string_lossy().contains("/base-0")).unwrap();
     damage(&base, fs::metadata(&base).unwrap().len() / 2);
-    let damaged_content = fs::read(&base).unwrap();
 
     get_overview(&server, true).await;
-    assert_ne!(fs::read(&base).ok(), Some(damaged_content));
-    assert!(!format!("{:?}", server.status().await.problems).contains("restart_fails"));
-    restart(server).await;
+    let problems = format!("{:?}", server.status().await.problems);
+    assert!(problems.contains("restart_fails") && problems.contains("base-0"), "{problems}");
+    server.stop().await;
 }
