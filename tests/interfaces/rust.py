@@ -20,7 +20,12 @@ FORMAT_VERSION = 57
 UNSTABLE_TRAITS = {"Freeze", "StructuralPartialEq", "UnsafeUnpin", "TrivialClone"}
 
 # Released names of types that the client uses but doesn't export, so that no program names them.
-RENAMED = {"KeyAnswer": "RedisReply", "RedisAnswer": "RedisReply", "Shown": "Presentable"}
+RENAMED = {
+    "KeyAnswer": "RedisReply",
+    "Mark": "RevocationMark",
+    "RedisAnswer": "RedisReply",
+    "Shown": "Presentable",
+}
 
 Json = Any
 

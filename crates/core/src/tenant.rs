@@ -352,7 +352,7 @@ pub(crate) fn rotate_key(
     let now = ctx.now;
     let key_retention_ms = limits::FAMILY_LIFETIME_MAX.0 + limits::RETENTION.0;
     let key_retention = crate::ids::DurationMs(key_retention_ms);
-    row.keys.retain(|key| key.retired_at.is_none_or(|at| !at.has_elapsed(key_retention, now)));
+    row.keys.retain(|key| key.retired_at.is_none_or(|at| !at.passed(key_retention, now)));
 
     let next_kid = tenant.kid.0.checked_add(1).map(Kid);
     let kid = next_kid.ok_or_else(|| Refusal::limit("Kid", usize::from(u16::MAX)))?;

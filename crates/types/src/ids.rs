@@ -496,7 +496,7 @@ impl UnixMs {
     /// Returns whether `now` is at least `span` after this instant.
     #[inline]
     #[must_use]
-    pub fn has_elapsed(self, span: DurationMs, now: Self) -> bool {
+    pub fn passed(self, span: DurationMs, now: Self) -> bool {
         now >= self.plus(span)
     }
 

@@ -75,7 +75,7 @@ impl ProtoConvert<v1::RevokeWhereRequest> for Criteria {
 /// Builds a request that contains only the criteria. If there are no criteria, it sets
 /// `whole_tenant`, which the API requires for revoking everything.
 fn encode_criteria(matching: &Criteria) -> v1::RevokeWhereRequest {
-    let has_criteria = matching.has_criteria();
+    let has_criteria = matching.names_any();
     v1::RevokeWhereRequest { whole_tenant: !has_criteria, ..matching.to_wire() }
 }
 

@@ -119,7 +119,7 @@ impl Cut {
     fn check(&self, tenant: &Tenant) -> Result<(), Error> {
         static WARN_ONCE: Once = Once::new();
         self.validator.finish()?;
-        let has_criteria = self.revoke.matching.has_criteria();
+        let has_criteria = self.revoke.matching.names_any();
         if self.revoke.all_users && has_criteria {
             let problem = "can't be combined with criteria";
             return Err(Error::violation("all_users", problem.to_owned()));
@@ -154,7 +154,7 @@ impl Cut {
     fn grant_revocation(&self) -> Result<Option<RevokeGrant>, Error> {
         let Some(grant) = &self.grant else { return Ok(None) };
         let RevokeWhere { matching, except, reason, .. } = &self.revoke;
-        let has_criteria = matching.has_criteria();
+        let has_criteria = matching.names_any();
         if has_criteria || *except != Except::default() {
             let problem = "can't be combined with other criteria or exceptions";
             return Err(Error::violation("grant", problem.to_owned()));

@@ -215,7 +215,7 @@ pub(crate) fn start_tracking(ctx: &mut Context<'_>) -> RowsResult<()> {
     for (_, tenant) in &tenants {
         earliest_creation_time = earliest_creation_time.min(tenant.created_at);
     }
-    if earliest_creation_time.has_elapsed(JUMP_DOUBT_PERIOD, ctx.now) {
+    if earliest_creation_time.passed(JUMP_DOUBT_PERIOD, ctx.now) {
         return Ok(());
     }
 

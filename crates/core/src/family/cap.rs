@@ -211,7 +211,7 @@ fn member_state_by_clock(
     Ok(match loaded.liveness(rows.now) {
         Liveness::Gone | Liveness::Revoked(_) => CappedFamilyState::Ended,
         Liveness::Expired { idle: expired_at, .. }
-            if expired_at.has_elapsed(limits::REQUEST_TTL, rows.now) =>
+            if expired_at.passed(limits::REQUEST_TTL, rows.now) =>
         {
             CappedFamilyState::Ended
         }

@@ -38,7 +38,7 @@ pub(super) fn effective_start(
     let rotated_at = row.head.made_at;
     // Don't charge the read of the feature level to the command's budget. Older releases don't make
     // this read, and a command must cost the same on all replicas.
-    if !rotated_at.has_elapsed(row.grace.time(), rows.now)
+    if !rotated_at.passed(row.grace.time(), rows.now)
         || unmetered(rows.tables, level::in_force)? < Level::OF_INTERRUPTED_GRACE
     {
         return Ok(rotated_at);

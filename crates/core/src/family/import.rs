@@ -68,9 +68,9 @@ pub fn is_importing(tables: &dyn ReadTables, tenant: &TenantId) -> Result<bool, 
 pub(super) fn record_import(ctx: &mut Context<'_>, tenant_id: &TenantId) -> RowsResult<()> {
     let key = keys::unknown_tokens(tenant_id, LAST_IMPORT_BUCKET);
     let last_import: Option<UnknownTokens> = read_row(ctx.tables, &key)?;
-    if last_import.is_some_and(|last_import| {
-        !last_import.at.has_elapsed(LAST_IMPORT_UPDATE_INTERVAL, ctx.now)
-    }) {
+    if last_import
+        .is_some_and(|last_import| !last_import.at.passed(LAST_IMPORT_UPDATE_INTERVAL, ctx.now))
+    {
         return Ok(());
     }
 

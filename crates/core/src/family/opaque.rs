@@ -84,7 +84,7 @@ pub(crate) fn find(
 
     let row = &loaded.row;
     let is_same_incarnation = row.created == ancestor.created;
-    if !is_same_incarnation || row.ends_at().has_elapsed(limits::RETENTION, rows.now) {
+    if !is_same_incarnation || row.ends_at().passed(limits::RETENTION, rows.now) {
         return Ok(None);
     }
 

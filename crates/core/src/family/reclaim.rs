@@ -46,7 +46,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
         return Ok(SweepAction::Remove);
     }
 
-    if row.ends_at().has_elapsed(limits::RETENTION, ctx.now) {
+    if row.ends_at().passed(limits::RETENTION, ctx.now) {
         index::retire(ctx, &tenant_id, family, &row)?;
     }
 
@@ -62,7 +62,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
 /// attributes. Returns whether the row changed.
 fn prune_expired_data(row: &mut FamilyRow, now: UnixMs) -> bool {
     let mut has_changed = trail::erase_old(row, now);
-    if row.ends_at().has_elapsed(limits::RETENTION, now) {
+    if row.ends_at().passed(limits::RETENTION, now) {
         has_changed |= row.head.seal.take().is_some();
         has_changed |= !row.payload.is_empty() || !row.attributes.is_empty();
         row.payload = Bytes::new();
@@ -96,7 +96,7 @@ pub(super) fn next_visit(row: &FamilyRow, now: UnixMs) -> UnixMs {
         next_sweep_at = next_sweep_at.min(now.plus(limits::SEAL_SWEEP_INTERVAL));
     }
 
-    if has_ended && !row.ends_at().has_elapsed(limits::RETENTION, now) {
+    if has_ended && !row.ends_at().passed(limits::RETENTION, now) {
         next_sweep_at = next_sweep_at.min(row.ends_at().plus(limits::RETENTION));
     }
     next_sweep_at

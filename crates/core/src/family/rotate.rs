@@ -220,17 +220,17 @@ fn decide_for_recent_token(
     let is_successor_settled = row
         .head
         .confirmed_at
-        .is_some_and(|used_at| used_at.has_elapsed(limits::SUCCESSOR_SETTLE_TIME, presented_at));
+        .is_some_and(|used_at| used_at.passed(limits::SUCCESSOR_SETTLE_TIME, presented_at));
     let has_extended_grace = is_predecessor
         && !is_successor_settled
         && (row.is_grace_until_used()
-            || !inputs.grace_start.has_elapsed(row.grace.time(), presented_at));
+            || !inputs.grace_start.passed(row.grace.time(), presented_at));
     // `PlantedFault`s are deliberate bugs that tests plant to verify their checks. Without one, the
     // grace begins at the presented token's own rotation.
     let normal_grace_start =
         if PlantedFault::SlidingGrace.is_planted() { row.head.made_at } else { spent.rotated_at };
     let within_grace =
-        has_extended_grace || !normal_grace_start.has_elapsed(row.grace.time(), presented_at);
+        has_extended_grace || !normal_grace_start.passed(row.grace.time(), presented_at);
     if PlantedFault::SecondSuccessor.is_planted() && within_grace && is_predecessor {
         return RotationDecision::Rotate;
     }
@@ -269,7 +269,7 @@ fn decide_for_older_token(
 
     let row = &inputs.loaded.row;
     if let Some(oldest) = row.ring.last()
-        && !oldest.rotated_at.has_elapsed(row.grace.time(), rotation.presented_at())
+        && !oldest.rotated_at.passed(row.grace.time(), rotation.presented_at())
     {
         // Row 9 of the rotation table: the presented token is older than all spent tokens that the
         // family stores, so its rotation time is unknown. The oldest stored token is still within
@@ -338,8 +338,7 @@ pub(crate) fn satisfies_binding(bound: &Binding, proved: &Binding) -> bool {
 /// honoured only for [`REPLY_RETENTION`], so that an attacker can't resend a captured request
 /// later.
 fn is_retry(spent: &SpentToken, rotation: &RotationRequest<'_>) -> bool {
-    spent.request == rotation.request.id
-        && !spent.rotated_at.has_elapsed(REPLY_RETENTION, rotation.now)
+    spent.request == rotation.request.id && !spent.rotated_at.passed(REPLY_RETENTION, rotation.now)
 }
 
 /// Whether this request's id was already used to rotate another token of the family.

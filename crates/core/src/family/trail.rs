@@ -100,7 +100,7 @@ pub(super) fn extend(
     let Some(generation) = newest_evicted(row) else { return Ok(()) };
     let Some(oldest_in_ring) = row.ring.last() else { return Ok(()) };
     if ctx.level < Level::OF_ROTATION_TRAILS
-        || evicted_token.rotated_at.has_elapsed(REPLY_RETENTION, ctx.now)
+        || evicted_token.rotated_at.passed(REPLY_RETENTION, ctx.now)
     {
         return Ok(());
     }
@@ -154,8 +154,7 @@ pub(super) fn contains(
     let Some(page) = page else { return Ok(false) };
     let offset = (last_in_page.min(newest_in_trail) - generation) as usize;
     let Some((request_hash, rotated_at)) = page.rotation(offset) else { return Ok(false) };
-    Ok(request_hash == hash_request_id(request)
-        && !rotated_at.has_elapsed(REPLY_RETENTION, rows.now))
+    Ok(request_hash == hash_request_id(request) && !rotated_at.passed(REPLY_RETENTION, rows.now))
 }
 
 /// Clears the request hashes of older rotations (the trail) from a family's row, once all those
@@ -165,7 +164,7 @@ pub(super) fn erase_old(row: &mut FamilyRow, now: UnixMs) -> bool {
     let is_old = row
         .ring
         .last()
-        .is_some_and(|oldest_in_ring| oldest_in_ring.rotated_at.has_elapsed(REPLY_RETENTION, now));
+        .is_some_and(|oldest_in_ring| oldest_in_ring.rotated_at.passed(REPLY_RETENTION, now));
     if !is_old || row.links.trail.is_empty() {
         return false;
     }

@@ -156,7 +156,7 @@ pub(crate) fn record_cutoff(
     command: &RevokeWhere,
 ) -> RowsResult<Option<Tenant>> {
     // A revocation that names a root, such as a subject, is not tenant-wide.
-    if command.matching.has_criteria() {
+    if command.matching.names_any() {
         return Ok(None);
     }
 

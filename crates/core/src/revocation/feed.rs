@@ -111,7 +111,7 @@ pub(crate) fn write(
 /// position that the reader received.
 #[must_use]
 pub fn reaches_back_to(at: UnixMs, now: UnixMs) -> bool {
-    !is_undone(at, now) && !at.has_elapsed(limits::FEED_RETENTION, now)
+    !is_undone(at, now) && !at.passed(limits::FEED_RETENTION, now)
 }
 
 /// Returns whether the cluster's clock must have been set back, because the last time that a feed
@@ -174,7 +174,7 @@ impl FeedClock {
     #[must_use]
     pub fn reaches_back_to(&self, position: Position, at: UnixMs) -> bool {
         !self.was_set_back_after(position, at)
-            && !at.has_elapsed(limits::FEED_RETENTION, self.confirmed_now())
+            && !at.passed(limits::FEED_RETENTION, self.confirmed_now())
     }
 }
 

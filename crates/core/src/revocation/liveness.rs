@@ -61,7 +61,7 @@ pub(crate) fn liveness(
         None => idle_expires_at,
     };
 
-    if ended_at.has_elapsed(limits::RETENTION, now) {
+    if ended_at.passed(limits::RETENTION, now) {
         Liveness::Gone
     } else if let Some(by) = permanent_revocation {
         Liveness::Revoked(by.clone())

@@ -52,7 +52,7 @@ pub(crate) fn retained_until(
     let was_revoked_directly = revoked_by.is_some_and(|by| by.at <= ended_at);
     if ctx.level < Level::OF_OUTLIVING_TOKENS
         || was_revoked_directly
-        || !ended_at.has_elapsed(limits::RETENTION, ctx.now)
+        || !ended_at.passed(limits::RETENTION, ctx.now)
     {
         return Ok(None);
     }

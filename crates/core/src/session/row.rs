@@ -141,7 +141,7 @@ pub(crate) fn expiry_revocation(at: UnixMs) -> RevokedBy {
 /// Clears the payload, attributes and authentication details of a session that ended more than one
 /// retention period ago. Returns whether the row changed.
 pub(crate) fn clear_expired_data(row: &mut SessionRow, now: UnixMs) -> bool {
-    let is_past_retention = row.ends_at().has_elapsed(limits::RETENTION, now);
+    let is_past_retention = row.ends_at().passed(limits::RETENTION, now);
     let has_data = !row.payload.is_empty() || !row.attributes.is_empty() || row.proof.is_some();
     let has_changed = is_past_retention && has_data;
     if has_changed {

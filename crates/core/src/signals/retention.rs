@@ -45,7 +45,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
     // of all streams, at most once per `PROGRESS_CHECK_INTERVAL`.
     let mut feed_start = FeedStart::load(ctx.tables, &tenant_id)?;
     if feed_start.delivered < position
-        && feed_start.checked_at.has_elapsed(PROGRESS_CHECK_INTERVAL, ctx.now)
+        && feed_start.checked_at.passed(PROGRESS_CHECK_INTERVAL, ctx.now)
     {
         feed_start.delivered = delivered_position(ctx, &tenant_id)?;
         feed_start.checked_at = ctx.now;

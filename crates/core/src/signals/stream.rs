@@ -138,7 +138,7 @@ fn evict_abandoned(ctx: &mut Context<'_>, tenant: &TenantId) -> Result<(), Error
         }
         let Some((_, acknowledged)) = load(ctx.tables, tenant, &id)? else { continue };
 
-        let is_abandoned = acknowledged.at.has_elapsed(limits::STREAM_ABANDONED_AFTER, ctx.now);
+        let is_abandoned = acknowledged.at.passed(limits::STREAM_ABANDONED_AFTER, ctx.now);
         let is_oldest = oldest_stream.as_ref().is_none_or(|(at, _)| acknowledged.at < *at);
         if is_abandoned && is_oldest {
             oldest_stream = Some((acknowledged.at, id));

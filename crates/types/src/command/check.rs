@@ -253,7 +253,7 @@ impl RevokeWhere {
     /// # Errors
     /// The [`Violation`] of the first invalid field.
     pub fn check(&self) -> CheckResult {
-        if self.all_users && self.matching.has_criteria() {
+        if self.all_users && self.matching.names_any() {
             return Err(Violation::new("all_users", "can't be combined with criteria"));
         }
         check_reason(self.reason.as_ref())?;

@@ -61,7 +61,7 @@ impl Criteria {
     /// Returns whether any criterion is set.
     #[inline]
     #[must_use]
-    pub fn has_criteria(&self) -> bool {
+    pub fn names_any(&self) -> bool {
         *self != Self::default()
     }
 

@@ -51,7 +51,7 @@ fn encode_selection(revoke: &RevokeWhere) -> v1::RevokeWhereRequest {
     let (except_family_ids, except_sessions) = encode_except(&revoke.except);
     v1::RevokeWhereRequest {
         all_users: revoke.all_users,
-        whole_tenant: !revoke.all_users && !revoke.matching.has_criteria(),
+        whole_tenant: !revoke.all_users && !revoke.matching.names_any(),
         except_family_ids,
         except_sessions,
         ..encode_criteria(&revoke.matching)
@@ -130,7 +130,7 @@ fn selects_only_grant(pb: &v1::RevokeWhereRequest) -> bool {
 
 /// Checks that the request has exactly one of these: criteria, `whole_tenant` or `all_users`.
 fn check_scope(matching: &Criteria, whole_tenant: bool, all_users: bool) -> Result<(), Violation> {
-    let has_criteria = matching.has_criteria();
+    let has_criteria = matching.names_any();
     if all_users && (has_criteria || whole_tenant) {
         let problem = "can't be combined with criteria or with whole_tenant";
         return Err(Violation::new("all_users", problem));
