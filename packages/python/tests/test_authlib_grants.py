@@ -115,3 +115,16 @@ def test_no_code_is_issued_if_the_user_is_logged_out_during_the_authorization_re
         nodes.expect("revoke", "--tenant", "acme", "--subject", USER.id)
         with store.authenticating(), pytest.raises(AccessDeniedError):
             store.save_code(token_urlsafe(), request)
+
+
+def test_authenticated_user_must_have_an_id(acme: Tenant) -> None:
+    store = Store(acme, load_user=lambda _: USER, user_id=lambda _: "")
+    request = SimpleNamespace(
+        client=CLIENT,
+        user=USER,
+        refresh_token=None,
+        authorization_code=None,
+        credential=None,
+    )
+    with store.authenticating(), pytest.raises(jeton.InvalidRequest, match="user"):
+        store.save_token({"access_token": token_urlsafe()}, request)

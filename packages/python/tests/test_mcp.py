@@ -85,6 +85,38 @@ def test_revocation_is_in_force_at_all_replicas(replicas: Replicas) -> None:
         assert post(other, "/token", client, **form).json()["error"] == "invalid_grant"
 
 
+def test_suspended_tenant_accepts_revocations_but_grants_nothing(
+    nodes: Cluster, replicas: Replicas
+) -> None:
+    web = replicas[0]
+    client = register(web)
+    kept = log_in(replicas, client, "alice")
+    ended = {kind: log_in(replicas, client, "bob") for kind in ("access_token", "refresh_token")}
+
+    nodes.expect("suspend", "--tenant", "acme", "--tenant-wide", "--yes")
+    try:
+        for kind, token in ended.items():
+            assert post(web, "/revoke", client, token=token[kind]).status_code == 200
+        form = {"grant_type": "refresh_token", "refresh_token": kept["refresh_token"]}
+        assert post(web, "/token", client, **form).json()["error"] == "invalid_grant"
+        assert Login(web, client).sent["error"] == "access_denied"
+    finally:
+        nodes.expect("resume", "--tenant", "acme", "--tenant-wide")
+    assert [call(web, token).status_code for token in ended.values()] == [401, 401]
+    refresh(web, client, kept)
+
+
+def test_authenticated_user_must_have_an_id(nodes: Cluster) -> None:
+    async def run() -> None:
+        async with jeton.Client(nodes.endpoints, timeout=60) as client:
+            provider = JetonProvider(client.tenant("acme"), "k" * 32, login_url="https://mcp/login")
+            async with provider.authenticating(None):
+                with pytest.raises(jeton.InvalidRequest, match="subject"):
+                    await provider.approve("a request", "")
+
+    asyncio.run(run())
+
+
 def test_client_registration_stays_readable_while_the_encryption_key_is_rotated(
     nodes: Cluster,
 ) -> None:

@@ -315,7 +315,10 @@ class JetonProvider(
 
     async def get_client(self, client_id: str) -> OAuthClientInformationFull | None:
         """Returns a registered client, or None. Raises `SealError` if no key decrypts it."""
-        record = documents.result_or_none(await self._tenant.get_record(_CLIENT_KIND, client_id))
+        read = partial(self._tenant.get_record, _CLIENT_KIND, client_id)
+        # The client of a suspended tenant gets no tokens, but must be able to revoke its own. The
+        # ordinary read comes first, because only that read renews the idle lifetime.
+        record = documents.result_or_none(await read() or await read(include_suspended=True))
         if record is None:
             return None
 
@@ -349,7 +352,10 @@ class JetonProvider(
     async def authorize(
         self, client: OAuthClientInformationFull, params: AuthorizationParams
     ) -> str:
-        """Stores an authorization request, and returns the URL of the login page."""
+        """Stores an authorization request, and returns the URL of the login page.
+
+        Raises `AuthorizeError` if the client or the tenant is suspended.
+        """
         name = OpaqueToken().expose()
         # If the request has no `scope`, use all scopes that the client has registered.
         scopes = (client.scope or "").split() if params.scopes is None else params.scopes
@@ -366,7 +372,8 @@ class JetonProvider(
             roots=Roots(client=login.client_id),
         )
 
-        unwrap(await put)
+        if documents.result_or_none(await put) is None:
+            raise sdk.AuthorizeError("access_denied", "the client is suspended")
         return construct_redirect_uri(self._login_url, request=name)
 
     async def login_request(self, request: str) -> LoginRequest | None:
@@ -397,9 +404,13 @@ class JetonProvider(
 
         `scopes` are the granted scopes, by default all requested ones. Returns None if the request
         has expired or was already decided. The URL reports `access_denied` if the user is
-        suspended, or was logged out during the login.
+        suspended, or was logged out during the login. Within `authenticating`, an empty `subject`
+        raises `InvalidRequest`.
         """
         subject = str(subject) if isinstance(subject, int | UUID) else subject
+        # Release 0.3.0 had no `authenticating`, and its programs may rely on logins without a user.
+        if not subject and _attempt.get() is not None:
+            raise invalid("subject", "is empty, so no logout could name it: pass the user's ID")
         attempt = _attempt.get() or _LoginAttempt(Authentication(self._tenant), Origin())
         position = await attempt.authentication.position_for(subject)
         login = await self._consume_request(request)

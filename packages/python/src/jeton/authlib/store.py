@@ -151,6 +151,14 @@ class Store:
         finally:
             _authentication.reset(before)
 
+    def _subject_of(self, user: Any) -> str:
+        """Returns a user's ID. Within `authenticating`, an empty ID raises `InvalidRequest`."""
+        subject = self._user_id(user)
+        # Release 0.3.0 had no `authenticating`, and its programs may rely on tokens without a user.
+        if subject == "" and _authentication.get() is not None:
+            raise invalid("user", "has an empty ID, which no logout could name: check `user_id`")
+        return subject
+
     def _authenticated_at(self, user: str, request: Any = None) -> int:
         authentication = _authentication.get() or Authentication(self._tenant._inner)
         authentication.include_session(getattr(request, "_request", None))
@@ -183,7 +191,7 @@ class Store:
         if getattr(request, "_saved_in_jeton", None) == token["access_token"]:
             return
         client = request.client.get_client_id()
-        user = None if request.user is None else self._user_id(request.user)
+        user = None if request.user is None else self._subject_of(request.user)
         scope = token.get("scope") or ""
         presented = request.refresh_token
         if isinstance(presented, Token):
@@ -418,7 +426,7 @@ class Store:
         Raises `AccessDeniedError` if the user is suspended, or was logged out during the login.
         """
         client = request.client.get_client_id()
-        user = self._user_id(request.user)
+        user = self._subject_of(request.user)
         data = request.payload.data
         value = {
             "client": client,
@@ -562,7 +570,7 @@ class Store:
         if "user" in value:
             return False
 
-        result = {**value, "user": self._user_id(user), "approved": approved}
+        result = {**value, "user": self._subject_of(user), "approved": approved}
         sealed = documents.seal(self._tenant, _DECISION_KIND, key, result, opener)
         step = self._tenant.step
         steps: list[Step] = [
