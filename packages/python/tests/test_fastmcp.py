@@ -29,6 +29,8 @@ from servers.with_fastmcp import replica
 pytestmark = [pytest.mark.always, pytest.mark.xdist_group("fastmcp")]
 
 CALLERS = 64
+OLD_KEY = b"the former storage secret"
+NEW_KEY = b"the current storage secret"
 
 
 def upstream(path: str, body: bytes) -> bytes:
@@ -391,3 +393,61 @@ def test_client_registration_with_a_ttl_survives_a_logout_of_all_users(nodes: Cl
             nodes.expect("revoke", "--tenant", "everybody", "--all-users", "--yes")
             assert call(web, token).status_code == 401
             refresh(web, client, log_in(web, client, "alice"))
+
+
+def test_login_keeps_the_address_of_its_last_refresh_when_the_secret_changes(
+    nodes: Cluster,
+) -> None:
+    with answering(upstream) as other, jeton.sync.Client(nodes.endpoints, timeout=60) as operator:
+        acme = operator.tenant("acme").strict()
+        shared = "http://127.0.0.1:1", ",".join(nodes.endpoints), other
+        old, new = (
+            replica(*shared, user=True, keys=keys).http_app(stateless_http=True)
+            for keys in ([OLD_KEY], [NEW_KEY, OLD_KEY])
+        )
+        with (
+            serving(old) as first,
+            serving(new) as second,
+            httpx.Client(base_url=first, timeout=60) as before,
+            httpx.Client(base_url=second, timeout=60) as after,
+        ):
+            client = register(before)
+            before.headers["x-forwarded-for"] = "192.0.2.1"
+            settled = refresh(before, client, log_in(before, client, "alice"))
+            roaming = log_in(before, client, "alice")
+            # This revocation must never apply, because the login reaches the address only later.
+            jeton.unwrap(acme.revoke_where(ip="192.0.2.2"))
+            before.headers["x-forwarded-for"] = "192.0.2.2"
+            roaming = refresh(before, client, roaming)
+
+            for token, ip in ((settled, "192.0.2.1"), (roaming, "192.0.2.2")):
+                assert call(after, token).status_code == 200
+                jeton.unwrap(acme.revoke_where(ip=ip))
+                assert call(after, token).status_code == 401
+
+
+def test_client_can_revoke_its_tokens_while_the_tenant_is_suspended(nodes: Cluster) -> None:
+    nodes.expect("tenant", "create", "paused-proxy")
+    with answering(upstream) as other:
+        shared = "http://127.0.0.1:1", ",".join(nodes.endpoints), other
+        app = replica(
+            *shared,
+            tenant="paused-proxy",
+            user=True,
+            keys=[NEW_KEY, OLD_KEY],
+            upstream_revocation_endpoint=other,
+        ).http_app(stateless_http=True)
+        with serving(app) as url, httpx.Client(base_url=url, timeout=60) as web:
+            client = register(web)
+            stranger = register(web)
+            kept = log_in(web, client, "alice")
+            ended = {kind: log_in(web, client, "bob") for kind in ("access_token", "refresh_token")}
+
+            nodes.expect("suspend", "--tenant", "paused-proxy", "--tenant-wide", "--yes")
+            for kind, token in ended.items():
+                assert post(web, "/revoke", client, token=token[kind]).status_code == 200
+                assert post(web, "/revoke", stranger, token=kept[kind]).status_code == 200
+            assert call(web, kept).status_code == 401
+            nodes.expect("resume", "--tenant", "paused-proxy", "--tenant-wide")
+            assert [call(web, token).status_code for token in ended.values()] == [401, 401]
+            assert call(web, kept).status_code == 200

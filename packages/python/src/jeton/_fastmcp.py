@@ -33,6 +33,12 @@ TRANSACTIONS = "mcp-oauth-transactions"
 CODES = "mcp-authorization-codes"
 TOKEN_SETS = "mcp-upstream-tokens"
 
+ADDRESS_FIELD = "jeton_ip"
+"""The field of a token set that repeats its login's IP address. FastMCP ignores the field.
+
+A new encryption key moves the set to another record, and no read returns the old record's address.
+"""
+
 _failures: ContextVar[list[Error]] = ContextVar("jeton.fastmcp")
 """Errors that FastMCP swallowed while authenticating the current request."""
 storage_timeout: ContextVar[float | None] = ContextVar("jeton.patience", default=None)
@@ -40,6 +46,8 @@ storage_timeout: ContextVar[float | None] = ContextVar("jeton.patience", default
 
 The timeout is longer because a new upstream token would be lost if its write timed out.
 """
+is_revoking: ContextVar[bool] = ContextVar("jeton.fastmcp.revoking", default=False)
+"""Whether the current request is for the revocation endpoint, which never grants access."""
 
 
 class RecordFailures:
@@ -86,12 +94,22 @@ def _claims(token: str) -> Any:
     return json.loads(urlsafe_b64decode(token.split(".")[1] + "=="))
 
 
+async def _serve_revocation(app: Any, scope: Any, receive: Any, send: Any) -> None:
+    """Calls the revocation endpoint `app` with `is_revoking` set."""
+    before = is_revoking.set(True)
+    try:
+        await app(scope, receive, send)
+    finally:
+        is_revoking.reset(before)
+
+
 def replicate(proxy: Any, tenant: Tenant) -> None:
     """Patches FastMCP's OAuth proxy for use on several replicas.
 
     The proxy then takes a cluster-wide lock to refresh an upstream token, and raises storage errors
-    instead of treating the user as logged out.
+    instead of treating the user as logged out. It also revokes tokens of a suspended tenant.
     """
+    get_routes = proxy.get_routes
     load = proxy.load_access_token
     exchange = proxy.exchange_refresh_token
     load_refresh = proxy.load_refresh_token
@@ -149,6 +167,14 @@ def replicate(proxy: Any, tenant: Tenant) -> None:
         async with lock(authorization_code.code):
             return await exchange_code(client, authorization_code)
 
+    def get_marked_routes(*arguments: Any, **options: Any) -> Any:
+        routes = get_routes(*arguments, **options)
+        for route in routes:
+            if route.path == "/revoke":
+                route.app = partial(_serve_revocation, route.app)
+        return routes
+
+    proxy.get_routes = get_marked_routes
     proxy._get_refresh_lock = lock
     proxy.exchange_authorization_code = exchange_code_with_lock
     proxy.load_access_token = load_or_fail

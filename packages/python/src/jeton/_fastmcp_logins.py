@@ -24,7 +24,14 @@ from mcp.server.auth.provider import TokenError
 
 from jeton import _documents as documents
 from jeton._adapters import LIFETIME_MAX, OriginOption, clamp_lifetime, origin_of
-from jeton._fastmcp import CODES, TOKEN_SETS, TRANSACTIONS, RecordFailures, storage_timeout
+from jeton._fastmcp import (
+    ADDRESS_FIELD,
+    CODES,
+    TOKEN_SETS,
+    TRANSACTIONS,
+    RecordFailures,
+    storage_timeout,
+)
 from jeton._owners import UserOption, subject_of
 from jeton.errors import invalid
 from jeton.kv import JetonStore
@@ -160,12 +167,16 @@ class _Logins:
             return
 
         if position is None:
+            former_ip = json.loads(_refreshed_set.get() or "{}").get(ADDRESS_FIELD, "")
+            value = {**value, ADDRESS_FIELD: former_ip}
             # This write comes from a refresh. Update the token set, but never create it, because
             # that could restore a revoked login. Then call `_read`, which stores the set's owner if
             # the owner is missing, so that the owner's earlier logouts apply. An older set may lack
             # its owner because an expired upstream token can't identify the user.
             if not await self._store._update(collection, key, value, ttl):
                 await self._keep_pending(value, ttl)
+            elif (ip := _request_origin(self._origin).ip) and ip != former_ip:
+                await self._set_address(key, ip)
             is_active = await self._read(key, collection) is not None
         else:
             origin = _request_origin(self._origin)
@@ -173,7 +184,7 @@ class _Logins:
             written = await self._store._write(
                 collection,
                 key,
-                value,
+                {**value, ADDRESS_FIELD: origin.ip},
                 ttl,
                 authenticated_at=position,
                 roots=await self._complete_roots(Roots(device=origin.device), value),
@@ -185,6 +196,12 @@ class _Logins:
             is_active = documents.result_or_none(written) is not None
         if not is_active:
             raise TokenError("invalid_grant", "the login is revoked or suspended")
+
+    async def _set_address(self, key: str, ip: str) -> None:
+        """Stores the IP address from which a login was refreshed, if the login is still active."""
+        if entry := await self._store._find(TOKEN_SETS, key, {}):
+            changed = replace(entry, value={**entry.value, ADDRESS_FIELD: ip})
+            await self._store._rewrite(TOKEN_SETS, key, changed, entry.record.roots)
 
     async def delete(self, key: str, *, collection: str) -> bool:
         """Deletes a value.

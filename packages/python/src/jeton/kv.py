@@ -46,13 +46,23 @@ from key_value.aio.protocols import AsyncKeyValue
 
 from jeton import _documents as documents
 from jeton._adapters import LIFETIME_MAX
-from jeton._fastmcp import CLIENTS, CODES, TOKEN_SETS, TRANSACTIONS, RecordFailures, storage_timeout
+from jeton._fastmcp import (
+    ADDRESS_FIELD,
+    CLIENTS,
+    CODES,
+    TOKEN_SETS,
+    TRANSACTIONS,
+    RecordFailures,
+    is_revoking,
+    storage_timeout,
+)
 from jeton.errors import Overloaded, SealError, invalid
 from jeton.model import (
     Origin,
     Record,
     RecordLogin,
     Refusal,
+    RefusalCode,
     Roots,
     Stopped,
     Superseded,
@@ -181,7 +191,11 @@ class JetonStore(AsyncKeyValue):
     ) -> tuple[dict[str, Any] | None, float | None]:
         entry = await self._find(collection, key, reads)
         if entry is None and collection == CLIENTS:
-            entry = await self._find_client_copy(key, reads)
+            entry = await self._find_in_place(_CLIENT_KIND, collection, key, reads)
+        # A revocation must find its client and token in a suspended tenant, too. Upstream tokens
+        # stay hidden, because FastMCP might refresh them, and it can delete them unseen.
+        if entry is None and is_revoking.get() and collection != TOKEN_SETS:
+            entry = await self._find_in_place(_KIND, collection, key, reads)
         if entry is None:
             return None, None
         if entry.record.expires_at is None:
@@ -189,10 +203,15 @@ class JetonStore(AsyncKeyValue):
         remaining = entry.record.expires_at - datetime.now(timezone.utc)
         return entry.value, max(0.0, remaining.total_seconds())
 
-    async def _find_client_copy(self, key: str, reads: dict[bytes, int]) -> _Entry | None:
-        record_keys = self._digests(CLIENTS, key)
+    async def _find_in_place(
+        self, kind: str, collection: str | None, key: str, reads: dict[bytes, int]
+    ) -> _Entry | None:
+        """Returns an entry without re-encrypting it. A revocation also finds a suspended entry."""
+        record_keys = self._digests(collection, key)
         for record_key, opener in zip(record_keys, self._record_secrets, strict=True):
-            read = await self._tenant.get_record(_CLIENT_KIND, record_key)
+            read = await self._tenant.get_record(
+                kind, record_key, include_suspended=is_revoking.get()
+            )
             if record := documents.result_or_none(read):
                 reads[record_keys[0]] = record.read.position
                 return _Entry(self._open(record_key, record, opener), record)
@@ -303,10 +322,15 @@ class JetonStore(AsyncKeyValue):
         async def put_one(key: str, value: bytes) -> None:
             record_key = self._digests(collection, key)[0]
             position = reads.get(record_key)
-            put = self._put(
+            written = await self._put(
                 collection, key, value, lifetime=lifetime, authenticated_at=position, login=login
             )
-            unwrap(await put)
+            is_suspended = isinstance(written, Refusal) and written.code is RefusalCode.SUSPENDED
+            if is_suspended and is_revoking.get():
+                # FastMCP marks a login as ended, and then deletes it. A suspended tenant refuses
+                # the mark, which must not prevent the deletion.
+                return
+            unwrap(written)
             if collection == CLIENTS and lifetime is not None:
                 copy = self._tenant.put_record(
                     _CLIENT_KIND, record_key, value, lifetime=lifetime, authenticated_at=position
@@ -355,6 +379,12 @@ class JetonStore(AsyncKeyValue):
         """
         record = entry.record
         is_part_of_login = collection in (TRANSACTIONS, CODES, TOKEN_SETS)
+        ip = entry.value.get(ADDRESS_FIELD, "")
+        # A moved login names its former record. Otherwise it would count as a new login, to which
+        # a revocation of its address applies even if the login came there only afterwards.
+        is_moved_login = (
+            collection == TOKEN_SETS and record.key != self._digests(collection, key)[0]
+        )
         return await self._put(
             collection,
             key,
@@ -363,7 +393,8 @@ class JetonStore(AsyncKeyValue):
             expires_at=record.expires_at,
             roots=roots,
             authenticated_at=record.origin_position if is_part_of_login else None,
-            login=RecordLogin() if collection == TOKEN_SETS else None,
+            made_from=(_KIND, record.key) if is_moved_login else None,
+            login=RecordLogin(ip=ip) if collection == TOKEN_SETS else None,
         )
 
     async def _put(

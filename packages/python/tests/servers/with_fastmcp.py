@@ -6,7 +6,7 @@ Arguments: port, public URL, Jeton endpoint, upstream URL.
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -39,6 +39,7 @@ def replica(
     grace: float = 60.0,
     tenant: str = "acme",
     user: bool | None = None,
+    keys: Sequence[bytes] = (b"a key that all replicas share",),
     **more: Any,
 ) -> FastMCP[None]:
     """Creates one replica of the server."""
@@ -57,7 +58,7 @@ def replica(
         upstream_client_secret="a secret of the upstream server",
         token_verifier=Upstream(),
         base_url=address,
-        client_storage=JetonStore(acme, b"a key that all replicas share"),
+        client_storage=JetonStore(acme, keys),
         jwt_signing_key=b"another key that all replicas share",  # FastMCP uses bytes as is.
         require_authorization_consent="external",
         **more,
