@@ -103,6 +103,8 @@ faults! {
     UnfencedRollback,
     /// Injected bug: a member that responds counts as healthy, although its log no longer advances.
     UnnoticedStall,
+    /// Injected bug: a node takes part in elections although a member knows it as an old copy.
+    OutdatedVote,
 }
 
 /// The number of the enabled fault, or `u8::MAX` if there is none.

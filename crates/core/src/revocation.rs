@@ -37,6 +37,7 @@ pub(crate) mod horizon;
 pub(crate) mod liveness;
 pub(crate) mod outliving;
 pub(crate) mod predicate;
+mod record_tokens;
 pub(crate) mod replaced;
 pub(crate) mod report;
 pub(crate) mod resumed;

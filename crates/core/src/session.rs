@@ -8,6 +8,7 @@
 //! reads that row. No bound family outlives the session's absolute lifetime, so the session's row
 //! exists as long as any reply may need it.
 
+pub(crate) mod continuation;
 pub(crate) mod create;
 pub(crate) mod devices;
 pub(crate) mod end;

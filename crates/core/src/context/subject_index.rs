@@ -9,6 +9,7 @@
 //! |---|---|
 //! | record | its subject, its session and its family |
 //! | record that is marked as a login, with an owner | also [`NameDigest::LOGIN_RECORDS`] |
+//! | such a record, if it has access tokens | also the family id in their claims |
 //! | key of the Redis protocol | its owner |
 //! | row of the revocation feed | each subject in its changes |
 //! | finished bulk revocation (predicate), access token in a status list | its subject |

@@ -72,10 +72,8 @@ pub(crate) fn create(
     row.assert_invariants();
 
     check_roots(ctx.tenant_rows(tenant), command.family, &row)?;
-    if let Some((_, code)) = &code {
-        let roots = row.roots(command.family);
-        predicate::check_code(ctx.tenant_rows(tenant), &code.row, row.matched_fields(), &roots)?;
-    }
+    let code_row = code.as_ref().map(|(_, code)| &code.row);
+    check_predicates(ctx.tenant_rows(tenant), command, code_row, &row)?;
     check_grant_capacity(ctx.tenant_rows(tenant), &row)?;
 
     let key = keys::family(tenant_id, command.family);
@@ -140,6 +138,23 @@ fn check_roots(rows: TenantRows<'_>, family: FamilyId, row: &FamilyRow) -> Resul
         return Err(revocation.refusal().into());
     }
     Ok(())
+}
+
+/// Refuses a family that matches a predicate which is newer than the family's authorization code.
+/// Without a code, the authentication that the caller has named counts instead.
+fn check_predicates(
+    rows: TenantRows<'_>,
+    command: &CreateFamily,
+    code: Option<&RecordRow>,
+    row: &FamilyRow,
+) -> Result<(), Error> {
+    let fields = row.matched_fields();
+    let roots = row.roots(command.family);
+    match (code, command.authenticated_at) {
+        (Some(code), _) => predicate::check_code(rows, code, fields, &roots),
+        (None, Some(begun)) => predicate::check_login_in_progress(rows, begun, fields, &roots),
+        (None, None) => Ok(()),
+    }
 }
 
 /// Refuses a family whose grant already has the maximum number of families.

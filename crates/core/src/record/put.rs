@@ -41,6 +41,8 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
     let mut row = new_row(ctx, previous_row, command, keep_after_expiry, ends_at);
     if let Some(source) = &command.made_from {
         inherit_from_source(ctx, tenant, source, &mut row)?;
+    } else if let Some(authenticated_at) = command.authenticated_at {
+        check_new_login(ctx.tenant_rows(tenant), authenticated_at, &row, previous_row)?;
     }
 
     inherit_from_session(ctx.tenant_rows(tenant), &mut row)?;
@@ -56,6 +58,22 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
     super::write(ctx, path, old, Some(&row))?;
     history::emit_put(ctx, path, previous_row, &row);
     Ok(Success::RecordPut { version: row.version })
+}
+
+/// Refuses a record that becomes a user's login, if a predicate that is newer than the
+/// authentication matches it. A record that already was this user's login was compared itself.
+fn check_new_login(
+    rows: TenantRows<'_>,
+    authenticated_at: Position,
+    row: &RecordRow,
+    previous: Option<&RecordRow>,
+) -> Result<(), Error> {
+    let Some(fields) = row.matched_fields() else { return Ok(()) };
+    let previous_fields = previous.and_then(RecordRow::matched_fields);
+    if previous_fields.is_some_and(|previous| previous.subject == fields.subject) {
+        return Ok(());
+    }
+    predicate::check_login_in_progress(rows, authenticated_at, fields, &row.roots())
 }
 
 /// Moves the record's authentication and origin back to its session's authentication, if that is

@@ -263,6 +263,12 @@ impl RecordRow {
         *family
     }
 
+    /// Returns the family id that the access tokens of this login record have as a claim. In a
+    /// consumed record, the same field names the family that was made from the record instead.
+    pub(crate) fn family_claim(&self) -> Option<FamilyId> {
+        self.family.filter(|_| self.matched_fields().is_some() && self.consumed_at.is_none())
+    }
+
     /// Returns the digests of the record's subject, session and family. The subject index lists the
     /// record under each of them, and also among the records that predicates can match.
     pub(crate) fn subject_index_names(&self) -> Vec<NameDigest> {
@@ -272,6 +278,7 @@ impl RecordRow {
             session.as_ref().map(NameDigest::from_session),
             self.owning_family().map(NameDigest::from_family),
             self.matched_fields().map(|_| NameDigest::LOGIN_RECORDS),
+            self.family_claim().map(NameDigest::from_family_claim),
         ];
         subject_index_names.into_iter().flatten().collect()
     }

@@ -7,7 +7,7 @@ pub mod forming;
 use crate::ids::{FamilyId, SessionId};
 use crate::reply::RevocationCause;
 use crate::revocation::suspension::{self, SuspensionRow};
-use crate::revocation::{self, denial, outliving};
+use crate::revocation::{self, denial, outliving, record_tokens};
 use crate::rows::keys::{self, Root};
 use crate::tables::{RowsResult, TablesError};
 use crate::tenant::TenantRows;
@@ -35,6 +35,11 @@ impl RevocationFacts for TenantRows<'_> {
             let key = keys::denied_root(self.id(), Root::Family(family));
             if let Some(denied) = denial::in_force(*self, &key)? {
                 return Ok(Some(denied.mark(RevocationCause::Family)));
+            }
+            if let Some(revoked_by) = record_tokens::find_unswept(*self, family)? {
+                // Report the same cause as the deny-list entry that the sweep will store.
+                let cause = RevocationCause::Family;
+                return Ok(Some(RevocationMark { cause, ..RevocationMark::from(&revoked_by) }));
             }
             return Ok(denial::find_code_replay(*self, family)?.as_ref().map(RevocationMark::from));
         };

@@ -212,13 +212,26 @@ pub(crate) fn check_code(
     fields: MatchedFields<'_>,
     roots: &Roots<'_>,
 ) -> Result<(), Error> {
-    let has_newer_predicate = rows.tenant.last_predicate.is_some_and(|last| last > code.created);
+    let fields = MatchedFields { created_at: code.created_at, ..fields };
+    check_login_in_progress(rows, code.created, fields, roots)
+}
+
+/// Refuses to create a login that began at the position `begun`, if a later predicate matches it.
+/// That predicate couldn't revoke the login, because the login had no row yet.
+pub(crate) fn check_login_in_progress(
+    rows: TenantRows<'_>,
+    begun: Position,
+    fields: MatchedFields<'_>,
+    roots: &Roots<'_>,
+) -> Result<(), Error> {
+    // `last_predicate` is only set from `Level::OF_PREDICATES_ON_CODES` on.
+    let has_newer_predicate = rows.tenant.last_predicate.is_some_and(|last| last > begun);
     if !has_newer_predicate {
         return Ok(());
     }
 
-    let fields = MatchedFields { created_at: code.created_at, written: code.created, ..fields };
-    let revocation = find(rows, code.created, &|predicate| predicate.applies(&fields, roots))?;
+    let fields = MatchedFields { written: begun, ..fields };
+    let revocation = find(rows, begun, &|predicate| predicate.applies(&fields, roots))?;
     match revocation {
         Some(revoked_by) => Err(Refusal::Revoked(revoked_by).into()),
         None => Ok(()),

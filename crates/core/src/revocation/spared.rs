@@ -1,7 +1,8 @@
 //! Exceptions: the logins that a revocation spares although they match.
 //!
 //! Only families and sessions that are active at the position of the revocation are spared. Each is
-//! stored with the position of its creation, so a later login that reuses the id is not spared.
+//! stored with the position of its creation, so a later login that reuses the id is not spared. A
+//! session's exception includes its [continuations](session::continuation).
 //!
 //! A newer cutoff with the same names replaces the older cutoff, including its exceptions. That
 //! can't revive a login which the older cutoff revoked: the login is no longer active, so it never
@@ -26,6 +27,7 @@ use crate::revocation::liveness::Liveness;
 use crate::revocation::predicate::matches_now;
 use crate::revocation::roots::{Roots, RootsOwner};
 use crate::rows::keys;
+use crate::session::SessionRow;
 use crate::tables::RowsResult;
 use crate::tenant::TenantRows;
 use crate::{family, limits, session};
@@ -42,6 +44,44 @@ fn replaced_cutoff(rows: TenantRows<'_>, matching: &Criteria) -> RowsResult<Opti
         read_row(rows.tables, &keys::cutoff(rows.id(), cutoff_mask(root_names), root_names))?;
     let Some(cutoff) = cutoff else { return Ok(None) };
     Ok(cutoff.is_in_force(rows)?.then_some(cutoff))
+}
+
+/// Returns the sessions to spare if the session `first` has active continuations, each with its
+/// creation position. They include `first` even if it has expired, because the login's access
+/// tokens name it. Leaves out whatever would reactivate something that has been revoked.
+fn continued_login(
+    rows: TenantRows<'_>,
+    matching: &Criteria,
+    earlier_cutoff: Option<&Cutoff>,
+    first: &SessionId,
+) -> RowsResult<Vec<(SessionId, Position)>> {
+    let is_partly_revoked = |id: &SessionId, authenticated_at: Position| {
+        earlier_cutoff.is_some_and(|cutoff| {
+            authenticated_at < cutoff.position && !cutoff.spared.has_session(id)
+        })
+    };
+    let mut continuations = session::continuation::find_active(rows, first)?;
+    continuations.retain(|(id, row)| !is_partly_revoked(id, row.authenticated_at));
+    let oldest = continuations.iter().map(|(_, row)| row).min_by_key(|row| row.authenticated_at);
+    let Some(oldest) = oldest else { return Ok(Vec::new()) };
+
+    let first_row: Option<SessionRow> = read_row(rows.tables, &keys::session(rows.id(), first))?;
+    let (created, authenticated_at) = match first_row {
+        Some(row) => (row.created, row.authenticated_at),
+        // The login's start is no longer known. An OAuth client's cutoff ends no session, so the
+        // login may have been continued after such a cutoff had revoked a part of it.
+        None if matching.client.is_some() => (oldest.created, Position::default()),
+        None => (oldest.created, oldest.authenticated_at),
+    };
+    if is_partly_revoked(first, authenticated_at)
+        || session::permanent_revocation(rows, first, created)?.is_some()
+    {
+        return Ok(Vec::new());
+    }
+
+    let mut sessions = vec![(first.clone(), created)];
+    sessions.extend(continuations.into_iter().map(|(id, row)| (id, row.created)));
+    Ok(sessions)
 }
 
 /// The exceptions of a revocation: families and sessions, each with its creation position.
@@ -88,6 +128,18 @@ impl SparedLogins {
                     cutoff.spared.families.iter().map(|(family, _)| *family).collect();
             } else {
                 exempt_logins.sessions.push((session_id.clone(), loaded_session.row.created));
+            }
+        }
+
+        // Continuations get only the room that the caller's own exceptions leave.
+        let sessions_max = limits::EXCEPTIONS_MAX.saturating_sub(except.families.len());
+        for session_id in &except.sessions {
+            for spared in continued_login(rows, matching, earlier_cutoff.as_ref(), session_id)? {
+                if exempt_logins.sessions.len() < sessions_max
+                    && !exempt_logins.has_session(&spared.0)
+                {
+                    exempt_logins.sessions.push(spared);
+                }
             }
         }
 

@@ -19,7 +19,7 @@
 use bytes::Bytes;
 
 use super::predicate::{self, Predicate, Stage};
-use super::{ended, outliving, report};
+use super::{ended, outliving, record_tokens, report};
 use crate::codec::{decode_row, encode};
 use crate::command::{Criteria, SweepRevocation};
 use crate::context::level::Level;
@@ -460,7 +460,8 @@ fn mark_record(
     predicate.progress.sessions += 1;
 
     // No index entry depends on this field.
-    mark.revoked = Some(revoked_by);
+    mark.revoked = Some(revoked_by.clone());
     ctx.put(key.to_vec(), Some(&bytes), encode(&row));
+    record_tokens::deny(ctx, tenant, &row, &revoked_by)?;
     Ok(true)
 }

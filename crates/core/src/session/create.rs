@@ -11,7 +11,7 @@ use crate::context::{Context, expiry};
 use crate::error::ApplyResult;
 use crate::reply::{Refusal, SessionCreated, Success};
 use crate::request::admission;
-use crate::revocation::{self, outliving, suspension};
+use crate::revocation::{self, outliving, predicate, suspension};
 use crate::rows::keys::{self, Root};
 use crate::tenant::Tenant;
 
@@ -39,6 +39,9 @@ pub(crate) fn create(
     if let Some(cause) = revocation::find_cutoff(ctx.tenant_rows(tenant), &roots)? {
         return Err(Refusal::Revoked(cause).into());
     }
+    let fields = row.matched_fields(&command.session);
+    let begun = row.authenticated_at;
+    predicate::check_login_in_progress(ctx.tenant_rows(tenant), begun, fields, &roots)?;
 
     // The id can be reused once an earlier session is past its retention and its access tokens have
     // expired. Its row may still exist, if the sweep has not removed it yet.

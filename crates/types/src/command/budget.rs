@@ -33,14 +33,18 @@ impl Operation {
             // Besides rows, Redis commands are charged for collection elements and pattern
             // matching. `Transact` checks the budget after each comparison and operation.
             // `CreateFamily` checks it after each family that counts towards the cap, and
-            // `LookUpRecord` after each record.
+            // `LookUpRecord` after each record. A new login is checked against the budget after
+            // each page of the predicates that are newer than its authentication.
             Self::RunKeys(_)
             | Self::Transact(_)
             | Self::CreateFamily(_)
+            | Self::CreateSession(_)
+            | Self::PutRecord(_)
             | Self::LookUpRecord(_)
             // These revocations are never refused because of their cost. Each writes one cutoff,
-            // and loads at most 2 × `EXCEPTIONS_MAX` logins. Each also lists the revoked logins for
-            // event streams, but stops listing when the budget is exhausted.
+            // and loads at most 2 × `EXCEPTIONS_MAX` logins, and a limited number of continuations
+            // for each excepted session. Each also lists the revoked logins for event streams, but
+            // stops listing when the budget is exhausted.
             | Self::RevokeWhere(_)
             | Self::RequireReauthentication(_)
             // These operations may revoke a grant, which has at most `GRANT_FAMILIES_MAX` families.
@@ -56,7 +60,6 @@ impl Operation {
             | Self::UpdateFamily(_)
             | Self::RevokeFamily(_)
             | Self::RevokeToken(_)
-            | Self::CreateSession(_)
             | Self::TouchSession(_)
             | Self::EndSession(_)
             | Self::Suspend(_)
@@ -64,7 +67,6 @@ impl Operation {
             | Self::TrackAccessToken(_)
             // These operations load at most three logins, and write one record with up to
             // `INDEX_KEYS_MAX` index entries.
-            | Self::PutRecord(_)
             | Self::UpdateRecord(_)
             | Self::DeleteRecord(_)
             // These operations touch a few rows of bounded size, however many records or tokens

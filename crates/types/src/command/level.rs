@@ -154,9 +154,12 @@ impl Level {
     /// an ancestor family or their tenant was revoked. Also, feed entries are retained for
     /// receivers that are offline.
     pub const OF_COMPLETE_FEED: Self = Self::RELEASE_0_4;
-    /// From this level on, an authorization code that was issued before a predicate can't be used
-    /// to create a family that matches the predicate.
+    /// From this level on, an authorization code or an authentication from before a predicate can't
+    /// be used to create a login that matches the predicate.
     pub const OF_PREDICATES_ON_CODES: Self = Self::RELEASE_0_4;
+    /// From this level on, a revocation that spares a session also spares the sessions that
+    /// continue it under another id.
+    pub const OF_CONTINUED_SESSIONS: Self = Self::RELEASE_0_4;
     /// From this level on, one revocation can log out all users of a tenant, and each record kind
     /// can declare whether its records are logins.
     pub const OF_LOGIN_KINDS: Self = Self::RELEASE_0_4;

@@ -23,6 +23,7 @@ const NAME_DIGEST_BYTES: usize = 16;
 const SUBJECT_TAG: u8 = 1;
 const SESSION_TAG: u8 = 2;
 const FAMILY_TAG: u8 = 3;
+const FAMILY_CLAIM_TAG: u8 = 4;
 
 /// The bit of a cutoff's mask that is set if the cutoff's key contains a subject.
 const CUTOFF_SUBJECT_BIT: u8 = 1;
@@ -48,6 +49,11 @@ impl NameDigest {
 
     pub(crate) fn from_family(family: FamilyId) -> Self {
         Self::new(FAMILY_TAG, &family.0)
+    }
+
+    /// Returns the name of the login records whose access tokens have this family id as a claim.
+    pub(crate) fn from_family_claim(family: FamilyId) -> Self {
+        Self::new(FAMILY_CLAIM_TAG, &family.0)
     }
 
     /// Returns the digest of the subject that an entry of the expiry index contains in its key.
