@@ -318,8 +318,9 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       boolean isNew = readMark.version == 0;
       if (refreshToken == null && isUserLogin(authorization)) {
         // Without a refresh token there is no family to represent the login, so mark this record as
-        // the login.
-        record.login(readMark.hasAccessToken ? "" : address);
+        // the login. If a revocation by address or time ends the record, the cluster denies the
+        // family id, which resource servers find among the access token's claims.
+        record.login(readMark.hasAccessToken ? "" : address).familyId(readMark.family);
       } else if (!address.isEmpty()
           && (hasOnlyCode(authorization) || hasApprovedDeviceCode(authorization))) {
         // Store the browser's IP address with the authorization code or device code, so that

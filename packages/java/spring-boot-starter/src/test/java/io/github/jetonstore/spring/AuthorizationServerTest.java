@@ -16,6 +16,7 @@ import io.github.jetonstore.DevNode;
 import io.github.jetonstore.JetonClient;
 import io.github.jetonstore.JetonException;
 import io.github.jetonstore.RecordKey;
+import io.github.jetonstore.RevokeWhere;
 import io.github.jetonstore.Tenant;
 import jakarta.servlet.FilterChain;
 import jakarta.servlet.http.HttpServletRequest;
@@ -508,6 +509,46 @@ class AuthorizationServerTest {
       }
       assertEquals(401, login.userInfo(tokens, "access_token").status());
       assertEquals(200, login.userInfo(others, "access_token").status());
+    } finally {
+      service.setOrigin(false);
+    }
+  }
+
+  @Test
+  void revocationOfAnAddressReachesResourceServersWithoutARefreshToken() throws Exception {
+    var service = server.getBean(JetonOAuth2AuthorizationService.class);
+    JwtDecoder decoder = server.getBean(JwtDecoder.class);
+    service.setOrigin(true);
+    try (var view = tenant.view()) {
+      Jwt revoked = decoder.decode(new Login(server, "xuan", "spa").tokens().text("access_token"));
+      Jwt other = decoder.decode(new Login(server, "dave", "spa").tokens().text("access_token"));
+      jeton("revoke", "--subject", "xuan", "--ip", "127.0.0.1");
+      var validator = new RevocationValidator(view);
+      await().until(() -> validator.validate(revoked).hasErrors());
+      assertFalse(validator.validate(other).hasErrors());
+    } finally {
+      service.setOrigin(false);
+    }
+  }
+
+  @Test
+  void revocationOfAnAddressEndsItsLoginsInProgress() throws Exception {
+    var service = server.getBean(JetonOAuth2AuthorizationService.class);
+    var session = new MockHttpSession();
+    service.setOrigin(true);
+    try {
+      visit(
+          tenant,
+          session,
+          inProgress -> {
+            tenant
+                .revocations()
+                .revoke(new RevokeWhere().subject("ximena").ip("127.0.0.1"))
+                .orElseThrow();
+            saveLogin("ximena").serve(inProgress);
+          });
+      assertThat(visit(tenant, session, next -> next.getAttribute("SPRING_SECURITY_CONTEXT")))
+          .isEmpty();
     } finally {
       service.setOrigin(false);
     }
