@@ -25,15 +25,15 @@ def refresh_later(app, tokens):
 def ended_offline_tokens_stay_ended(site):
     realm = Realm(site)
     browser, wiki, ada = realm.browser(), realm.wiki, realm.user_id()
-    sid = realm.shop.log_in(browser).sid
+    realm.shop.log_in(browser)
     ways = {
         "revoked token": lambda tokens: wiki.revoke(tokens, "refresh_token"),
         "deleted consent": lambda _: realm.admin("DELETE", f"users/{ada}/consents/wiki"),
         "revoked family": lambda _: site.deployment.jeton(
-            "revoke", f"--subject={ada}", "--attribute=offline=true"
+            "revoke", f"--subject={ada}", "--client=wiki", "--attribute=offline=true"
         ),
-        "revoked subject": lambda _: site.deployment.jeton(
-            "revoke", f"--subject={ada}", f"--except-session={sid}"
+        "revoked offline session": lambda _: site.deployment.jeton(
+            "revoke", f"--subject={ada}", "--attribute=offline=true"
         ),
     }
     new = wiki.log_in(browser, scope=OFFLINE)

@@ -8,6 +8,7 @@ from actors.response import OK, REFUSED
 from actors.timing import eventually, next_second
 
 from runner.story import expect, story
+from stories.compared.grants import exchange
 
 
 def revoke(site, *arguments):
@@ -119,6 +120,73 @@ def revoke_a_client(site):
     next_second()
     yield expect("new login", app.refresh(app.log_in(browser)).outcome, OK)
     yield expect("old token after the new login", app.refresh(logins[0]).outcome, REFUSED)
+
+
+@story(quick=True)
+def spared_session_keeps_its_offline_login(site):
+    realm = Realm(site)
+    shop, ada = realm.shop, f"--subject={realm.user_id()}"
+    here, elsewhere = shop.log_in(scope=OFFLINE), shop.log_in(scope=OFFLINE)
+    for attempt in ("first", "second"):
+        revoke(site, ada, f"--except-session={here.sid}")
+        yield expect(f"{attempt}: access token", shop.is_active(here), True)
+        yield expect(f"{attempt}: refresh", shop.refresh(here).outcome, OK)
+    yield expect("another device", shop.refresh(elsewhere).outcome, REFUSED)
+    revoke(site, ada, f"--except-session={elsewhere.sid}")
+    outcomes = [shop.refresh(it).outcome for it in (here, elsewhere)]
+    yield expect("after sparing the ended login", outcomes, [REFUSED] * 2)
+
+
+@story()
+def spared_session_outlasts_raised_timeouts(site):
+    realm = Realm(site)
+    tokens = realm.shop.log_in()
+    realm.change(ssoSessionIdleTimeout=7200)
+    realm.shop.refresh(tokens).succeeded()
+    revoke(site, f"--subject={realm.user_id()}", f"--except-session={tokens.sid}")
+    yield expect("refresh", realm.shop.refresh(tokens).outcome, OK)
+
+
+@story(quick=True)
+def revoke_a_client_with_exchanged_tokens(site):
+    realm = Realm(site)
+    shop, wiki, api = realm.apps
+    criteria = [f"--subject={realm.user_id()}", "--client=api"]
+    for kind, login in {"online": shop.log_in(), "offline": shop.log_in(scope=OFFLINE)}.items():
+        exchanged, of_wiki = exchange(api, login), exchange(wiki, login)
+        revoke(site, *criteria)
+        yield expect(f"{kind}: active", api.is_active(exchanged), False)
+        yield expect(f"{kind}: exchanged again", exchange(wiki, exchanged).outcome == OK, False)
+        yield expect(f"{kind}: another client", wiki.is_active(of_wiki), True)
+        yield expect(f"{kind}: new exchange", api.is_active(exchange(api, login)), True)
+
+
+@story(disrupts=True)
+def exchanged_tokens_obey_exceptions_and_suspensions(site):
+    realm, jeton = Realm(site), site.deployment.jeton
+    api, login = realm.api, realm.shop.log_in()
+    exchanged = exchange(api, login)
+    revoke(site, f"--subject={realm.user_id()}", f"--except-session={login.sid}")
+    yield expect("spared", api.is_active(exchanged), True)
+    jeton("suspend", "--client=api")
+    yield expect("suspended", api.is_active(exchanged), False)
+    yield expect("new exchange", exchange(api, login).outcome, REFUSED)
+    jeton("resume", "--client=api")
+    yield expect("resumed", api.is_active(exchanged), True)
+    revoke(site, "--client=api")
+    yield expect("revoked", api.is_active(exchanged), False)
+
+
+@story(quick=True)
+def revoke_an_address_at_the_consent_page(site):
+    realm = Realm(site)
+    app = realm.add_app("asking", consentRequired=True)
+    browser = realm.browser()
+    for address, gets_tokens in (("127.0.0.1", False), ("192.0.2.1", True)):
+        page = app.authorize(browser, prompt="consent")
+        revoke(site, f"--subject={realm.user_id()}", f"--ip={address}")
+        yield expect(f"{address}: tokens", yields_tokens(app, browser.consent(page)), gets_tokens)
+        yield expect(f"{address}: signed in", realm.shop.recognizes(browser), gets_tokens)
 
 
 @story()

@@ -36,6 +36,19 @@ def logins_are_listed_and_explained(site):
     yield expect("families with an offline session", clients(), ["api", "shop"])
 
 
+@story(quick=True)
+def why_reports_the_first_refresh(site):
+    realm = Realm(site)
+
+    def explanation():
+        return str(site.deployment.jeton("why", f"--subject={realm.user_id()}")["logins"])
+
+    tokens = realm.shop.log_in()
+    yield expect("before", "never refreshed" in explanation(), True)
+    realm.shop.refresh(tokens).succeeded()
+    yield expect("afterwards", "last refreshed" in explanation(), True)
+
+
 @story()
 def watchers_see_logouts(site):
     realm, deployment = Realm(site), site.deployment

@@ -38,6 +38,11 @@ final class AuthenticationTab implements AuthenticationSessionModel {
     return document.lastValue();
   }
 
+  /** Returns the position from before this tab authenticated the user, or 0 if it has not. */
+  long originOf(String user) {
+    return user.equals(data().user) ? data().origin : 0;
+  }
+
   private void change(Consumer<TabData> change) {
     document.change(change);
   }

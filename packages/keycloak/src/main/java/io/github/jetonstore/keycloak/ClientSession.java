@@ -61,6 +61,11 @@ final class ClientSession implements AuthenticatedClientSessionModel {
     return this;
   }
 
+  /** Records that the OAuth client has refreshed its tokens. */
+  void markRefreshed() {
+    change(data -> data.isRefreshed = true);
+  }
+
   /** Ends the client session. {@code jeton why} shows the reason. */
   void end(String reason) {
     data();

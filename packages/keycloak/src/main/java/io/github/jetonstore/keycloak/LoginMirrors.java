@@ -28,9 +28,12 @@ import org.keycloak.models.UserSessionModel.State;
  * Keycloak                 Jeton
  * user session             session, named like the sid
  *   its client session       family, bound to the session
- * offline session
- *   its client session     family without a session
+ * offline session          session that continues the sid
+ *   its client session       family, bound to that session
  * </pre>
+ *
+ * <p>A session continues a sid if its name is the sid, {@code ~} and eight more characters, and it
+ * has the attribute {@code sid}. A revocation that spares the sid then spares that session, too.
  */
 final class LoginMirrors implements Document.Companion<UserSessionData> {
   // The names of the attributes that this extension sets on Jeton sessions and families.
@@ -118,7 +121,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
     List<Step<?>> steps = new ArrayList<>();
     List<Step<?>> later = new ArrayList<>();
     if (after != null) {
-      boolean isNew = !after.offline && syncSession(before, after, steps, later);
+      boolean isNew = syncSession(before, after, steps, later);
       for (ClientModel client : clients.values()) {
         if (after.clients.containsKey(client.getId())) {
           syncFamily(after, client, isNew, later);
@@ -175,7 +178,8 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
 
       return false;
     }
-    if (login.mirror != null) {
+    // Releases before 0.4.0 stored offline logins without a Jeton session.
+    if (login.mirror != null || login.offline && before != null) {
       // The replacement Jeton session gets a new id. An earlier revocation may have exempted the
       // session by its old id, and would now end the login. To prevent that, move the login's
       // origin forward to this request's position, so that earlier revocations no longer apply.
@@ -184,7 +188,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
       login.origin = Math.max(login.origin, store.origin());
     }
 
-    boolean isTaken = isSidTaken || before != null && before.mirror != null;
+    boolean isTaken = login.offline || isSidTaken || before != null && before.mirror != null;
     login.mirror = Mirror.of(isTaken ? login.id + "~" + randomHex(4) : login.id, timeouts);
     creation =
         Step.createSession(
@@ -210,7 +214,9 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
             && old.client.equals(ClientNames.of(client));
     if (steps.size() > STEPS_MAX) {
       clientData.mirror = isReusable ? old : null;
-    } else if (!isReusable) {
+      return;
+    }
+    if (!isReusable) {
       if (old != null) {
         // Touch the old family before replacing it. If it was revoked meanwhile, this step fails
         // the transaction, so that the new family can't undo the revocation.
@@ -218,11 +224,17 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
       }
 
       steps.add(createFamily(login, client, timeouts));
-    } else if (old.needsRenewal(timeouts)) {
+    }
+
+    // Never skip the first refresh, or Jeton's tools would report the login as never refreshed.
+    Mirror family = clientData.mirror;
+    if (family.needsRenewal(timeouts) || clientData.isRefreshed && !family.isRotated) {
       OpaqueToken next = OpaqueToken.random();
-      steps.add(Step.refresh(OpaqueToken.of(old.token), next, new RefreshContext(old.client)));
-      old.token = next.expose();
-      old.renewedAt = Entity.now();
+      RefreshContext context = new RefreshContext(family.client);
+      steps.add(Step.refresh(OpaqueToken.of(family.token), next, context));
+      family.token = next.expose();
+      family.renewedAt = Entity.now();
+      family.isRotated = true;
     }
   }
 
@@ -243,7 +255,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
             .lifetime(mirror.lifetime())
             .idle(mirror.idle())
             .authenticatedAt(clientData.origin);
-    if (!login.offline && (store.origin() == login.origin || mayBind(login, mirror.client))) {
+    if (store.origin() == login.origin || mayBind(login, mirror.client)) {
       family.session(login.mirror.id);
     }
     return Step.issue(family, first);

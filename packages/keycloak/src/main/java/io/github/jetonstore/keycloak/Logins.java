@@ -108,6 +108,12 @@ final class Logins {
 
   Login create(RealmModel realm, UserSessionData data) {
     data.origin = store.origin();
+    // The user may have entered her password in an earlier request, before a consent page. The
+    // cluster needs that position to refuse the login if its address was revoked meanwhile.
+    if (session.getContext().getAuthenticationSession() instanceof AuthenticationTab tab
+        && tab.originOf(data.user) > 0) {
+      data.origin = Math.min(data.origin, tab.originOf(data.user));
+    }
     Document<UserSessionData> document = store.documentFor(kind(data.offline), realm, data.id);
     return verified.computeIfAbsent(
         document.create(data), created -> new Login(store, realm, created));

@@ -13,7 +13,7 @@ final class Mirror {
 
   /**
    * The newest refresh token of the Jeton family. It is never sent to an OAuth client: this
-   * extension only rotates it to reset the family's idle timeout.
+   * extension only rotates it to reset the family's idle timeout, and to record a refresh.
    */
   public String token;
 
@@ -22,6 +22,9 @@ final class Mirror {
    * been renamed since.
    */
   public String client;
+
+  /** Whether the family's token has been rotated. */
+  public boolean isRotated;
 
   public long idleS;
   public long renewedAt;

@@ -47,6 +47,7 @@ public final class RefreshTokens extends DefaultRefreshTokenProvider {
       };
 
   private final long begunAtMs = Time.currentTimeMillis();
+  private ClientSession owner;
   private PresentedToken presented;
 
   private RefreshTokens(KeycloakSession session) {
@@ -138,6 +139,7 @@ public final class RefreshTokens extends DefaultRefreshTokenProvider {
       next.setOtherClaims(PresentedToken.GENERATION, PresentedToken.generation(old) + 1);
     }
 
+    owner.markRefreshed();
     if (presented != null) {
       presented.spend();
     }
@@ -160,8 +162,8 @@ public final class RefreshTokens extends DefaultRefreshTokenProvider {
     TokenManager.TokenValidation valid =
         super.validateToken(
             session, uri, connection, realm, token, headers, scope, client, manager, event);
+    owner = (ClientSession) valid.clientSessionCtx.getClientSession();
     if (realm.isRevokeRefreshToken()) {
-      ClientSession owner = (ClientSession) valid.clientSessionCtx.getClientSession();
       presented = new PresentedToken(session, token, owner, begunAtMs);
       RefreshChain.TokenStatus status = presented.status();
       if (status == RefreshChain.TokenStatus.STOLEN) {

@@ -66,7 +66,9 @@ public final class RevokedTokens implements RevokedTokenProvider {
 
   @Override
   public boolean contains(String id) {
-    return records.get(records.key(KIND, id)).isPresent() || isInDatabase(id);
+    return records.get(records.key(KIND, id)).isPresent()
+        || isInDatabase(id)
+        || new ExchangedTokens(session).isRevoked(id);
   }
 
   private boolean isInDatabase(String id) {

@@ -53,7 +53,10 @@ final class UserSessionData extends Entity {
    */
   public long origin;
 
-  /** The Jeton session that represents this Keycloak user session. Null for an offline session. */
+  /**
+   * The Jeton session that represents this Keycloak session. Null if an earlier release has stored
+   * none.
+   */
   public Mirror mirror;
 
   /**
@@ -90,6 +93,9 @@ final class UserSessionData extends Entity {
      * is 0, the origin of the user session applies.
      */
     public long origin;
+
+    /** Whether the OAuth client has ever refreshed its tokens. */
+    public boolean isRefreshed;
 
     /** The Jeton family that represents this Keycloak client session. */
     public Mirror mirror;
