@@ -9,6 +9,7 @@ import type { SealedRecords, StoredValue } from "../storage/sealed-records.js";
 import type { PreviousAdapter } from "./adapter.js";
 import type { Grants } from "./grants.js";
 import { payloadOf, type Payload, type PayloadFields } from "./payload.js";
+import { ProtocolError } from "./protocol-error.js";
 import { currentRoute, requests, write } from "./request.js";
 import { possibleNewId } from "./session-move.js";
 import { originOf, sessions } from "./source.js";
@@ -69,9 +70,21 @@ export class BrowserSessions {
       return;
     }
 
+    const isOwn = request?.session?.id === id;
+    await this.#logOut(id, isOwn ? payloadOf(request.session?.found) : undefined);
+  }
+
+  /**
+   * Ends a session under `id`, and under the other ids that concurrent requests have given it. All
+   * of them have the same `uid`.
+   */
+  async #logOut(id: string, { uid }: PayloadFields = {}): Promise<void> {
     await write("Session", async () => {
       await this.#storage.previous?.destroy(id);
       await this.#end(id);
+      if (uid !== undefined) {
+        await this.#storage.records.endAll(uid);
+      }
     });
   }
 
@@ -87,6 +100,8 @@ export class BrowserSessions {
    * Changes a session's id: ends the old id, and stores `successor` in the same transaction. If
    * `successor` is unset or the cluster refuses the change, only ends the old id. Returns whether
    * `successor` was stored.
+   *
+   * @throws ProtocolError `access_denied` if the session is suspended. It then keeps its old id.
    */
   async move(successor: NewRecord | undefined): Promise<boolean> {
     const request = requests.getStore();
@@ -100,6 +115,11 @@ export class BrowserSessions {
     await write("Session", async () => {
       await previous?.destroy(oldId);
       isMoved = successor !== undefined && (await records.rename(oldId, found, successor));
+      if (!isMoved && successor !== undefined && (await this.#isSuspended(oldId))) {
+        request.sessionMove = undefined;
+        noteRefusedSession();
+        throw new ProtocolError("access_denied", "the user is suspended");
+      }
       if (!isMoved) {
         await this.#end(oldId);
       }
@@ -174,6 +194,7 @@ export class BrowserSessions {
     } else if (payload === undefined && request && request.context.oidc?.session === undefined) {
       // The provider is loading the browser's own session, so record whether it is suspended. Later
       // reads don't count, because they may be for another browser's session.
+      request.isSessionMissing = true;
       request.suspendedSessionId = (await this.#findHidden(id)) ? id : undefined;
     }
     return payload;
@@ -202,7 +223,13 @@ export class BrowserSessions {
         await this.#storage.grants.end(grantId);
       }
     }
-    await this.destroy(id);
+    await this.#logOut(id, session);
+  }
+
+  async #isSuspended(id: string): Promise<boolean> {
+    const { records } = this.#storage;
+    const isHidden = (await records.find(id)) === undefined;
+    return isHidden && (await records.findToEnd(id))?.text !== undefined;
   }
 
   async #findHidden(id: string): Promise<Payload | undefined> {

@@ -98,14 +98,15 @@ async function finish(request: ProviderRequest): Promise<void> {
     request.reportUndelivered?.();
   }
 
-  // Don't let an empty session's cookie replace the cookie of a suspended session. A session isn't
-  // empty if it has a user, or if its state holds a form's CSRF token: both need the new cookie.
+  // Don't let an empty session's cookie replace a cookie whose session wasn't found. That session
+  // may be suspended, or another tab may just have received its new id. A session isn't empty if it
+  // has a user, or if its state holds a form's CSRF token: both need the new cookie.
   const session = context.oidc?.session;
   const isEmpty = session?.accountId === undefined && session?.state === undefined;
   if (request.sessionMove !== undefined) {
     keepSessionCookie(context);
     setMoveCookie(context, request.sessionMove);
-  } else if (request.isSessionRefused || (request.suspendedSessionId && isEmpty)) {
+  } else if (request.isSessionRefused || (request.isSessionMissing && isEmpty)) {
     keepSessionCookie(context);
   }
 

@@ -75,6 +75,8 @@ export interface ProviderRequest {
   session?: { readonly id: string; readonly found: StoredValue };
   /** The change of the session's id, until the cluster has accepted or refused it. */
   sessionMove?: SessionMove | undefined;
+  /** Whether the browser's cookie names no active session. */
+  isSessionMissing?: boolean;
   /** The id in the browser's cookie, if that session is suspended. */
   suspendedSessionId?: string | undefined;
   /**

@@ -278,9 +278,33 @@ export class SealedRecords {
    */
   async end(key: string): Promise<boolean> {
     await this.#secrets.check();
+    return await this.#endRecords(this.#secrets.peppers.map((pepper) => pepper.digest(key)));
+  }
+
+  /** Ends all values that have the index key `other`, even if they are renamed meanwhile. */
+  async endAll(other: string): Promise<void> {
+    const { records } = this.#tenant;
+    const options = { includeSuspended: true };
+    for (;;) {
+      const keys: Digest[] = [];
+      for (const pepper of this.#secrets.peppers) {
+        for await (const record of records.find(this.kind, pepper.digest(other), options)) {
+          if (record.consumedAt === undefined) {
+            keys.push(record.key);
+          }
+        }
+      }
+      if (keys.length === 0) {
+        return;
+      }
+      await this.#endRecords(keys);
+    }
+  }
+
+  async #endRecords(keys: readonly Digest[]): Promise<boolean> {
     let hasConsumed = false;
-    for (const pepper of this.#secrets.peppers) {
-      const record = { kind: this.kind, key: pepper.digest(key) };
+    for (const key of keys) {
+      const record = { kind: this.kind, key };
       const response = await this.#tenant.records.consume(record);
       if (
         response.outcome === "refused" &&
@@ -298,7 +322,7 @@ export class SealedRecords {
         // Nodes of release 0.3.0 refuse this transaction while the tenant is suspended, but accept
         // a plain deletion.
         if ((await this.#tenant.transact({ steps })).outcome !== "done") {
-          await this.delete(key);
+          await this.#deleteRecords(keys);
         }
       } else if (acceptedOr(response, "ALREADY") !== undefined) {
         hasConsumed = true;
@@ -333,9 +357,11 @@ export class SealedRecords {
   async delete(key: string): Promise<void> {
     // The value has a different record for each storage secret. Delete all of them in one
     // transaction, because another process may be moving the value from one record to another.
-    const steps = this.#secrets.peppers.map((pepper) =>
-      step.deleteRecord(this.kind, pepper.digest(key)),
-    );
+    await this.#deleteRecords(this.#secrets.peppers.map((pepper) => pepper.digest(key)));
+  }
+
+  async #deleteRecords(keys: readonly Digest[]): Promise<void> {
+    const steps = keys.map((key) => step.deleteRecord(this.kind, key));
     accepted(await this.#tenant.transact({ steps }));
   }
 

@@ -4,11 +4,12 @@
  */
 
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
-import { after, before, test } from "node:test";
+import { after, before, test, type TestContext } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
 import Provider from "oidc-provider";
@@ -257,4 +258,65 @@ test("a logout of all users ends sessions and tokens, and keeps registered clien
   assert.deepEqual([await isActive(login), (await refresh(login)).status], [false, 400]);
   assert.deepEqual(await clients.find("registered"), { client_id: "registered" });
   assert(await isActive(await logIn()));
+});
+
+/** Logs a browser in, and returns the `uid` of its session. */
+async function beginSession(browser: Browser): Promise<string> {
+  const { body } = await logIn(browser, { scope: "openid" });
+  const token = await provider.AccessToken.find(String(body["access_token"]));
+  return token?.sessionUid ?? assert.fail();
+}
+
+/** Runs `action`, as another request would, before the provider's next call of a session method. */
+function beforeNext(
+  t: TestContext,
+  method: "find" | "destroy",
+  action: () => Promise<unknown>,
+): void {
+  const outsideRequest = AsyncLocalStorage.snapshot();
+  const { adapter } = provider.Session;
+  const delayed = t.mock.method(adapter, method, async (id: string) => {
+    delayed.mock.restore();
+    await outsideRequest(action);
+    return await adapter[method](id);
+  });
+}
+
+async function logOut(browser: Browser): Promise<void> {
+  const { page } = await browser.open(`${issuer}/session/end`);
+  const form = { xsrf: /name="xsrf" value="([^"]+)"/u.exec(page)?.[1] ?? "", logout: "yes" };
+  assert.equal((await browser.open(`${issuer}/session/end/confirm`, undefined, form)).status, 200);
+}
+
+for (const slowRequest of [logOut, logIn]) {
+  test(`a logout ends all ids of a session whose id another tab changed during ${slowRequest.name}`, async (t) => {
+    const browser = new Browser();
+    const uid = await beginSession(browser);
+    let otherId = "";
+    beforeNext(t, "destroy", async () => {
+      await codeFrom(issuer, browser);
+      otherId = (await provider.Session.findByUid(uid))?.jti ?? assert.fail();
+    });
+    await slowRequest(browser);
+    await logOut(browser);
+    assert.equal(await provider.Session.adapter.find(otherId), undefined);
+  });
+}
+
+test("a request with a session's former id doesn't replace the cookie of its new id", async (t) => {
+  const browser = new Browser();
+  await beginSession(browser);
+  beforeNext(t, "find", () => codeFrom(issuer, browser));
+  await assert.rejects(logIn(browser, silent), /login_required/u);
+  assert(await isActive(await logIn(browser, silent)));
+});
+
+test("a session survives a suspension that begins during the change of its id", async (t) => {
+  const browser = new Browser();
+  await beginSession(browser);
+  beforeNext(t, "destroy", () => tenant.revocations.suspend({ subject: "alice" }));
+  const { url } = await browser.open(authorization(issuer).url, REDIRECT);
+  await tenant.revocations.resume({ subject: "alice" });
+  assert.equal(url.searchParams.get("code"), null);
+  assert(await isActive(await logIn(browser, silent)));
 });
