@@ -64,6 +64,12 @@ export class LogoutMarkers {
     return positionOf(await this.#records.findToEnd(MARKER_KEY_PREFIX + userId));
   }
 
+  /** Returns whether a password change identical to the current call made the latest logout. */
+  async isRepeatedChange(userId: string): Promise<boolean> {
+    const found = await this.#records.findToEnd(MARKER_KEY_PREFIX + userId);
+    return found?.text !== undefined && positionOf(found) !== found.record.createdPosition;
+  }
+
   /** If the current call is a password change, exempts its new session from identical changes. */
   async exempt(token: string): Promise<void> {
     const key = exemptionKey(token);
@@ -94,16 +100,28 @@ function exemptionKey(token: string): string | undefined {
   return changeId === undefined ? undefined : `${EXEMPTION_KEY_PREFIX}${changeId}-${token}`;
 }
 
+/** The session from which a password change comes. */
+interface ChangingSession {
+  readonly token: string;
+  readonly userId: string;
+}
+
+/** Returns the session of the current call if the call is a password change. */
+export function sessionOfPasswordChange(): ChangingSession | undefined {
+  const endpoint = currentEndpoint();
+  const session = valueAt(endpoint, "context.session.session") as ChangingSession | undefined;
+  return valueAt(endpoint, "path") === "/change-password" ? session : undefined;
+}
+
 /**
  * Returns an id of the current call if it is a password change. Two changes have the same id if they
  * come from the same session, and set the same password.
  */
 function currentChangeId(): string | undefined {
-  const endpoint = currentEndpoint();
-  const token = valueAt(endpoint, "context.session.session.token");
-  if (valueAt(endpoint, "path") !== "/change-password" || typeof token !== "string") {
+  const token = sessionOfPasswordChange()?.token;
+  if (token === undefined) {
     return undefined;
   }
-  const password = String(valueAt(endpoint, "body.newPassword"));
+  const password = String(valueAt(currentEndpoint(), "body.newPassword"));
   return createHmac("sha256", token).update(password).digest("base64url");
 }

@@ -35,7 +35,7 @@ import {
   type JetonPlugin,
 } from "./endpoint.js";
 import { Impersonations } from "./impersonations.js";
-import { LogoutMarkers } from "./logout-markers.js";
+import { LogoutMarkers, sessionOfPasswordChange } from "./logout-markers.js";
 import { isAtPath, isOneTimeValue, noteRead, originOfRewrite } from "./pending-sign-ins.js";
 import {
   entriesOf,
@@ -210,6 +210,7 @@ export class JetonStorage {
 
     if (isSessionList(key)) {
       const reading = trackListRead(key);
+      await this.#checkPasswordChange();
       reading.text = (await this.#readList(key)).text;
       return reading.text ?? null;
     }
@@ -430,8 +431,39 @@ export class JetonStorage {
 
   /** Returns whether another request has ended all of the user's sessions since a sign-in began. */
   async #beganBeforeLogout(signIn: Authentication, userId: string): Promise<boolean> {
-    const start = afterOwnLogout(await signIn.positionFor(userId), userId);
-    return start < (await this.#logouts.latest(userId));
+    const start = await signIn.positionFor(userId);
+    const latest = await this.#logouts.latest(userId);
+    if (sessionOfPasswordChange() !== undefined) {
+      // The change's own logout must not hide an earlier logout by another request.
+      return start < latest && latest !== currentWrites()?.logouts.get(userId);
+    }
+    return afterOwnLogout(start, userId) < latest;
+  }
+
+  /**
+   * Throws if the current call is a password change whose session another request has ended. The
+   * change would replace that session with a new one, and end all others. better-auth reads the
+   * user's session list before it changes anything, so that read makes this check.
+   */
+  async #checkPasswordChange(): Promise<void> {
+    const session = sessionOfPasswordChange();
+    const own = currentWrites();
+    if (!session || !own) {
+      return;
+    }
+    const { token, userId } = session;
+    const isOwnLogout =
+      own.logouts.has(userId) ||
+      currentCall()?.sessions.get(token) === "deleted" ||
+      currentAuthentication()?.hasLoggedOut === true;
+    if (isOwnLogout || own.sessions.size > 0) {
+      return;
+    }
+
+    const { text } = await this.#sessions.readValue(token);
+    if (text === undefined && !(await this.#logouts.isRepeatedChange(userId))) {
+      throw new LoginRefusedError();
+    }
   }
 
   /**
