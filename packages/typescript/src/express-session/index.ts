@@ -28,7 +28,7 @@ import {
   type PreviousStorage,
   type SessionRead,
 } from "../storage/read-sessions.js";
-import { SealedRecords, type StoredValue, type WriteOptions } from "../storage/sealed-records.js";
+import { SealedRecords, type StoredValue } from "../storage/sealed-records.js";
 import { StorageSecrets, WRITE_CONFLICT_CODES, type SecretOptions } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
 import { guardCookie } from "./cookie-guard.js";
@@ -101,6 +101,8 @@ export class JetonStore extends Store {
    * because an attacker can't have planted that cookie (session fixation).
    */
   readonly #freshSessions = new WeakSet<SessionData>();
+  /** The idle timeout that each session of Express had when it was read. */
+  readonly #idleMsAtRead = new WeakMap<SessionData, number>();
   /** The sessions that have ended because their own request removed the user. */
   readonly #loggedOutSessions = new WeakSet<object>();
 
@@ -141,9 +143,8 @@ export class JetonStore extends Store {
     const authentication = new Authentication(this.#tenant);
     this.#authentications.set(request, authentication);
     const read = this.#sessions.lastRead(String(storeIdOf(request)));
-    if (isSuspended(request.session)) {
-      Reflect.set(request, "session", trackRemovals(request.session as object));
-    } else if (read !== undefined) {
+    trackPlaceholders(request);
+    if (read !== undefined && !isSuspended(request.session)) {
       authentication.beginAt(read.position);
     }
     authentications.run(authentication, () => {
@@ -173,7 +174,9 @@ export class JetonStore extends Store {
       guardExpressCookie(request, id, async () => (await this.#sessions.exists(id)) ?? false);
     }
     this.#rememberRead(request, id);
-    return super.createSession(request, data);
+    const session = super.createSession(request, data);
+    this.#idleMsAtRead.set(session, this.#lifetimeOf(session).idleMs);
+    return session;
   }
 
   /** Stores a session, unless it has ended. The callback receives any error. */
@@ -197,22 +200,52 @@ export class JetonStore extends Store {
   }
 
   /**
-   * Migrates the session to Jeton if it is still in the previous store. A session in Jeton needs no write, because
-   * reading it with `get` has already reset its idle timeout.
+   * Stores a changed `maxAge`, and migrates a session that is still in the previous store. Other
+   * sessions need no write, because reading them with `get` has already reset their idle timeout.
    */
   override touch(id: string, session: SessionData, callback: Callback = ignore): void {
-    if (this.#previous === undefined || isSuspended(session)) {
-      callback(null);
-      return;
-    }
-    this.#renewRead(id, session);
-    const writeOptions = { ...this.#lifetimeOf(session), when: "absent" } as const;
-    settleCallback(this.#sessions.save(id, JSON.stringify(session), writeOptions), callback);
+    settleCallback(this.#touch(id, session), callback);
   }
 
   /** Ends a session permanently. The callback receives any error. */
   override destroy(id: string, callback: Callback = ignore): void {
     settleCallback(this.#end(id), callback);
+  }
+
+  async #touch(id: string, session: SessionData): Promise<void> {
+    if (isCookieExpired(session)) {
+      await this.#end(id);
+      return;
+    }
+    if (isSuspended(session)) {
+      return;
+    }
+
+    const { idleMs } = this.#lifetimeOf(session);
+    if (this.#previous !== undefined) {
+      this.#renewRead(id, session);
+      await this.#sessions.save(id, JSON.stringify(session), { idleMs, when: "absent" });
+    }
+    // Ignore small differences, because Express recomputes `originalMaxAge` from the clock.
+    if (Math.abs(idleMs - (this.#idleMsAtRead.get(session) ?? idleMs)) >= IDLE_MS_MIN) {
+      await this.#saveCookie(id, session);
+    }
+  }
+
+  /** Stores only a session's cookie, and keeps the data that other requests may have changed. */
+  async #saveCookie(id: string, { cookie }: SessionData): Promise<void> {
+    for (;;) {
+      const { text, found } = await this.#sessions.read(id);
+      if (text === undefined || found === undefined) {
+        return;
+      }
+      const put = await this.#rewrite(id, { ...(JSON.parse(text) as SessionData), cookie }, found);
+      const code = put.outcome === "refused" ? put.refusal.code : undefined;
+      if (!WRITE_CONFLICT_CODES.some((conflict) => conflict === code)) {
+        acceptedOr(put, ...LOGIN_REFUSED_CODES);
+        return;
+      }
+    }
   }
 
   #rememberRead(request: object, id: string): void {
@@ -300,6 +333,11 @@ export class JetonStore extends Store {
 
   /** Stores a session. If its owner has changed, ends it, and stores its data under a new id. */
   async #save(id: string, session: SessionData): Promise<void> {
+    if (isCookieExpired(session)) {
+      await this.#logOut(id, session);
+      return;
+    }
+
     const text = JSON.stringify(session);
     const subject = this.#sessions.subjectOf(text);
     if (this.#isPlaceholder(session, subject)) {
@@ -355,7 +393,10 @@ export class JetonStore extends Store {
   async #compareAndSet(id: string, generation: string, session: SessionData): Promise<void> {
     const text = JSON.stringify(session);
     const subject = this.#sessions.subjectOf(text);
-    if (this.#isPlaceholder(session, subject)) {
+    // Fastify ends a session whose stored `expires` has passed, but a placeholder is never stored.
+    const isExpired =
+      isCookieExpired(session) || (isSuspended(session) && (session.cookie.maxAge ?? 1) <= 0);
+    if (this.#isPlaceholder(session, subject) && !isExpired) {
       await this.#endIfOwnerRemoved(id, session);
       return;
     }
@@ -400,6 +441,10 @@ export class JetonStore extends Store {
       }
       if (!isExpected) {
         this.#refuseOutdated(session);
+      }
+      if (isExpired) {
+        await this.#logOut(id, session);
+        return;
       }
 
       const keepsOwner =
@@ -555,7 +600,7 @@ export class JetonStore extends Store {
     await this.#logOut(id, session);
   }
 
-  /** Ends a session from which its request has removed the user. */
+  /** Ends a session whose request has removed the user, or has expired the cookie. */
   async #logOut(id: string, session: SessionData): Promise<void> {
     await this.#end(id);
     this.#loggedOutSessions.add(session);
@@ -583,7 +628,7 @@ export class JetonStore extends Store {
     return this.#owners.areNamed ? subject === undefined : JSON.stringify(data) === "{}";
   }
 
-  #lifetimeOf({ cookie }: SessionData): Pick<WriteOptions, "idleMs"> {
+  #lifetimeOf({ cookie }: SessionData): { idleMs: number } {
     // `originalMaxAge` is `false` if the application set `cookie.expires = false` to get a browser-session cookie.
     const { originalMaxAge } = cookie;
     const wanted = typeof originalMaxAge === "number" ? originalMaxAge : this.#idleMs;
@@ -600,6 +645,22 @@ function placeholderFor(suspended: SessionData): object {
   const metadata = valueAt(suspended, FASTIFY_METADATA);
   const placeholder = { cookie: suspended.cookie, ...SUSPENDED_MARKER };
   return metadata === undefined ? placeholder : { ...placeholder, [FASTIFY_METADATA]: metadata };
+}
+
+/** Returns whether the application has logged the user out with a `maxAge` of zero or less. */
+function isCookieExpired({ cookie: { originalMaxAge } }: SessionData): boolean {
+  return typeof originalMaxAge === "number" && originalMaxAge <= 0;
+}
+
+/** Applies `trackRemovals` to each placeholder that a request gets, as after `reload()`. */
+function trackPlaceholders(request: SessionRequest): void {
+  let current: unknown;
+  const get = (): unknown => current;
+  const set = (session: unknown): void => {
+    current = isSuspended(session) ? trackRemovals(session as object) : session;
+  };
+  set(request.session);
+  Object.defineProperty(request, "session", { get, set, configurable: true, enumerable: true });
 }
 
 /**

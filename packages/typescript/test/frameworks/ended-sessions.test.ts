@@ -646,3 +646,128 @@ test("Fastify: a logout can remove the user, save, and then regenerate the sessi
     assert.equal((await app.inject({ url: "/", cookies: cookiesFrom(logout) })).body, "1", state);
   }
 });
+
+for (const storeSessionInDatabase of [false, true]) {
+  test(`better-auth, database ${String(storeSessionInDatabase)}: a revoked session's password change gets no new session`, async (t) => {
+    const outsideRequest = AsyncLocalStorage.snapshot();
+    const storage = jetonStorage(tenant, { secret, subject: true });
+    const verify = t.mock.fn(() => Promise.resolve(true));
+    const hash = (): Promise<string> => Promise.resolve("hash");
+    const { api } = betterAuth({
+      ...baseOptions(),
+      emailAndPassword: { enabled: true, password: { hash, verify } },
+      session: { storeSessionInDatabase },
+      secondaryStorage: storage,
+      plugins: [storage.trackLogins],
+    });
+    const owner = { cookie: cookiesOf(await api.signUpEmail({ body: account, asResponse: true })) };
+
+    for (const revoke of ["revokeOtherSessions", "revokeSessions"] as const) {
+      const cookie = cookiesOf(await api.signInEmail({ body: account, asResponse: true }));
+      verify.mock.mockImplementationOnce(async () => {
+        await outsideRequest(() => api[revoke]({ headers: owner }));
+        return true;
+      });
+      const body = {
+        currentPassword: "old",
+        newPassword: "new password",
+        revokeOtherSessions: true,
+      };
+      const response = await api.changePassword({ body, headers: { cookie }, asResponse: true });
+      assert.equal(response.status, 401);
+      assert.equal(
+        (await api.getSession({ headers: owner })) === null,
+        revoke === "revokeSessions",
+      );
+    }
+  });
+}
+
+test("better-auth: a password change's own logout doesn't hide an earlier one", async (t) => {
+  const outsideRequest = AsyncLocalStorage.snapshot();
+  const storage = jetonStorage(tenant, { secret, subject: true });
+  const { get, getAndDelete, increment } = storage;
+  const set = t.mock.fn(storage.set);
+  const { api } = betterAuth({
+    ...baseOptions(),
+    session: { storeSessionInDatabase: true },
+    secondaryStorage: { get, set, getAndDelete, increment, delete: storage.delete },
+    plugins: [storage.trackLogins],
+  });
+  const headers = { cookie: cookiesOf(await api.signUpEmail({ body: account, asResponse: true })) };
+  set.mock.mockImplementationOnce(async (...call) => {
+    await outsideRequest(() => api.revokeSessions({ headers }));
+    await storage.set(...call);
+  });
+  const body = { currentPassword: "old", newPassword: "new password", revokeOtherSessions: true };
+  const { token } = await api.changePassword({ body, headers });
+  assert.equal(await get(token ?? assert.fail()), null);
+});
+
+test("Express: a changed maxAge is stored, without the request's outdated data", async () => {
+  const store = new JetonStore(tenant, { secret, subject: true });
+  const save = promisify(store.set.bind(store));
+  const load = promisify(store.load.bind(store));
+  const id = randomUUID();
+  await save(id, { cookie: new session.Cookie(), user: "heidi", seen: 0 });
+  const slow = (await load(id)) ?? assert.fail();
+  await save(id, { cookie: new session.Cookie(), user: "heidi", seen: 1 });
+  slow.cookie.originalMaxAge = 1e9;
+  await promisify(store.touch.bind(store))(id, slow);
+  const stored = await load(id);
+  assert.deepEqual([stored?.cookie.originalMaxAge, stored?.seen], [1e9, 1]);
+});
+
+for (const framework of ["Express", "Fastify"]) {
+  for (const way of ["maxAge", "expires", "reload"]) {
+    test(`${framework}: a logout by ${way} holds, also during a suspension`, async (t) => {
+      const store = new JetonStore(tenant, { secret, subject: true });
+      const subject = randomUUID();
+      const route = async (input: object): Promise<string> => {
+        const request = input as express.Request;
+        if (request.url === "/in") {
+          request.session.user = subject;
+        } else if (request.url === "/expires") {
+          Object.assign(request.session.cookie, { expires: new Date(0) });
+        } else if (request.url === "/maxAge") {
+          request.session.cookie.maxAge = 0;
+        } else if (request.url === "/reload") {
+          await promisify(request.session.reload.bind(request.session))();
+          delete request.session.user;
+        }
+        // Express waits for the store only if the response has a body.
+        return request.session.user ?? "nobody";
+      };
+      const cookie = { secure: false, maxAge: 600_000 };
+      const options = { store, secret, resave: false, saveUninitialized: false, cookie };
+      let server;
+      if (framework === "Express") {
+        const app = express().use(session(options), store.trackLogins);
+        app.use(async (request, response) => response.send(await route(request)));
+        server = app.listen(0, "127.0.0.1");
+        await once(server, "listening");
+      } else {
+        const app = fastify();
+        await app.register(fastifyCookie).register(fastifySession, options);
+        app.addHook("onRequest", store.trackLogins).get("/*", route);
+        await app.listen({ host: "127.0.0.1", port: 0 });
+        server = app.server;
+      }
+      t.after(() => {
+        server.close().closeAllConnections();
+      });
+
+      const url = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}/`;
+      for (const isSuspended of [false, true]) {
+        const headers = { cookie: cookiesOf(await fetch(`${url}in`)) };
+        assert.equal(await (await fetch(url, { headers })).text(), subject);
+        if (isSuspended) {
+          await tenant.revocations.suspend({ subject });
+        }
+        await (await fetch(url + way, { headers })).text();
+        await tenant.revocations.resume({ subject });
+        assert.equal(await (await fetch(url, { headers })).text(), "nobody");
+      }
+    });
+  }
+}
