@@ -212,6 +212,7 @@ test("a refresh that issues a JWT access token responds only once the rotation i
   const [last, calls] = await roundTrips.count(() => refresh(both[0] ?? first, { resource: API }));
   assert.match(String(last.body["access_token"]), /^ey/u);
   assert(calls <= 3);
-  void roundTrips.before(2, LOGIN_ENDING_ACTIONS.revocation);
+  // The rotation follows two reads and the update of the grant's index key.
+  void roundTrips.before(3, LOGIN_ENDING_ACTIONS.revocation);
   assert.equal(outcomeOf(await refresh(last, { resource: API })), "400 invalid_grant");
 });
