@@ -228,6 +228,11 @@ fn inherit_from_source(
         predicate::check_code(ctx.tenant_rows(tenant), &source, fields, &row.roots())?;
     }
 
+    // A login that moves to another record keeps its age, which `created_before` compares.
+    if row.matched_fields().is_some() && source.matched_fields().is_some() {
+        row.created_at = row.created_at.min(source.created_at);
+    }
+
     row.origin = row.origin.min(source.origin);
     let authentication_times = row.authenticated_at.into_iter().chain(source.authenticated_at);
     row.authenticated_at = authentication_times.min();
