@@ -56,6 +56,7 @@ impl HealthMonitor {
         let mut lagging = BTreeSet::new();
         let mut round_trips = RoundTrips::default();
         loop {
+            self.replica.timestamp_source().keep_running();
             let role = leadership.borrow_and_update().role.clone();
             if role != Role::Leader {
                 absent = AbsentMembers::default();
@@ -237,8 +238,8 @@ impl HealthMonitor {
         self.disk_space.record_reports(&disk_full_by_node, &voter_sets);
         self.replica.progress().levels.level_reported.notify_one();
 
-        // The leader adjusts the cluster's clock only when it takes a timestamp, and the clock
-        // stops a minute after its last adjustment. So take a timestamp even without traffic.
+        // The leader adjusts the cluster's clock only when it takes a timestamp. So take one even
+        // without traffic.
         self.replica.leader_timestamp(now);
 
         let median_wall_time = self.replica.timestamp_source().median_wall_time(&voter_sets);

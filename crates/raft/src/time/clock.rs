@@ -243,8 +243,8 @@ impl TimestampSource {
     /// timestamp of the last applied entry.
     ///
     /// A new leader returns `None` until a majority has reported its clocks and the cluster's clock
-    /// is known. After [`CLOCK_REPORTS_TIMEOUT`], it continues from the last timestamp instead. If
-    /// there is no such timestamp, because no majority has ever reported, it still returns `None`.
+    /// is known. After [`CLOCK_REPORTS_TIMEOUT`], its own copy of the clock is enough. Without a
+    /// running clock there is no timestamp, because nothing would expire.
     pub(crate) fn next_timestamp(
         &self,
         voter_sets: &[BTreeSet<NodeId>],
@@ -265,18 +265,27 @@ impl TimestampSource {
             });
             inner.cluster = cluster.map(|cluster| cluster.corrected(voter_time, uptime));
         }
-        if !timed_out && (voter_time.is_none() || inner.cluster.is_none()) {
+        if !timed_out && voter_time.is_none() {
             return None;
         }
+        let cluster = inner.cluster.filter(|cluster| !cluster.has_stopped(uptime))?;
 
         // A new timestamp must not be earlier than that of the last applied entry. Drop this lower
         // bound while the leader is deliberately setting the cluster's clock back.
         let lower_bound = if inner.is_setting_back { UnixMs(0) } else { last_applied_time };
-        inner.cluster = inner.cluster.map(|cluster| cluster.advanced_to(lower_bound, uptime));
-        let time = inner.cluster.map_or(UnixMs(0), |cluster| cluster.now(uptime));
-        let timestamp = time.max(inner.last_stamp).max(lower_bound);
+        let cluster = cluster.advanced_to(lower_bound, uptime);
+        let timestamp = cluster.now(uptime).max(inner.last_stamp);
+        inner.cluster = Some(cluster);
         inner.last_stamp = timestamp;
         (timestamp > UnixMs(0)).then_some(timestamp)
+    }
+
+    /// Keeps this node's copy of the cluster's clock running while it has no contact with a
+    /// majority. Every node must call this every few seconds.
+    pub(crate) fn keep_running(&self) {
+        let uptime = self.clock.uptime();
+        let mut inner = self.inner.lock();
+        inner.cluster = inner.cluster.map(|cluster| cluster.kept_running(uptime));
     }
 
     /// Sets this leader's cluster clock back to `to`. The timestamps of applied entries are ignored
@@ -363,8 +372,8 @@ impl TimestampSource {
     /// know the time, or if the time may still jump because the wall clocks lagged at startup.
     pub(crate) fn certain_cluster_time(&self) -> Option<UnixMs> {
         let uptime = self.clock.uptime();
-        let cluster = self.inner.lock().cluster.filter(ClusterClock::is_certain);
-        cluster.map(|cluster| cluster.now(uptime))
+        let cluster = self.inner.lock().cluster?;
+        (cluster.is_certain() && !cluster.has_stopped(uptime)).then(|| cluster.now(uptime))
     }
 
     /// Returns by how many milliseconds the cluster's clock is ahead of the median of the voters'
@@ -515,6 +524,13 @@ mod tests {
             }
         }
 
+        fn advance_without_reports(&self, seconds: u64) {
+            for _ in 0..seconds {
+                self.elapsed.0.fetch_add(1_000, Ordering::AcqRel);
+                self.nodes.values().for_each(TimestampSource::keep_running);
+            }
+        }
+
         fn set_skew(&mut self, nodes: &[NodeId], skew_ms: i64) {
             for node in nodes {
                 self.skew_ms.insert(*node, skew_ms);
@@ -573,6 +589,39 @@ mod tests {
         cluster.elapsed.0.fetch_add(DAYS_40.0, Ordering::AcqRel);
         (1..=3).for_each(|node| cluster.start_node(node));
         cluster.elect(2);
+        assert_eq!(cluster.stamp_entry(), cluster.true_time());
+    }
+
+    #[test]
+    fn clock_of_a_leader_keeps_running_without_reports() {
+        let mut cluster = TestCluster::new(3);
+        cluster.advance_without_reports(600);
+        assert_eq!(cluster.stamp_entry(), cluster.true_time());
+    }
+
+    #[test]
+    fn restarted_leader_gets_the_current_time_from_the_survivor_of_a_long_outage() {
+        for was_suspended in [false, true] {
+            let mut cluster = TestCluster::new(3);
+            if was_suspended {
+                cluster.elapsed.0.fetch_add(600_000, Ordering::AcqRel);
+            }
+            cluster.advance_without_reports(600);
+            (1..=2).for_each(|node| cluster.start_node(node));
+            cluster.elect(1);
+            assert_eq!(cluster.stamp_entry(), cluster.true_time(), "suspended: {was_suspended}");
+        }
+    }
+
+    #[test]
+    fn leader_that_was_suspended_issues_no_timestamp_until_a_majority_reports() {
+        let mut cluster = TestCluster::new(3);
+        cluster.elapsed.0.fetch_add(600_000, Ordering::AcqRel);
+        cluster.advance_without_reports(10);
+        let leader = &cluster.nodes[&1];
+        assert_eq!(leader.next_timestamp(&cluster.voter_sets(), T0, cluster.now()), None);
+
+        cluster.exchange_reports();
         assert_eq!(cluster.stamp_entry(), cluster.true_time());
     }
 
@@ -659,7 +708,7 @@ mod tests {
     }
 
     #[test]
-    fn new_leader_waits_for_clock_reports_until_timeout() {
+    fn new_leader_without_a_clock_waits_for_the_reports_of_a_majority() {
         let (elapsed, stamps) = single_node();
         let now = Instant::now();
         let three_voters = voters(&[1, 2, 3]);
@@ -677,8 +726,8 @@ mod tests {
         );
         assert_eq!(
             stamps.next_timestamp(&three_voters, applied_time, later),
-            Some(applied_time),
-            "the last time is reused"
+            None,
+            "the time of the last entry may be long past"
         );
 
         stamps.record_wall_clock(2, UnixMs(6_000), later);

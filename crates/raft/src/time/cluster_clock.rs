@@ -24,6 +24,8 @@ const SLEW_DIVISOR: u64 = 100;
 /// suspended or its uptime has jumped. The uptime is then not trusted, and the cluster's clock
 /// advances no further than the wall clocks did.
 const CORRECTION_GAP_MAX: DurationMs = DurationMs::from_secs(60);
+/// A clock that has had no adjustment for this long records the elapsed time without one.
+const FREE_RUNNING_INTERVAL: DurationMs = DurationMs::from_secs(5);
 /// Maximum lag of the wall clocks behind the timestamp of the last applied entry. Wall clocks that
 /// lag more are assumed to be set incorrectly, and are expected to be fixed soon.
 const WALL_CLOCK_LAG_MAX: DurationMs = DurationMs::from_secs(60);
@@ -62,10 +64,31 @@ impl ClusterClock {
         Self { time: wall_time.max(last_timestamp), wall_time, uptime, correction_deadline }
     }
 
-    /// Returns the cluster time at the given uptime of this node. Without a correction, the clock
-    /// stops after [`CORRECTION_GAP_MAX`].
+    /// Returns the cluster time at the given uptime of this node. The time is too early if the
+    /// clock [has stopped](Self::has_stopped).
     pub(crate) fn now(&self, uptime: Duration) -> UnixMs {
         self.time.plus(self.elapsed(uptime).min(CORRECTION_GAP_MAX))
+    }
+
+    /// Returns whether the uptime has jumped by more than [`CORRECTION_GAP_MAX`]. The clock then
+    /// stands still until the voters' wall clocks confirm how much time has passed.
+    pub(crate) fn has_stopped(&self, uptime: Duration) -> bool {
+        self.elapsed(uptime) > CORRECTION_GAP_MAX
+    }
+
+    /// Returns this clock with the elapsed time recorded, so that a long time without corrections
+    /// isn't mistaken for a jump of the uptime.
+    pub(crate) fn kept_running(self, uptime: Duration) -> Self {
+        let elapsed = self.elapsed(uptime);
+        if elapsed < FREE_RUNNING_INTERVAL || self.has_stopped(uptime) {
+            return self;
+        }
+        Self {
+            time: self.time.plus(elapsed),
+            wall_time: self.wall_time.plus(elapsed),
+            uptime: self.uptime + Duration::from_millis(elapsed.0),
+            ..self
+        }
     }
 
     /// Returns whether this clock is reliable enough to be sent to other nodes. It is unreliable
@@ -95,7 +118,7 @@ impl ClusterClock {
 
         // If the last adjustment was long ago, the uptime may have jumped. In that case, advance by
         // no more than the wall clocks have advanced.
-        let confirmed_elapsed = if elapsed > CORRECTION_GAP_MAX {
+        let confirmed_elapsed = if self.has_stopped(uptime) {
             elapsed.min(wall_time.since(self.wall_time))
         } else {
             elapsed
