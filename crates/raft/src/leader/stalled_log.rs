@@ -1,7 +1,8 @@
 //! Makes a leader hand over if writes stand still, although its heartbeats get through.
 //!
 //! Heartbeats are small and need no disk. So a leader keeps its lease even if its network loses all
-//! large packets, or its disk hangs. Each node runs this task, which looks for a [`Stall`].
+//! large packets, its disk hangs, or its peer port is blocked. Each node runs this task, which
+//! looks for a [`Stall`].
 //!
 //! Three rules prevent false alarms:
 //!
@@ -41,6 +42,7 @@ pub(crate) async fn run(replica: &Replica, transfer: &LeaderTransfer) {
         syncs: StallTimer::default(),
         commits: StallTimer::default(),
         followers: FollowerTimers::default(),
+        reports: FollowerTimers::default(),
     };
     loop {
         let slept_at = Instant::now();
@@ -63,6 +65,8 @@ enum Stall {
     /// Large packets pass to no majority and back. If only incoming packets are lost, the leader
     /// still commits, but its followers can't forward their writes.
     LostPackets,
+    /// No majority can call the leader. It still commits, but no follower serves.
+    NoIncomingCalls,
 }
 
 impl Stall {
@@ -77,6 +81,10 @@ impl Stall {
                 "the leader's links lose large packets: it hands over. Check the MTU of this \
                  host's network"
             }
+            Self::NoIncomingCalls => {
+                "the followers respond to the leader, but their own calls don't arrive: it hands \
+                 over. Check the firewall of its peer port, and the MTU"
+            }
         }
     }
 }
@@ -87,6 +95,8 @@ struct LogWatchdog<'a> {
     syncs: StallTimer,
     commits: StallTimer,
     followers: FollowerTimers,
+    /// For how long each follower has sent no health report.
+    reports: FollowerTimers,
 }
 
 impl LogWatchdog<'_> {
@@ -106,6 +116,7 @@ impl LogWatchdog<'_> {
         if successors.is_empty() || PlantedFault::StuckLeader.is_planted() {
             self.commits = StallTimer::default();
             self.followers = FollowerTimers::default();
+            self.reports = FollowerTimers::default();
             return;
         }
 
@@ -129,7 +140,7 @@ impl LogWatchdog<'_> {
         self.commits = StallTimer::default();
     }
 
-    /// Samples the commit index, and the progress of each other voter.
+    /// Samples the commit index, and the progress and the reports of each other voter.
     fn sample_replication(&mut self, metrics: &Metrics, elapsed: Duration) {
         let last_index = metrics.last_log_index.unwrap_or(0);
         let commit_index = metrics.local_committed.map_or(0, |id| id.index());
@@ -142,6 +153,9 @@ impl LogWatchdog<'_> {
             let index = acknowledgements.newest(node, metrics.vote).map_or(0, |id| id.index());
             let progress = index + acknowledgements.snapshot_steps(node);
             self.followers.sample(node, index < last_index, progress, elapsed);
+
+            let reported_at = self.replica.timestamp_source().reported_at(node);
+            self.reports.sample_silence(node, reported_at, elapsed);
         }
     }
 
@@ -159,6 +173,9 @@ impl LogWatchdog<'_> {
             }
             if self.replica.is_isolated_by_lost_packets(voters) {
                 return Some(Stall::LostPackets);
+            }
+            if !self.reports.has_advancing_majority(voters, timeout) {
+                return Some(Stall::NoIncomingCalls);
             }
         }
         None

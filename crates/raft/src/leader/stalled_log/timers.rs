@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use crate::types::NodeId;
 use crate::types::leadership::is_majority;
 
@@ -27,7 +29,7 @@ impl StallTimer {
     }
 }
 
-/// Measures for each follower how long it has lacked entries without catching up.
+/// Measures for each follower how long it has made no progress.
 #[derive(Default)]
 pub(super) struct FollowerTimers(BTreeMap<NodeId, StallTimer>);
 
@@ -43,7 +45,19 @@ impl FollowerTimers {
         self.0.entry(node).or_default().sample(is_behind, progress, elapsed);
     }
 
-    /// Whether a majority of `voters` has the whole log or is catching up. The leader, which has
+    /// Records the time of the last message from `node`. Each new message counts as progress.
+    pub(super) fn sample_silence(
+        &mut self,
+        node: NodeId,
+        last_message_at: Option<Instant>,
+        elapsed: Duration,
+    ) {
+        let silence = last_message_at.map_or(Duration::MAX, |at| at.elapsed());
+        let timer = self.0.entry(node).or_default();
+        timer.stalled_for = silence.min(timer.stalled_for + elapsed.min(SAMPLE_GAP_MAX));
+    }
+
+    /// Whether a majority of `voters` has stalled for less than `timeout`. The leader, which has
     /// no timer, is part of that majority.
     pub(super) fn has_advancing_majority(
         &self,
