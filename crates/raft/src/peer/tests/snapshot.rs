@@ -124,10 +124,12 @@ async fn receiver_keeps_partial_snapshot_when_the_sender_disconnects() {
     let mut received = Vec::new();
     while received.last() != Some(&(4 * chunk_bytes as u64)) {
         let response = timeout(TEST_TIMEOUT, responses.message()).await.unwrap().unwrap().unwrap();
-        let Some(Progress::ReceivedBytes(bytes)) = response.progress else {
-            panic!("{response:?}")
-        };
-        received.push(bytes);
+        match response.progress {
+            Some(Progress::ReceivedBytes(bytes)) => received.push(bytes),
+            // The receiver sends this as a receipt if a chunk arrives slowly.
+            Some(Progress::Installing(_)) => {}
+            _ => panic!("{response:?}"),
+        }
     }
     assert_eq!(received.first(), Some(&0));
     drop((sender, responses));
