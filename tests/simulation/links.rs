@@ -1,4 +1,4 @@
-//! Links that are slow, lose packets at random, or lose all large packets.
+//! Links that are slow, lose packets at random, lose all large packets, or block the peer port.
 //!
 //! TCP hides a lost packet behind a retransmission, so each of these faults only delays the rest
 //! of a connection. The sender's buffer has no limit, as if a proxy were on the way.
@@ -35,6 +35,8 @@ pub struct Link {
     pub bytes_per_s: Option<u32>,
     pub packet_bytes_max: Option<usize>,
     pub loss_percent: u32,
+    /// A firewall drops the packets to this port.
+    pub blocked_port: Option<u16>,
     /// The time at which a slow link will have sent all packets that it has accepted.
     busy_until: Duration,
 }
@@ -54,9 +56,10 @@ impl Route {
         FAULTY_LINKS.with_borrow(|links| links.contains_key(&self))
     }
 
-    /// Sends a packet. Returns its additional delay, or `None` if it is too large to pass.
-    pub fn send(self, bytes: usize) -> Option<Duration> {
+    /// Sends a packet to `port`. Returns its additional delay, or `None` if it can't pass.
+    pub fn send(self, port: u16, bytes: usize) -> Option<Duration> {
         FAULTY_LINKS.with_borrow_mut(|links| match links.get_mut(&self) {
+            Some(link) if link.blocked_port == Some(port) => None,
             Some(link) => link.send(bytes),
             None => Some(Duration::ZERO),
         })

@@ -124,9 +124,9 @@ impl SimulatedStream {
 }
 
 /// Resends a packet until it has passed its link.
-async fn transmit(route: Route, bytes: usize) {
+async fn transmit(route: Route, port: u16, bytes: usize) {
     loop {
-        match route.send(bytes) {
+        match route.send(port, bytes) {
             Some(delay) if delay.is_zero() => return,
             Some(delay) => return sleep(delay).await,
             None => sleep(RETRANSMISSION_TIMEOUT).await,
@@ -151,7 +151,8 @@ impl AsyncRead for SimulatedStream {
                 return Poll::Ready(Ok(()));
             }
             self.packet = packet.filled().to_vec();
-            self.arrival = Some(Box::pin(transmit(self.incoming_route, self.packet.len())));
+            let port = self.stream.local_addr()?.port();
+            self.arrival = Some(Box::pin(transmit(self.incoming_route, port, self.packet.len())));
         }
 
         if let Some(arrival) = &mut self.arrival {

@@ -436,6 +436,12 @@ impl Node {
         Box::pin(self.inner.components.monitor.check_new_connections())
     }
 
+    /// Returns the peer address of a member that would refuse this node at its next start, because
+    /// that member has accepted a copy of this node's data directory.
+    pub fn find_refusing_member(&self) -> BoxFuture<'_, Option<String>> {
+        Box::pin(self.inner.components.introductions.find_refusing_member())
+    }
+
     /// Writes the file `LIVES` again if it is missing or damaged. Blocks.
     ///
     /// # Errors

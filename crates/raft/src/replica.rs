@@ -33,6 +33,7 @@ use tokio::time::Instant;
 
 use crate::config::NodeConfig;
 use crate::peer::Peers;
+use crate::peer::boot_ids::BootIds;
 use crate::peer::handler::NodeIdentity;
 use crate::peer::member_names::MemberNames;
 use crate::store::Raft;
@@ -112,6 +113,7 @@ impl Replica {
         dependencies: &NodeDependencies,
         identity: NodeIdentity,
         stores: ClaimedStores,
+        boot_ids: BootIds,
         names: &MemberNames,
     ) -> Result<(Arc<Self>, Checkpointer), StartError> {
         let ClaimedStores {
@@ -158,7 +160,7 @@ impl Replica {
 
         let peers =
             Peers::new(dependencies.connector.clone(), identity, Arc::clone(&dependencies.disk))
-                .for_replication(&config, Arc::clone(&progress.follower_waiters));
+                .for_replication(&config, boot_ids, Arc::clone(&progress.follower_waiters));
         names.set_addresses(Arc::clone(peers.addresses()));
 
         let raft_config = config.to_openraft_config(identity.cluster.to_string());

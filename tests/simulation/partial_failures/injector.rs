@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use futures::future::try_join;
 use jeton_client::admin::{ClusterStatus, SettingsChange};
-use jeton_client::{NewFamily, NewRecord, digest};
+use jeton_client::{Access, Claims, Consistency, NewFamily, NewRecord, digest};
 use jeton_harness::availability::{TimeLimits, Topology};
 use jeton_storage::disk::{Disk as _, MemDisk};
 use rand::seq::IteratorRandom as _;
@@ -20,7 +20,7 @@ use super::scenario::{FaultKind, PartialFault, Target};
 use super::{RECOVERY_TIMEOUT, wait_until};
 use crate::callers::{CALL_TIMEOUT, Callers, TENANT, connect};
 use crate::control::FaultRequest;
-use crate::node::{DATA_DIR, FOREIGN_HOST, Machine};
+use crate::node::{DATA_DIR, FOREIGN_HOST, Machine, peer_address};
 use crate::world::{choose, now};
 use crate::{links, network};
 
@@ -91,6 +91,7 @@ impl<'c> PartialFaultInjector<'c> {
                 self.peers(node).for_each(|peer| lose_large_packets(peer, node));
                 self.mark_broken(node);
             }
+            FaultKind::BlockedPort => self.block_peer_port(node),
             FaultKind::SlowLinks => self.slow_down_links(node),
             FaultKind::PacketLoss => self.lose_random_packets(),
             FaultKind::CutLink => {
@@ -103,6 +104,7 @@ impl<'c> PartialFaultInjector<'c> {
             FaultKind::InterruptedTransfer => self.replace_slowly(leader, node).await?,
             FaultKind::BriefHang => self.hang_briefly(node).await?,
             FaultKind::OlderDisk => self.set_disk_back(node).await?,
+            FaultKind::OlderDiskInElection => self.elect_with_older_disk(leader, node).await?,
             FaultKind::UnreadableSector => self.break_sector(node).await?,
             FaultKind::ForeignCluster => self.reuse_address(node).await?,
         }
@@ -130,6 +132,13 @@ impl<'c> PartialFaultInjector<'c> {
     async fn stop(&mut self, node: usize) {
         self.request(FaultRequest::Stop(node)).await;
         self.nodes_to_restart.insert(node);
+        self.mark_broken(node);
+    }
+
+    fn block_peer_port(&mut self, node: usize) {
+        for peer in self.peers(node) {
+            links::impair(peer, node, |link| link.blocked_port = Some(peer_address(node).port()));
+        }
         self.mark_broken(node);
     }
 
@@ -235,6 +244,41 @@ impl<'c> PartialFaultInjector<'c> {
             wait_until(self.limits.notice, is_fenced).await,
             "node {node} has lost acknowledged entries, but is not fenced"
         );
+        self.outdated_member = Some(OutdatedMember { node, id });
+        self.mark_broken(node);
+        Ok(())
+    }
+
+    /// Leaves the election to an old copy of `node`, and to a follower that lacks a revocation.
+    /// Checks that the revocation holds once the leader is back.
+    async fn elect_with_older_disk(&mut self, leader: usize, node: usize) -> Result<()> {
+        let machine = self.machine(node);
+        let lagging = self.choose_node_except(&[leader, node]);
+        let id = self.status(node).await.context("the follower doesn't respond")?.node_id;
+        self.request(FaultRequest::Stop(node)).await;
+        let older_disk = machine.disk().fork();
+        self.request(FaultRequest::Start(node)).await;
+        sleep(TRANSFER_STEP_TIME).await;
+
+        self.request(FaultRequest::Stop(lagging)).await;
+        let tenant = self.callers.tenant()?;
+        tenant.revoke_access_token("stolen", "web", None, CALL_TIMEOUT).await?;
+        self.request(FaultRequest::Stop(leader)).await;
+        self.request(FaultRequest::Stop(node)).await;
+
+        // The blocked port keeps the copy from introducing itself, which would stop it.
+        links::impair(node, lagging, |link| link.blocked_port = Some(peer_address(node).port()));
+        machine.replace_disk(older_disk);
+        self.request(FaultRequest::Start(node)).await;
+        machine.may_stop.set(true);
+        self.request(FaultRequest::Start(lagging)).await;
+        sleep(TRANSFER_STEP_TIME * 2).await;
+        links::repair_all();
+        self.request(FaultRequest::Start(leader)).await;
+
+        let claims = [Claims { client: Some("web"), jti: Some("stolen"), ..Claims::default() }];
+        let verdicts = tenant.check_access(&claims, Consistency::default(), CALL_TIMEOUT).await?;
+        ensure!(!verdicts.value.contains(&Access::Active), "an old copy has undone a revocation");
         self.outdated_member = Some(OutdatedMember { node, id });
         self.mark_broken(node);
         Ok(())

@@ -9,7 +9,7 @@ use rand::Rng as _;
 
 use crate::node::ClusterConfig;
 use crate::regions::RegionRoundTrips;
-use crate::world::{chance, choose};
+use crate::world::{chance, choose, with_independent_rng};
 
 /// The scenarios below this number are scripted, and as short as possible. The others are random.
 const FIRST_RANDOM_SCENARIO: u64 = 100;
@@ -28,6 +28,8 @@ pub enum FaultKind {
     LargePacketsFrom,
     /// The large packets that its peers send to the node are lost.
     LargePacketsTo,
+    /// A firewall drops the packets to the node's peer port. The node's own calls work.
+    BlockedPort,
     /// The node's links have a low rate.
     SlowLinks,
     /// All links between nodes lose 1 % of their packets.
@@ -45,6 +47,8 @@ pub enum FaultKind {
     BriefHang,
     /// A follower restarts from an older copy of its disk.
     OlderDisk,
+    /// A follower restarts from a copy that precedes its last start, while the leader is down.
+    OlderDiskInElection,
     /// The node restarts with an unreadable sector in its newest base file.
     UnreadableSector,
     /// The node is down, and its address leads to an older, unrelated cluster.
@@ -151,6 +155,8 @@ impl Scenario {
                 ..Self::single(FaultKind::BriefHang, Target::Leader)
             },
             12 => Self::single(FaultKind::InterruptedTransfer, Target::Follower),
+            13 => Self::single(FaultKind::BlockedPort, Target::Leader),
+            14 => Self::single(FaultKind::OlderDiskInElection, Target::Follower),
             _ => Self {
                 duration: Duration::from_secs(600),
                 ..Self::single(FaultKind::PacketLoss, Target::Leader)
@@ -178,6 +184,13 @@ impl Scenario {
         if chance(50) {
             scenario.priorities.fill_with(|| choose(|rng| rng.random_range(0..3)));
         }
+
+        // A separate generator keeps the scenarios of the seeds in `seeds.txt` as they are.
+        with_independent_rng(1, || {
+            if chance(8) {
+                scenario.first_fault.kind = FaultKind::BlockedPort;
+            }
+        });
         scenario
     }
 

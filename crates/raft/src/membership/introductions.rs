@@ -32,7 +32,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jeton_core::planted::PlantedFault;
-use jeton_storage::boot_history::{self, BootHistory, PeerBoot};
+use jeton_storage::boot_history::{self, PeerBoot};
 use jeton_storage::data_dir::{DataDir, Incarnation};
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
@@ -40,6 +40,7 @@ use tokio::time::{Instant, sleep};
 
 use super::old_address::{OldAddress, OldAddressProbes};
 use crate::host::worker;
+use crate::peer::boot_ids::BootIds;
 use crate::peer::handler::{
     CallError, Introduction, IntroductionResponse, IntroductionResult, NodeIdentity, ReportResponse,
 };
@@ -74,7 +75,7 @@ pub(crate) struct Introductions {
     own_member: Member,
     /// The id that distinguishes this node's data directory from all other directories.
     incarnation: Incarnation,
-    boot_history: Mutex<BootHistory>,
+    boot_ids: Arc<BootIds>,
     old_addresses: OldAddressProbes,
     /// One boot id of each copy that was refused while its original ran. A supervisor restarts such
     /// a copy again and again, and it must stay refused when the original is away for a moment.
@@ -96,13 +97,11 @@ enum PeerRefusal {
 }
 
 impl Introductions {
-    /// Creates the component. `boot_history` must already include the current boot.
     pub(crate) fn new(
         replica: &Arc<Replica>,
         reads: &Arc<ReadCoordinator>,
         dependencies: &NodeDependencies,
         join_handler: &JoinHandler,
-        boot_history: BootHistory,
     ) -> Arc<Self> {
         let incarnation = join_handler.dir().current_stamp().and_then(|stamp| stamp.incarnation);
         Arc::new(Self {
@@ -112,7 +111,7 @@ impl Introductions {
             resolver: Arc::clone(&dependencies.resolver),
             own_member: join_handler.member().clone(),
             incarnation: incarnation.unwrap_or(Incarnation([0; 16])),
-            boot_history: Mutex::new(boot_history),
+            boot_ids: Arc::clone(replica.peers().boot_ids()),
             old_addresses: OldAddressProbes::default(),
             refused_copies: Mutex::default(),
             dir: Arc::downgrade(join_handler.dir()),
@@ -144,13 +143,8 @@ impl Introductions {
     /// Returns whether `incarnation`, the random id of a data directory, equals the id that is on
     /// record for `node`. Also returns `true` if no id is on record yet.
     pub(crate) fn accepts_incarnation(&self, node: NodeId, incarnation: Incarnation) -> bool {
-        let boot_history = self.boot_history.lock();
+        let boot_history = self.boot_ids.lock();
         boot_history.peers.get(&node).is_none_or(|known| known.incarnation == incarnation)
-    }
-
-    /// Returns the latest boot id (the random id of one process start) on record for `node`.
-    fn known_boot_id(&self, node: NodeId) -> Option<u64> {
-        self.boot_history.lock().peers.get(&node).map(|peer| peer.boot_id)
     }
 
     /// Verifies that the peer runs on the member's current data directory, and records its boot id.
@@ -163,7 +157,7 @@ impl Introductions {
             .ok_or_else(|| format!("node {node} doesn't report which copy of its data it runs"))?;
 
         let current_boot = PeerBoot { incarnation: peer.incarnation, boot_id };
-        let mut boot_history = self.boot_history.lock();
+        let mut boot_history = self.boot_ids.lock();
         if let Some(known) = boot_history.peers.get(&node) {
             if *known == current_boot {
                 return Ok(false);
@@ -188,7 +182,7 @@ impl Introductions {
     /// directory, even after this node has restarted.
     async fn persist_boot_history(&self) {
         let Some(dir) = self.dir.upgrade() else { return };
-        let boot_history = self.boot_history.lock().clone();
+        let boot_history = self.boot_ids.lock().clone();
         let write_result = worker::run("jeton-lives", move || boot_history.write(&dir)).await;
         if let Err(error) = write_result.and_then(|written| written) {
             tracing::debug!(%error, "the incarnations of the members were not written");
@@ -202,7 +196,7 @@ impl Introductions {
         if let Ok(Some(_)) = boot_history::read(&dir) {
             return Ok(());
         }
-        let boot_history = self.boot_history.lock().clone();
+        let boot_history = self.boot_ids.lock().clone();
         boot_history.write(&dir)?;
         tracing::warn!("the file LIVES was missing or damaged, and was written again");
         Ok(())
@@ -212,7 +206,7 @@ impl Introductions {
         Introduction {
             identity: self.replica.identity(),
             incarnation: self.incarnation,
-            boot_ids: self.boot_history.lock().boot_ids.clone(),
+            boot_ids: self.boot_ids.lock().boot_ids.clone(),
             member: self.own_member.clone(),
         }
     }
@@ -300,6 +294,26 @@ impl Introductions {
         reported_addresses
     }
 
+    /// Introduces this node to the other members, as its next start will. Returns the address of a
+    /// member that refuses it. Unlike at a start, the refusal doesn't stop this node.
+    pub(crate) async fn find_refusing_member(&self) -> Option<String> {
+        let client = self.new_client();
+        let introduction = self.introduction();
+        let mut addresses = self.replica.peers().addresses().all();
+        addresses.retain(|address| *address != self.own_member.peer_addr);
+
+        let requests = addresses
+            .iter()
+            .map(|address| client.introduce(address, &introduction, INTRODUCE_TIMEOUT));
+        let responses = futures::future::join_all(requests).await;
+        for (address, response) in addresses.into_iter().zip(responses) {
+            if let Ok(IntroductionResult::Impostor(_)) = response.map(|response| response.result) {
+                return Some(address);
+            }
+        }
+        None
+    }
+
     async fn handle_result(
         &self,
         result: IntroductionResult,
@@ -373,7 +387,7 @@ impl Introductions {
         let client = self.new_client();
         match self.old_addresses.probe(&client, self.replica.peers(), peer, previous).await {
             OldAddress::Vacated => Ok(()),
-            OldAddress::Occupied { boot_id } if self.known_boot_id(node) == Some(boot_id) => {
+            OldAddress::Occupied { boot_id } if self.boot_ids.latest_of(node) == Some(boot_id) => {
                 // A copy on a full disk can't record a boot id of its own.
                 let own_boot_id = peer.boot_ids.last().filter(|last| **last != boot_id);
                 self.refused_copies.lock().extend(own_boot_id);

@@ -18,6 +18,7 @@ use super::NodeComponents;
 use crate::health::status::NodeStatus;
 use crate::host::worker;
 use crate::maintenance::state_repair;
+use crate::peer::boot_ids::BootIds;
 use crate::peer::handler::{
     ClusterView, Forwarded, HealthReport, Introduction, IntroductionResponse, PeerHandler,
     ReadIndexError, ReportResponse,
@@ -49,6 +50,10 @@ impl PeerHandler for NodeComponents {
 
     fn member_address(&self, node: NodeId) -> Option<String> {
         self.replica.peers().addresses().get(node).map(|member| member.peer_addr)
+    }
+
+    fn boot_ids(&self) -> Arc<BootIds> {
+        Arc::clone(self.replica.peers().boot_ids())
     }
 
     fn raft(&self) -> &Raft {

@@ -26,6 +26,7 @@ use crate::maintenance::compaction::Compaction;
 use crate::maintenance::lost_state;
 use crate::membership::introductions::{Introductions, old_copy_message};
 use crate::membership::{Membership, certificate_names};
+use crate::peer::boot_ids::BootIds;
 use crate::peer::join_handler::JoinHandler;
 use crate::peer::member_names::MemberNames;
 use crate::peer::{PeerServer, RunningNode};
@@ -149,22 +150,16 @@ impl OpenedNode {
 
         // Mark the log and the state as belonging to this node. Only then may the node vote.
         let stores = stores.claim(&config, &dir, identity.cluster).await?;
-        let boot_history = record_boot(&dir, boot_id).await?;
+        let boot_ids = BootIds::new(record_boot(&dir, boot_id).await?);
         // Watch for a full disk before the replica starts, because its log replay may fill the
         // disk.
         let log_full = disk_space::watch_log(&stores.stores.log);
         let watchdog = stores.watchdog.clone();
 
         let (replica, checkpointer) =
-            Replica::start(config, &dependencies, identity, stores, &names).await?;
-        let components = assemble_components(
-            replica,
-            log_full,
-            &dependencies,
-            &join_handler,
-            boot_history,
-            names,
-        );
+            Replica::start(config, &dependencies, identity, stores, boot_ids, &names).await?;
+        let components =
+            assemble_components(replica, log_full, &dependencies, &join_handler, names);
         certificate_names::check_required_tls(&components.replica, &components.member_names, &dir)
             .await?;
 
@@ -260,15 +255,13 @@ fn assemble_components(
     log_full: watch::Sender<bool>,
     dependencies: &NodeDependencies,
     join_handler: &JoinHandler,
-    boot_history: BootHistory,
     member_names: Arc<MemberNames>,
 ) -> Arc<NodeComponents> {
     let reads = ReadCoordinator::new(&replica);
     let disk_space = DiskSpace::new(&replica, log_full);
     let writes = WriteCoordinator::new(&replica, &reads, &disk_space);
     let membership = Membership::new(&replica, &reads, &dependencies.connector, join_handler);
-    let introductions =
-        Introductions::new(&replica, &reads, dependencies, join_handler, boot_history);
+    let introductions = Introductions::new(&replica, &reads, dependencies, join_handler);
     let compaction = Compaction::new(&replica, &disk_space, dependencies.permit_bytes_min);
     let monitor = HealthMonitor::new(
         &replica,

@@ -31,6 +31,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::addresses::MemberAddresses;
+use super::boot_ids::BootIds;
 use super::convert::health::{alarm_to_pb, health_from_pb};
 use super::convert::{
     append_result_from_pb, digests_from_pb, digests_to_pb, introduction_response_from_pb,
@@ -76,6 +77,7 @@ type PeerResult<T> = Result<T, PeerCallError>;
 pub struct Peers {
     connections: Arc<Connections>,
     addresses: Arc<MemberAddresses>,
+    boot_ids: Arc<BootIds>,
     recipients: Arc<LogRecipients>,
     acknowledgements: Arc<Acknowledgements>,
     vote_streams: Arc<VoteStreams>,
@@ -101,6 +103,7 @@ impl Peers {
         Self {
             connections: Arc::new(Connections::new(connector)),
             addresses: Arc::default(),
+            boot_ids: Arc::default(),
             recipients: Arc::default(),
             acknowledgements: Arc::default(),
             vote_streams: Arc::default(),
@@ -115,15 +118,16 @@ impl Peers {
         }
     }
 
-    /// Sets this node's timers and address, and `waiters`, which tracks the requests that are
-    /// waiting for followers to apply entries.
+    /// Sets this node's timers, address and boot ids, and `waiters`, which tracks the requests that
+    /// are waiting for followers to apply entries.
     pub(crate) fn for_replication(
         self,
         config: &NodeConfig,
+        boot_ids: BootIds,
         waiters: Arc<FollowerWaiters>,
     ) -> Self {
         let own_address = Some(config.peer_addr.as_str().into());
-        Self { waiters, timers: config.timers, own_address, ..self }
+        Self { waiters, timers: config.timers, own_address, boot_ids: Arc::new(boot_ids), ..self }
     }
 
     /// Returns and clears the error of the last snapshot transfer that may have failed because this
@@ -162,6 +166,11 @@ impl Peers {
     /// The members' addresses.
     pub(crate) fn addresses(&self) -> &Arc<MemberAddresses> {
         &self.addresses
+    }
+
+    /// The boot ids of this node and of the members.
+    pub(crate) fn boot_ids(&self) -> &Arc<BootIds> {
+        &self.boot_ids
     }
 
     /// The entries that the followers have acknowledged to this leader.

@@ -183,6 +183,7 @@ pub(crate) fn vote_request_to_pb(request: &VoteRequest) -> pb::VoteRequest {
         last: request.last_log_id.as_ref().map(log_id_to_pb),
         leadership_transfer: request.leadership_transfer_from.is_some(),
         transferring_leader: request.leadership_transfer_from.as_ref().map(vote_to_pb),
+        voter_boot_id: None,
     }
 }
 
@@ -201,6 +202,7 @@ pub(crate) fn vote_response_to_pb(response: &VoteResponse) -> pb::VoteResponse {
         vote: Some(vote_to_pb(&response.vote)),
         granted: response.vote_granted,
         last: response.last_log_id.as_ref().map(log_id_to_pb),
+        candidate_boot_id: None,
     }
 }
 

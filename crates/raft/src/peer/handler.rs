@@ -16,6 +16,7 @@ use jeton_storage::data_dir::Incarnation;
 use jeton_tls::SubjectAltNames;
 use tokio::time::Instant;
 
+use super::boot_ids::BootIds;
 /// How well a member is suited to lead. `peer.proto` describes the fields.
 pub use super::pb::Candidacy;
 /// One forwarded command. `peer.proto` describes the fields.
@@ -42,6 +43,11 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// Returns the peer address at which this node knows the member `node`, if any.
     fn member_address(&self, _node: NodeId) -> Option<String> {
         None
+    }
+
+    /// Returns the boot ids by which elections recognize an old copy of a data directory.
+    fn boot_ids(&self) -> Arc<BootIds> {
+        Arc::default()
     }
 
     /// Returns the openraft instance, which handles appends, votes, pre-votes, snapshots and

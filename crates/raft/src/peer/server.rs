@@ -284,7 +284,10 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> RpcResult<pb::VoteResponse> {
-        let (node, _) = self.authorize_request(&request)?;
+        let (node, from) = self.authorize_request(&request)?;
+        let boot_ids = node.handler.boot_ids();
+        boot_ids.check_own(request.get_ref().voter_boot_id)?;
+
         let is_transfer = request.get_ref().leadership_transfer;
         let mut request = vote_request_from_pb(request.into_inner())?;
         // Releases up to 0.3.0 don't name the leader that has requested the election. Assume that
@@ -293,15 +296,18 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
             request.leadership_transfer_from = node.handler.persisted_vote().unwrap_or_default();
         }
         let response = node.raft.vote(request).await.map_err(unavailable_status)?;
-        Ok(Response::new(vote_response_to_pb(&response)))
+        let candidate_boot_id = boot_ids.latest_of(from);
+        Ok(Response::new(pb::VoteResponse { candidate_boot_id, ..vote_response_to_pb(&response) }))
     }
 
     async fn pre_vote(
         &self,
         request: Request<pb::PreVoteRequest>,
     ) -> RpcResult<pb::PreVoteResponse> {
-        let (node, _) = self.authorize_request(&request)?;
+        let (node, from) = self.authorize_request(&request)?;
         let vote = required(request.into_inner().vote, "a pre-vote without its vote")?;
+        let boot_ids = node.handler.boot_ids();
+        boot_ids.check_own(vote.voter_boot_id)?;
         let request = vote_request_from_pb(vote)?;
 
         // Reject the pre-vote if the current leader is known to be reachable.
@@ -310,7 +316,8 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
             None => node.raft.pre_vote(request).await.map_err(unavailable_status)?,
         };
 
-        let vote = Some(vote_response_to_pb(&response));
+        let candidate_boot_id = boot_ids.latest_of(from);
+        let vote = Some(pb::VoteResponse { candidate_boot_id, ..vote_response_to_pb(&response) });
         Ok(Response::new(pb::PreVoteResponse { vote }))
     }
 

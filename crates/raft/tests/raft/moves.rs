@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use jeton_core::ids::Generation;
-use jeton_raft::{AlarmKind, Consistency, Node, NodeHealth, StartError};
+use jeton_raft::{AlarmKind, Consistency, Node, NodeHealth, StartError, Timers};
 use tokio::net::TcpListener;
 
 use crate::harness::{
@@ -228,6 +228,42 @@ async fn refused_copy_stays_refused_while_its_original_restarts() {
 
     cluster.restart(index).await;
     propose_with_retry(&cluster.nodes[index], family.rotate().0).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn running_node_finds_the_member_that_has_accepted_its_copy() {
+    let network = Network::new(Duration::ZERO);
+    let mut cluster = Cluster::start_with_config(3, |_, config, dependencies| {
+        config.timers = Timers::REGIONS;
+        network.attach(&config.peer_addr, dependencies);
+    })
+    .await;
+    let leader_index = cluster.leader().await;
+    let index = (leader_index + 1) % 3;
+    let copy = cluster.copy_as_if_running(index).await;
+    assert_eq!(cluster.nodes[index].find_refusing_member().await, None);
+
+    // The copy reaches only one member, which can't reach the original.
+    let [leader, original, member] =
+        [0, 1, 2].map(|offset| cluster.slots[(leader_index + offset) % 3].addr.as_str());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let copy_address = listener.local_addr().unwrap().to_string();
+    network.block([(member, original), (&copy_address, original), (&copy_address, leader)]);
+    network.allow_responses(member, original);
+
+    let mut config = cluster.slots[index].config();
+    config.data_dir = copy.path().to_owned();
+    config.peer_addr.clone_from(&copy_address);
+    let mut dependencies = cluster.slots[index].dependencies(Some(listener));
+    network.attach(&copy_address, &mut dependencies);
+    let copied_node = Node::start(config, dependencies).await.unwrap();
+
+    let deadline = test_deadline();
+    while cluster.nodes[index].find_refusing_member().await.as_deref() != Some(member) {
+        poll_delay(deadline).await;
+    }
+    copied_node.shutdown().await;
     cluster.stop().await;
 }
 

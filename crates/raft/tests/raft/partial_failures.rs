@@ -22,7 +22,7 @@ const HAND_OVER_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Rules out elections by chance on a busy machine. The time until a stalled leader hands over is
 /// the same as with the default timers.
-fn lengthen_election_timeouts(config: &mut NodeConfig) {
+pub fn lengthen_election_timeouts(config: &mut NodeConfig) {
     config.timers.heartbeat = Duration::from_millis(250);
     config.timers.election_min = Duration::from_millis(800);
     config.timers.election_max = Duration::from_secs(1);

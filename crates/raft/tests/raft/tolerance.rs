@@ -11,6 +11,7 @@ use crate::harness::{
     Cluster, create_tenant_and_family, poll_delay, propose_with_retry, test_deadline,
 };
 use crate::network::{LinkLimit, Network};
+use crate::partial_failures::lengthen_election_timeouts;
 
 async fn wait_for_status(node: &Node, condition: impl Fn(&NodeStatus) -> bool) -> NodeStatus {
     let deadline = test_deadline();
@@ -114,6 +115,7 @@ async fn followers_behind_a_slow_link_and_a_small_mtu_are_reported() {
 async fn broken_link_between_followers_lowers_the_reported_failure_tolerance_to_zero() {
     let network = Network::new(Duration::ZERO);
     let cluster = Cluster::start_with_config(3, |_, config, dependencies| {
+        lengthen_election_timeouts(config);
         network.attach(&config.peer_addr, dependencies);
     })
     .await;
@@ -129,6 +131,11 @@ async fn broken_link_between_followers_lowers_the_reported_failure_tolerance_to_
         .await;
         assert_eq!(status.failure_tolerance, Some(0));
     }
+
+    // Without the leader, the two followers could not form a majority.
+    let leader = &cluster.nodes[leader];
+    let refusal = leader.remove(leader.id(), test_deadline()).await.unwrap_err().to_string();
+    assert!(refusal.contains("would stop without node"), "{refusal}");
 
     network.heal();
     wait_for_tolerance(&cluster, 1).await;

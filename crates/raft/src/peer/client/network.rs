@@ -100,18 +100,18 @@ impl PeerNetwork {
     async fn request_vote(&self, rpc: &VoteRequest, option: &RPCOption) -> VoteResult {
         let address = &self.address();
         let mut client = self.peers.raft_client(self.target, address, Lane::Liveness)?;
-        let message = vote_request_to_pb(rpc);
+        let message = self.vote_message(rpc);
         let call = client.vote(self.peers.request_to(message, self.target));
         let response = self
             .await_response(address, call_with_timeout(option.hard_ttl(), address, call))
             .await?;
-        vote_response_from_pb(response).map_err(|reason| PeerCallError::malformed(address, reason))
+        self.accept_vote(address, response)
     }
 
     async fn request_pre_vote(&self, rpc: &VoteRequest, option: &RPCOption) -> VoteResult {
         let address = &self.address();
         let mut client = self.peers.raft_client(self.target, address, Lane::Liveness)?;
-        let message = pb::PreVoteRequest { vote: Some(vote_request_to_pb(rpc)) };
+        let message = pb::PreVoteRequest { vote: Some(self.vote_message(rpc)) };
         let call = client.pre_vote(self.peers.request_to(message, self.target));
         let vote = self
             .await_response(address, call_with_timeout(option.hard_ttl(), address, call))
@@ -119,8 +119,19 @@ impl PeerNetwork {
             .vote;
 
         let vote = required(vote, "the pre-vote response has no vote");
-        vote.and_then(vote_response_from_pb)
-            .map_err(|reason| PeerCallError::malformed(address, reason))
+        self.accept_vote(address, vote.map_err(|reason| PeerCallError::malformed(address, reason))?)
+    }
+
+    fn vote_message(&self, rpc: &VoteRequest) -> pb::VoteRequest {
+        let voter_boot_id = self.peers.boot_ids.latest_of(self.target);
+        pb::VoteRequest { voter_boot_id, ..vote_request_to_pb(rpc) }
+    }
+
+    /// Decodes a voter's response. Fails if the response shows that this node is an old copy.
+    fn accept_vote(&self, address: &str, response: pb::VoteResponse) -> VoteResult {
+        let boot_check = self.peers.boot_ids.check_own(response.candidate_boot_id);
+        boot_check.map_err(|old_copy| PeerCallError::from_status(address, &old_copy.into()))?;
+        vote_response_from_pb(response).map_err(|reason| PeerCallError::malformed(address, reason))
     }
 
     /// Returns the timeout for an append or a heartbeat. openraft suggests one heartbeat interval,
