@@ -142,21 +142,35 @@ async fn documented_tls_setup_admits_only_authorized_callers() -> Result<()> {
         std::fs::write(home.join("jeton.toml"), next_settings)?;
     }
     let can_stop = localize(&format!("{exports}jeton cluster check --can-stop 1 || true"));
-    let deadline = Instant::now() + STARTUP_TIMEOUT;
-    loop {
-        let result = shell(dir.path(), &can_stop).await?;
-        if result.contains("with its new peer_tls settings") {
-            break;
+    let wait_for_result = async |expected: &str| {
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
+        loop {
+            let result = shell(dir.path(), &can_stop).await?;
+            if result.contains(expected) {
+                return anyhow::Ok(());
+            }
+            ensure!(Instant::now() < deadline, "{result}");
+            sleep(POLL_INTERVAL).await;
         }
-        ensure!(Instant::now() < deadline, "{result}");
-        sleep(POLL_INTERVAL).await;
-    }
+    };
+    wait_for_result("with its new peer_tls settings").await?;
 
     // No secret may appear in the metrics, the logs or the nodes' command lines.
     let scrape = "curl -sS --cacert $JETON_TLS_CA --cert $JETON_TLS_CERT --key $JETON_TLS_KEY \
                    https://10.0.0.1:7401/metrics";
     let metrics = shell(dir.path(), &localize(&format!("{exports}{scrape}"))).await?;
     assert!(metrics.contains("jeton_ready 1"), "{metrics}");
+
+    // The check also tests new files under the old names, which the nodes haven't read yet.
+    for node in 1..=3 {
+        let home = dir.path().join(format!("node{node}"));
+        let settings = settings.replace("/etc/jeton/tls", &home.display().to_string());
+        std::fs::write(home.join("jeton.toml"), settings)?;
+    }
+    wait_for_result("OK: node 1 can be stopped").await?;
+    shell(dir.path(), "for home in node[123]; do cp -bS .old other/node/*.pem $home; done").await?;
+    let result = shell(dir.path(), &can_stop).await?;
+    assert!(!result.contains("can be stopped"), "{result}");
 
     for (node, number) in nodes.iter_mut().zip(1..) {
         let arguments =
@@ -166,7 +180,7 @@ async fn documented_tls_setup_admits_only_authorized_callers() -> Result<()> {
         let log = std::fs::read_to_string(node.log())?;
         assert!(log.contains("TRACE"), "trace logging was not enabled");
 
-        let pem = std::fs::read_to_string(dir.path().join(format!("node{number}/key.pem")))?;
+        let pem = std::fs::read_to_string(dir.path().join(format!("node{number}/key.pem.old")))?;
         let private_key_line = pem.lines().nth(1).context("a private key")?;
         for secret in [key.trim(), &token, private_key_line] {
             for (location, text) in [("log", &log), ("metrics", &metrics), ("ps", &arguments)] {

@@ -32,6 +32,7 @@ pub use crate::process::logging::LogFormat;
 pub use check::InvalidSetting;
 pub(crate) use check::parse_cluster_id;
 pub use explain::{ConfigReport, SettingWithOrigin};
+pub(crate) use features::advertised_address;
 pub use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
 pub use jeton_server_api::grpc::admin::address::address_problem;
 pub use jeton_server_oauth::endpoints::settings::{GatewayClient, SecretHash, SubjectIssuer};

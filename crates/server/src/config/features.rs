@@ -13,7 +13,7 @@ use crate::backups::BackupSettings;
 use crate::certificates::TlsSettings;
 
 /// Returns a port's advertised address, which defaults to its listen address.
-pub(super) fn advertised_address(setting: &str, listen_addr: SocketAddr) -> String {
+pub(crate) fn advertised_address(setting: &str, listen_addr: SocketAddr) -> String {
     if setting.is_empty() { listen_addr.to_string() } else { setting.to_owned() }
 }
 

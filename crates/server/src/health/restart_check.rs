@@ -3,8 +3,10 @@
 //! A background task periodically checks the configuration, and the files that it names. The health
 //! monitor adds each finding to the node's status as an `Alarm`: a problem with advice.
 
+mod peer_address;
+
 use std::io;
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,11 +96,22 @@ impl RestartCheck {
     ) {
         let mut requests = self.requests.subscribe();
         let mut request = 0;
+        let mut refusal = None;
         loop {
             let next_request =
                 async { requests.wait_for(|number| *number > request).await.is_ok() };
             let _ = tokio::time::timeout(RESTART_CHECK_INTERVAL, next_request).await;
+            let previous_request = request;
             request = *requests.borrow();
+            let is_requested = request > previous_request;
+            // The files may have changed since the node last read them.
+            let tests_same_files = is_requested && !certificates.is_stale("peer_tls");
+
+            // This check is not periodic. If this node is itself a copy, each introduction is
+            // another chance for it to take the place of its original.
+            if is_requested || refusal.is_some() {
+                refusal = check_introduction(&node).await;
+            }
 
             let load = Arc::clone(&load);
             let checked_node = node.clone();
@@ -110,13 +123,18 @@ impl RestartCheck {
                 if let Ok(next) = &loaded {
                     alarms.extend(check_new_address("client_listen", next.client_listen, &running));
                     alarms.extend(check_new_address("peer_listen", next.peer_listen, &running));
-                    alarms.extend(check_new_advertised_address(next, &running));
-                    peer_port = load_changed_peer_port(&running, next);
+                    alarms.extend(check_peer_address(&checked_node, &running, next));
+                    if tests_same_files || !has_same_peer_tls(&running, next) {
+                        // `start_check` reports files that can't be loaded.
+                        let certificates = start_check::read_certificates(next).ok();
+                        peer_port = certificates.and_then(|loaded| loaded.peer_port());
+                    }
                 }
                 (loaded, alarms, peer_port)
             };
             let result = run_detached("checking the configuration", read_files).await;
             let Ok((loaded, mut alarms, peer_port)) = result else { continue };
+            alarms.extend(refusal.clone());
             if let Some(port) = peer_port {
                 alarms.extend(check_handshakes(&node, &port).await);
             }
@@ -147,6 +165,13 @@ pub(crate) async fn run_connection_checks(node: Node) {
         tokio::time::sleep(CONNECTION_CHECK_INTERVAL).await;
         node.check_new_connections().await;
     }
+}
+
+/// Checks that the other members would accept this node's data directory.
+async fn check_introduction(node: &Node) -> Option<Alarm> {
+    let address = node.find_refusing_member().await?;
+    let reason = format!("the member at {address} has accepted a copy of its data directory");
+    Some(restart_fails(&reason, "stop the copy, and then replace this node, but keep its data"))
 }
 
 /// Checks that a start with `next_config` would find the data on which the node runs now.
@@ -192,49 +217,28 @@ fn check_new_address(key: &str, address: SocketAddr, running: &Config) -> Option
     Some(restart_fails(&reason, "free that address, or configure another one"))
 }
 
-/// Checks a changed `peer_advertise`. If the listen address stays the same, the advertised address
-/// must already lead to this node. A timeout proves nothing, as a host may not reach itself there.
-fn check_new_advertised_address(next: &Config, running: &Config) -> Option<Alarm> {
-    let address = &next.peer_advertise;
-    let is_new = !address.is_empty() && *address != running.peer_advertise;
-    if !is_new || next.peer_listen != running.peer_listen {
-        return None;
-    }
-
-    let is_refused = |target: SocketAddr| {
-        let result = TcpStream::connect_timeout(&target, HANDSHAKE_TIMEOUT);
-        result.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
-    };
-    let cause = match address.to_socket_addrs() {
-        Ok(mut targets) => targets.all(is_refused).then(|| "nothing listens there".to_owned())?,
-        Err(error) => error.to_string(),
-    };
-    let reason = format!("peer_advertise is now {address}, which doesn't lead to it: {cause}");
-    Some(restart_fails(&reason, "correct peer_advertise"))
+/// Checks that the other members would reach this node after a start with `next`.
+fn check_peer_address(node: &Node, running: &Config, next: &Config) -> Option<Alarm> {
+    let mistake = peer_address::find_mistake(running, next, &other_member_addresses(node))?;
+    Some(restart_fails(&mistake, "correct peer_listen or peer_advertise"))
 }
 
-/// Loads the peer certificate of the next start, if its settings have changed. The node tests the
-/// files in use by itself, and `start_check` reports files that can't be loaded.
-fn load_changed_peer_port(running: &Config, next: &Config) -> Option<Arc<TlsPort>> {
-    let is_unchanged = running.peer_tls == next.peer_tls
+fn other_member_addresses(node: &Node) -> Vec<String> {
+    let others = node.status().members.into_iter().filter(|member| member.id != node.id());
+    others.map(|other| other.member.peer_addr).collect()
+}
+
+fn has_same_peer_tls(running: &Config, next: &Config) -> bool {
+    running.peer_tls == next.peer_tls
         && running.peer_tls_certificate == next.peer_tls_certificate
         && running.peer_tls_key == next.peer_tls_key
-        && running.peer_tls_authorities == next.peer_tls_authorities;
-    if is_unchanged {
-        return None;
-    }
-    start_check::read_certificates(next).ok()?.peer_port()
+        && running.peer_tls_authorities == next.peer_tls_authorities
 }
 
 /// Connects to the other members with the certificate of `port`, and returns the first refusal.
 async fn check_handshakes(node: &Node, port: &TlsPort) -> Option<Alarm> {
-    let status = node.status();
-    let mut handshakes = Vec::new();
-    for peer in &status.members {
-        if peer.id != status.node {
-            handshakes.push(check_handshake(port, peer.member.peer_addr.clone()));
-        }
-    }
+    let addresses = other_member_addresses(node);
+    let handshakes = addresses.into_iter().map(|address| check_handshake(port, address));
     join_all(handshakes).await.into_iter().flatten().next()
 }
 
