@@ -134,9 +134,10 @@ export function currentWrites(): RequestWrites | undefined {
 
 /**
  * What an endpoint call knows about a session. `"requested"` means that the call has begun to read
- * the session, and hasn't found it suspended or deleted it.
+ * the session, and hasn't found it suspended or deleted it. `"just ended"` means that another call
+ * has ended it so recently that the browser may have received a new cookie during this call.
  */
-type SessionState = "requested" | "suspended" | "deleted";
+type SessionState = "requested" | "suspended" | "just ended" | "deleted";
 
 /** Records the state of a session, if the current call has that session's cookie. */
 export function noteSession(token: string, state: SessionState): void {
@@ -195,7 +196,10 @@ async function mustKeepCookies(
   if (token === undefined) {
     const states = new Set(sessions.values());
     const isUnauthorized = valueAt(endpoint, "context.returned.statusCode") === 401;
-    return (states.has("suspended") || isUnauthorized) && !states.has("deleted");
+    return (
+      (states.has("suspended") || states.has("just ended") || isUnauthorized) &&
+      !states.has("deleted")
+    );
   }
   if (sessions.has(token)) {
     return (await storage.exists(token)) === false;

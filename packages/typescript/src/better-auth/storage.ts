@@ -50,6 +50,11 @@ import {
  * longest call timeout, so that the tombstone outlasts any write that is still in flight.
  */
 const TOMBSTONE_LIFETIME_MS = 2 * TIMEOUT_MS_MAX;
+/**
+ * How long responses leave the cookie of a deleted session alone. They clear it afterwards, because
+ * applications may choose a redirect by the cookie's mere presence.
+ */
+const KEEP_ENDED_COOKIE_MS = 60_000;
 
 /** A session as better-auth stores it. Its dates are strings. */
 export interface StoredSession {
@@ -286,8 +291,11 @@ export class JetonStorage {
 
     noteSession(token, "requested");
     const current = await this.#readWithAdministrator(token);
+    const endedAt = current.found?.record.consumedAt;
     if (current.suspendedText !== undefined) {
       noteSession(token, "suspended");
+    } else if (endedAt !== undefined && Date.now() - endedAt.getTime() < KEEP_ENDED_COOKIE_MS) {
+      noteSession(token, "just ended");
     }
     return current;
   }

@@ -568,7 +568,9 @@ export class JetonStore extends Store {
     const text = JSON.stringify(session);
     const request = requestOf(session);
     const tracked = this.#authenticationOf(session);
-    if (this.#owners.areNamed && request !== undefined && tracked === undefined) {
+    // Only a login counts, because Fastify replaces an expired session before `trackLogins` runs.
+    const isLogin = this.#sessions.subjectOf(text) !== undefined;
+    if (isLogin && request !== undefined && tracked === undefined) {
       this.#owners.warnOnce(
         "doesn't see requests begin, so a login in progress survives a logout. " +
           "Add store.trackLogins after the session middleware",

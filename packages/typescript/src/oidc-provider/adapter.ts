@@ -99,6 +99,7 @@ export class JetonAdapter {
     if (model === "Session") {
       this.#sessions = new BrowserSessions({
         records,
+        successors,
         grants,
         previous: this.#previous,
         find: (id, onFound) => this.#find(id, onFound),
@@ -120,7 +121,7 @@ export class JetonAdapter {
     if (this.#sessions?.isMovingTo(id)) {
       const options = await this.#withLogin(payload, this.#writeOptions(payload, expiresIn));
       const successor = this.#records.record(id, JSON.stringify(payload), options);
-      if (await this.#sessions.move(hasExpired ? undefined : successor)) {
+      if (await this.#sessions.move(payload, hasExpired ? undefined : successor)) {
         return;
       }
     }
@@ -129,7 +130,7 @@ export class JetonAdapter {
       return;
     }
 
-    if (this.#sessions && (await this.#sessions.refusesAsEnded(payload))) {
+    if (this.#sessions?.isPlaceholder(id) || (await this.#sessions?.refusesAsEnded(payload))) {
       return;
     }
 

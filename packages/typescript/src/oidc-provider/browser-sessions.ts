@@ -4,13 +4,13 @@
  */
 
 import type { NewRecord } from "../operations/records.js";
-import type { Refusal } from "../refusal.js";
+import { acceptedOr, type Refusal } from "../refusal.js";
 import type { SealedRecords, StoredValue } from "../storage/sealed-records.js";
 import type { PreviousAdapter } from "./adapter.js";
 import type { Grants } from "./grants.js";
 import { payloadOf, type Payload, type PayloadFields } from "./payload.js";
 import { ProtocolError } from "./protocol-error.js";
-import { currentRoute, requests, write } from "./request.js";
+import { currentRoute, hasPlaceholderSession, requests, write } from "./request.js";
 import { possibleNewId } from "./session-move.js";
 import { originOf, sessions } from "./source.js";
 
@@ -20,6 +20,8 @@ export type OnFound = (found: StoredValue, payload: Payload) => void;
 /** What {@link BrowserSessions} needs from the adapter of the model `Session`. */
 interface SessionStorage {
   readonly records: SealedRecords;
+  /** Links a session's replaced id to its `uid`. */
+  readonly successors: SealedRecords;
   readonly grants: Grants;
   readonly previous: PreviousAdapter | undefined;
   find(id: string, onFound: OnFound): Promise<Payload | undefined>;
@@ -28,6 +30,9 @@ interface SessionStorage {
 
 /** The routes of a user's logout. */
 const LOGOUT_ROUTES = new Set<unknown>(["end_session", "end_session_confirm"]);
+
+/** How long a browser may still send a cookie that a response to another tab has replaced. */
+const REPLACED_ID_LIFETIME_MS = 60_000;
 
 /** Finds, moves and ends the sessions of browsers. */
 export class BrowserSessions {
@@ -50,6 +55,10 @@ export class BrowserSessions {
     const newId = payload === undefined ? possibleNewId(id) : undefined;
     if (newId && (await this.#storage.records.findToEnd(newId)) !== undefined) {
       return await this.#read(newId, seen);
+    }
+    // Not at the confirmation, which may be the second click on a logout from only one client.
+    if (payload === undefined && currentRoute() === "end_session") {
+      await this.#endRenamed(id);
     }
     return payload;
   }
@@ -103,29 +112,47 @@ export class BrowserSessions {
    *
    * @throws ProtocolError `access_denied` if the session is suspended. It then keeps its old id.
    */
-  async move(successor: NewRecord | undefined): Promise<boolean> {
+  async move(payload: Payload, successor: NewRecord | undefined): Promise<boolean> {
     const request = requests.getStore();
     if (request?.sessionMove === undefined) {
       return false;
     }
 
-    const { records, previous } = this.#storage;
+    const { records, successors, previous } = this.#storage;
     const { oldId, found } = request.sessionMove;
+    const uid = String(payload["uid"]);
+    // An id from before the login gets no link, because an attacker may have planted it.
+    const isSameUser =
+      payload["accountId"] !== undefined &&
+      payload["accountId"] === payloadOf(found)?.["accountId"];
+    const links = isSameUser
+      ? [successors.record(oldId, uid, { lifetimeMs: REPLACED_ID_LIFETIME_MS })]
+      : [];
     let isMoved = false;
     await write("Session", async () => {
       await previous?.destroy(oldId);
-      isMoved = successor !== undefined && (await records.rename(oldId, found, successor));
+      isMoved = successor !== undefined && (await records.rename(oldId, found, successor, links));
       if (!isMoved && successor !== undefined && (await this.#isSuspended(oldId))) {
         request.sessionMove = undefined;
         noteRefusedSession();
         throw new ProtocolError("access_denied", "the user is suspended");
       }
       if (!isMoved) {
+        // Another tab may have changed the id first. The login then continues under both new ids.
+        if (successor !== undefined && originOf(payload) !== undefined) {
+          isMoved = await records.putBeside(uid, successor);
+        }
         await this.#end(oldId);
       }
       request.sessionMove = undefined;
     });
     return isMoved;
+  }
+
+  /** Returns whether a session needs no record, because the browser won't receive its cookie. */
+  isPlaceholder(id: string): boolean {
+    const request = requests.getStore();
+    return request?.context.oidc?.session?.jti === id && hasPlaceholderSession(request);
   }
 
   /**
@@ -215,15 +242,32 @@ export class BrowserSessions {
    */
   async #endHidden(id: string): Promise<void> {
     const session: PayloadFields | undefined = await this.#findHidden(id);
-    if (session === undefined) {
-      return;
+    if (session !== undefined) {
+      await this.#logOutWithGrants(id, session);
     }
+  }
+
+  async #logOutWithGrants(id: string, session: PayloadFields): Promise<void> {
     for (const { grantId, persistsLogout } of Object.values(session.authorizations ?? {})) {
       if (grantId !== undefined && persistsLogout !== true) {
         await this.#storage.grants.end(grantId);
       }
     }
     await this.#logOut(id, session);
+  }
+
+  /**
+   * Logs out the session that has just had the id `oldId`. The provider finds no user, so it reports
+   * a logout without asking, and deletes the browser's newer cookie.
+   */
+  async #endRenamed(oldId: string): Promise<void> {
+    const { records, successors } = this.#storage;
+    const uid = (await successors.findToEnd(oldId))?.text;
+    if (uid === undefined) {
+      return;
+    }
+    const found = acceptedOr(await records.newest(uid, { includeSuspended: true }), "NOT_FOUND");
+    await this.#logOutWithGrants(oldId, payloadOf(found) ?? { uid });
   }
 
   async #isSuspended(id: string): Promise<boolean> {

@@ -21,7 +21,12 @@
 
 import { checkResultMs } from "../values.js";
 import { ProtocolError } from "./protocol-error.js";
-import { requests, type ProviderContext, type ProviderRequest } from "./request.js";
+import {
+  hasPlaceholderSession,
+  requests,
+  type ProviderContext,
+  type ProviderRequest,
+} from "./request.js";
 import { setMoveCookie } from "./session-move.js";
 
 /**
@@ -99,14 +104,11 @@ async function finish(request: ProviderRequest): Promise<void> {
   }
 
   // Don't let an empty session's cookie replace a cookie whose session wasn't found. That session
-  // may be suspended, or another tab may just have received its new id. A session isn't empty if it
-  // has a user, or if its state holds a form's CSRF token: both need the new cookie.
-  const session = context.oidc?.session;
-  const isEmpty = session?.accountId === undefined && session?.state === undefined;
+  // may be suspended, or another tab may just have received its new id.
   if (request.sessionMove !== undefined) {
     keepSessionCookie(context);
     setMoveCookie(context, request.sessionMove);
-  } else if (request.isSessionRefused || (request.isSessionMissing && isEmpty)) {
+  } else if (request.isSessionRefused || hasPlaceholderSession(request)) {
     keepSessionCookie(context);
   }
 

@@ -127,6 +127,15 @@ const EARLY_WRITE_ROUTES: Readonly<Record<string, readonly unknown[]>> = {
   RefreshToken: ["refresh_token"],
 };
 
+/**
+ * Returns whether the provider has made an empty session for a cookie whose session wasn't found. A
+ * session isn't empty if it has a user, or if its state holds a form's CSRF token.
+ */
+export function hasPlaceholderSession({ isSessionMissing, context }: ProviderRequest): boolean {
+  const { accountId, state } = context.oidc?.session ?? {};
+  return isSessionMissing === true && accountId === undefined && state === undefined;
+}
+
 /** Returns the current request, or `undefined` once it has a response body. */
 export function openRequest(): ProviderRequest | undefined {
   const request = requests.getStore();

@@ -139,14 +139,21 @@ export class SealedRecords {
     if (older.length === 0) {
       return await this.#tenant.records.put(put);
     }
-    if (writeOptions?.created !== undefined) {
-      // The write requires that the value still exists. Comparing creation positions can't show
-      // that here, because re-encrypting a value with another secret creates a new record. Read the
-      // value instead.
+
+    // If the write requires that the value still exists, read the value. Comparing creation positions
+    // can't show that here, because re-encrypting a value with another secret creates a new record.
+    const mustExist = put.created !== undefined;
+    if (mustExist || (isOwnedLogin(put) && put.when === undefined)) {
       const current = await this.get(key, { includeSuspended: true });
-      return current.outcome === "refused"
-        ? current
-        : await this.#move({ ...put, created: undefined }, older);
+      if (current.outcome === "found") {
+        const copy = { ...put, created: undefined };
+        const moved = await this.#move(continuing(current.record, copy), older);
+        // The source is missing if another request has moved it since the read.
+        return isMiss(moved) ? await this.#move(copy, older) : moved;
+      }
+      if (mustExist) {
+        return current;
+      }
     }
 
     return writeOptions?.when === "absent"
@@ -171,7 +178,8 @@ export class SealedRecords {
         this.record(key, text, { ...writeOptions, when: version, created: createdPosition }),
       );
     }
-    return await this.#move(this.record(key, text, writeOptions), [keyDigest], isUnchanged(record));
+    const copy = continuing(record, this.record(key, text, writeOptions));
+    return await this.#move(copy, [keyDigest], isUnchanged(record));
   }
 
   /**
@@ -243,11 +251,17 @@ export class SealedRecords {
     ...conditions: readonly Condition[]
   ): Promise<Put | Refused> {
     const removals = oldKeys.map((keyDigest) => step.deleteRecord(this.kind, keyDigest));
-    const steps = [...removals, step.putRecord(put)];
+    // A record's source must still exist when the record is stored.
+    const putIndex = put.madeFrom === undefined ? removals.length : 0;
+    const steps = [
+      ...removals.slice(0, putIndex),
+      step.putRecord(put),
+      ...removals.slice(putIndex),
+    ];
     const done = await this.#tenant.transact({ when: conditions, steps });
     switch (done.outcome) {
       case "done":
-        return done.answers.at(-1) as Put;
+        return done.answers[putIndex] as Put;
       case "refused":
         return done;
       case "stopped":
@@ -332,17 +346,23 @@ export class SealedRecords {
   }
 
   /**
-   * Ends the value that was read from `oldKey` as `found`, and stores `successor` in the same
-   * transaction. Returns `false` if the value has ended meanwhile, or the successor is refused.
+   * Ends the value that was read from `oldKey` as `found`, and stores `successor` and `links` in the
+   * same transaction. Returns `false` if the value has ended meanwhile, or a record is refused.
    */
-  async rename(oldKey: string, found: StoredValue, successor: NewRecord): Promise<boolean> {
+  async rename(
+    oldKey: string,
+    found: StoredValue,
+    successor: NewRecord,
+    links: readonly NewRecord[],
+  ): Promise<boolean> {
     const { kind, key, createdPosition: created } = found.record;
     const steps = [
-      // Write the old record first, as a check: the cluster refuses this step unless the very
+      step.putRecord(continuing(found.record, successor)),
+      // Write the old record as a check: the cluster refuses this step unless the very
       // record that was read still exists.
       step.putRecord({ kind, key, created, lifetimeMs: TOMBSTONE_LIFETIME_MS }),
       step.consume({ kind, key }),
-      step.putRecord(successor),
+      ...links.map((link) => step.putRecord(link)),
     ];
     if ((await this.#tenant.transact({ steps })).outcome !== "done") {
       return false;
@@ -351,6 +371,24 @@ export class SealedRecords {
       await this.end(oldKey);
     }
     return true;
+  }
+
+  /**
+   * Stores `sibling` only while an active value has the index key `other`, so that a concurrent
+   * `endAll` can't miss it. Returns whether it was stored.
+   */
+  async putBeside(other: string, sibling: NewRecord): Promise<boolean> {
+    for (;;) {
+      const found = acceptedOr(await this.newest(other), "NOT_FOUND");
+      if (found?.text === undefined) {
+        return false;
+      }
+      const steps = [step.putRecord(continuing(found.record, sibling))];
+      const { outcome } = await this.#tenant.transact({ when: [isUnchanged(found.record)], steps });
+      if (outcome !== "otherwise") {
+        return outcome === "done";
+      }
+    }
   }
 
   /** Deletes a value. If its record was consumed, the cluster still remembers the consumption. */
@@ -463,6 +501,23 @@ export class SealedRecords {
 
 type LookupResult = Readonly<Record<"outcome", string>>;
 type Lookup<T> = (pepper: Pepper) => Promise<T | Refused>;
+
+function isOwnedLogin({ login, roots }: NewRecord): boolean {
+  return login !== undefined && roots?.subject !== undefined;
+}
+
+/**
+ * Names `source` in `put` if both are the same login. The cluster would otherwise treat `put` as a
+ * new login, which has no age, and to which earlier revocations of its current address apply.
+ */
+function continuing(source: StoredRecord, put: NewRecord): NewRecord {
+  const { kind, key, roots, originPosition } = source;
+  const isSameLogin =
+    isOwnedLogin(put) &&
+    put.roots?.subject === roots.subject &&
+    put.authenticatedAt === originPosition;
+  return isSameLogin ? { ...put, madeFrom: put.madeFrom ?? { kind, key } } : put;
+}
 
 function isUnchanged({ kind, key, version, createdPosition }: StoredRecord): Condition {
   return holds.recordVersion(kind, key, version, createdPosition);

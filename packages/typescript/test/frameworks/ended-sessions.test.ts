@@ -771,3 +771,50 @@ for (const framework of ["Express", "Fastify"]) {
     });
   }
 }
+
+test("better-auth: get-session doesn't clear a cookie that may just have been replaced", async (t) => {
+  const storage = jetonStorage(tenant, { secret, subject: true });
+  const plugins = [storage.trackLogins];
+  const { api } = betterAuth({ ...baseOptions(), secondaryStorage: storage, plugins });
+  const headers = { cookie: cookiesOf(await api.signUpEmail({ body: account, asResponse: true })) };
+  const body = { currentPassword: "old", newPassword: "new password", revokeOtherSessions: true };
+  await api.changePassword({ body, headers });
+  const poll = await api.getSession({ headers, asResponse: true });
+  assert.equal(await poll.json(), null);
+  assert.doesNotMatch(cookiesOf(poll), /session_token/u);
+
+  t.mock.timers.enable({ apis: ["Date"], now: Date.now() + 120_000 });
+  assert.match(cookiesOf(await api.getSession({ headers, asResponse: true })), /session_token=;/u);
+});
+
+test("Fastify: an expired cookie causes no warning about trackLogins", async (t) => {
+  const warn = t.mock.method(tenant, "warn");
+  const store = new JetonStore(tenant, { secret, subject: true });
+  const app = fastify();
+  const options = { store, secret, cookie: { secure: false, expires: new Date(1) } };
+  await app.register(fastifyCookie).register(fastifySession, options);
+  app.addHook("onRequest", store.trackLogins).get("/", () => "a page");
+  const { name, value } = (await app.inject("/")).cookies[0] ?? assert.fail();
+  await app.inject({ url: "/", cookies: { [name]: value } });
+  assert.equal(warn.mock.callCount(), 0);
+});
+
+test("a login keeps its age when a read or a write moves it to another secret", async (t) => {
+  const secrets = [secret, randomBytes(32).toString("base64")];
+  const options = { subject: true, kind: "moving" };
+  const old = new JetonStore(tenant, { ...options, secret: secrets });
+  const current = new JetonStore(tenant, { ...options, secret: [...secrets].reverse() });
+  const data = { cookie: new session.Cookie(), user: randomUUID(), seen: 0 };
+  await promisify(old.set.bind(old))("id", data);
+  const reads = t.mock.method(tenant.records, "get");
+  const creationTime = async (): Promise<Date> => {
+    await promisify(old.get.bind(old))("id");
+    const read = await reads.mock.calls.at(-1)?.result;
+    return read && "record" in read ? read.record.createdAt : assert.fail();
+  };
+  const createdAt = await creationTime();
+
+  assert(await promisify(current.get.bind(current))("id"));
+  await promisify(old.set.bind(old))("id", data);
+  assert.deepEqual(await creationTime(), createdAt);
+});

@@ -38,6 +38,7 @@ let cluster: Cluster;
 let tenant: Tenant;
 let provider: Provider;
 let issuer: string;
+let ip = "192.0.2.1";
 
 before(async () => {
   cluster = await Cluster.start(1);
@@ -47,7 +48,11 @@ before(async () => {
   issuer = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}`;
 
   provider = new Provider(issuer, {
-    adapter: jetonAdapter(tenant, { secret: randomBytes(32), namesSubjects: true }),
+    adapter: jetonAdapter(tenant, {
+      secret: randomBytes(32),
+      namesSubjects: true,
+      origin: () => ({ ip }),
+    }),
     clients: [
       {
         client_id: "web",
@@ -318,5 +323,48 @@ test("a session survives a suspension that begins during the change of its id", 
   const { url } = await browser.open(authorization(issuer).url, REDIRECT);
   await tenant.revocations.resume({ subject: "alice" });
   assert.equal(url.searchParams.get("code"), null);
+  assert(await isActive(await logIn(browser, silent)));
+});
+
+test("a logout holds if it comes just after a second tab has found the session's new id", async (t) => {
+  const outsideRequest = AsyncLocalStorage.snapshot();
+  const browser = new Browser();
+  const uid = await beginSession(browser);
+  beforeNext(t, "destroy", async () => {
+    await codeFrom(issuer, browser);
+    const lookup = t.mock.method(tenant.records, "newest", async (kind: string, key: string) => {
+      lookup.mock.restore();
+      const found = await tenant.records.newest(kind, key);
+      await outsideRequest(() => logOut(browser));
+      return found;
+    });
+  });
+  await codeFrom(issuer, browser);
+  assert.equal(await provider.Session.findByUid(uid), undefined);
+});
+
+test("the logout page ends a session whose cookie another tab has just replaced", async (t) => {
+  const browser = new Browser();
+  const uid = await beginSession(browser);
+  beforeNext(t, "find", () => codeFrom(issuer, browser));
+  await logOut(browser);
+  assert.equal(await provider.Session.findByUid(uid), undefined);
+});
+
+test("requests with an ended session's cookie store no empty sessions", async (t) => {
+  const browser = new Browser();
+  await beginSession(browser);
+  await tenant.logOut("alice");
+  const put = t.mock.method(tenant.records, "put");
+  await assert.rejects(logIn(browser, silent), /login_required/u);
+  assert.equal(put.mock.callCount(), 0);
+});
+
+test("a session's new id is not a new login from a revoked address", async () => {
+  const browser = new Browser();
+  await beginSession(browser);
+  ip = "192.0.2.2";
+  await tenant.revocations.revoke({ where: { ip } });
+  await codeFrom(issuer, browser);
   assert(await isActive(await logIn(browser, silent)));
 });
