@@ -451,3 +451,34 @@ def test_client_can_revoke_its_tokens_while_the_tenant_is_suspended(nodes: Clust
             nodes.expect("resume", "--tenant", "paused-proxy", "--tenant-wide")
             assert [call(web, token).status_code for token in ended.values()] == [401, 401]
             assert call(web, kept).status_code == 200
+
+
+@pytest.mark.parametrize("is_suspended", [True, False])
+def test_slow_refresh_cannot_restore_a_revoked_login_without_an_owner(
+    nodes: Cluster, is_suspended: bool
+) -> None:
+    tenant = f"slow-refresh-{is_suspended:d}"
+    nodes.expect("tenant", "create", tenant)
+
+    def revoking(path: str, body: bytes) -> bytes:
+        if b"grant_type=refresh_token" in body:
+            if is_suspended:
+                nodes.expect("suspend", "--tenant", tenant, "--tenant-wide", "--yes")
+            post(web, "/revoke", client, token=token["refresh_token"])
+            if is_suspended:
+                nodes.expect("resume", "--tenant", tenant, "--tenant-wide")
+        return upstream(path, body)
+
+    with answering(revoking) as other, answering(upstream) as revocations:
+        shared = "http://127.0.0.1:1", ",".join(nodes.endpoints), other
+        server = replica(*shared, tenant=tenant, upstream_revocation_endpoint=revocations)
+        app = server.http_app(stateless_http=True)
+        with serving(app) as url, httpx.Client(base_url=url, timeout=60) as web:
+            client = register(web)
+            token = log_in(web, client, "alice")
+            form = {"grant_type": "refresh_token", "refresh_token": token["refresh_token"]}
+            web.headers["connection"] = "close"  # The server drops the connection after a 500.
+            response = post(web, "/token", client, **form)
+            assert response.is_error
+            assert is_suspended or response.json()["error"] == "invalid_grant"
+            assert call(web, token).status_code == 401

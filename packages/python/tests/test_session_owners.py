@@ -368,3 +368,23 @@ def test_sessions_without_owners_cause_one_warning(
     for _ in range(sessions):
         owners.check_ownerless({key: "alice"}, is_new=True)
     assert len(caplog.records) == warnings and "alice" not in caplog.text
+
+
+def test_remembered_login_may_move_to_an_address_that_was_revoked_earlier(acme: Tenant) -> None:
+    name = token_hex()
+    address = "10.0.0.1"
+    browser = open_browser(acme, user=True, origin=lambda _: jeton.Origin(address))
+    browser.post(f"/login/{name}")
+    address = "10.0.0.2"
+    acme.revoke_where(subject=name, ip=address)
+    remember(browser, name)
+    assert browser.get("/me").text == name
+    assert browser.get_cookie("session") is not None
+
+
+def test_flask_login_cannot_log_in_a_user_with_an_empty_id(acme: Tenant) -> None:
+    browser = open_browser(acme, user=True)
+    with browser.application.test_request_context():
+        with pytest.raises(jeton.InvalidRequest):
+            flask_login.login_user(User(""), remember=True)
+        assert not flask.session.keys() & {"_user_id", "_remember"}

@@ -22,7 +22,7 @@ from jeton._refreshes import TIMEOUT
 from jeton._undelivered import Rotations
 from jeton.errors import Error
 from jeton.locks import give_back
-from jeton.model import unwrap
+from jeton.model import Refused, unwrap
 from jeton.tenant import Tenant
 from jeton.tokens import digest
 
@@ -48,6 +48,8 @@ The timeout is longer because a new upstream token would be lost if its write ti
 """
 is_revoking: ContextVar[bool] = ContextVar("jeton.fastmcp.revoking", default=False)
 """Whether the current request is for the revocation endpoint, which never grants access."""
+is_refreshing: ContextVar[bool] = ContextVar("jeton.fastmcp.refreshing", default=False)
+"""Whether FastMCP is storing refreshed upstream tokens, which must never create a login."""
 
 
 class RecordFailures:
@@ -101,6 +103,22 @@ async def _serve_revocation(app: Any, scope: Any, receive: Any, send: Any) -> No
         await app(scope, receive, send)
     finally:
         is_revoking.reset(before)
+
+
+async def _store_refreshed(proxy: Any, store: Any, upstream_token_set: Any, ttl: int) -> Any:
+    """Calls the proxy's method `store` so that it can't write a deleted login back.
+
+    FastMCP relies on a mark of the ended login, but a suspended tenant refuses that mark.
+    """
+    before = is_refreshing.set(True)
+    try:
+        return await store(upstream_token_set, ttl)
+    except Refused:
+        if await proxy._ended_grant_store.get(key=upstream_token_set.upstream_token_id):
+            return False
+        raise
+    finally:
+        is_refreshing.reset(before)
 
 
 def replicate(proxy: Any, tenant: Tenant) -> None:
@@ -174,6 +192,9 @@ def replicate(proxy: Any, tenant: Tenant) -> None:
                 route.app = partial(_serve_revocation, route.app)
         return routes
 
+    # Older versions of FastMCP lack this method.
+    if store := getattr(proxy, "_store_upstream_token_set", None):
+        proxy._store_upstream_token_set = partial(_store_refreshed, proxy, store)
     proxy.get_routes = get_marked_routes
     proxy._get_refresh_lock = lock
     proxy.exchange_authorization_code = exchange_code_with_lock

@@ -72,6 +72,7 @@ class RememberMe:
     def continue_login(self) -> None:
         """Links the request's new session to the "remember me" login that has restored it."""
         self._sessions.authentication = Authentication(self._tenant, self._position)
+        self._sessions.made_from = (_KIND, self._token)
         if not self._is_shared:
             self._sessions.lineage = (digest(self._token),)
 
@@ -141,6 +142,7 @@ class RememberMe:
                 lifetime=lifetime,
                 roots=session.roots,
                 authenticated_at=session.position,
+                made_from=session.location if session.roots.subject else None,
                 login=RecordLogin(ip=self._sessions.origin().ip if session.roots.subject else ""),
             )
             # Check for a concurrent logout only after the write. A logout deletes the session

@@ -91,6 +91,11 @@ class Session:
     that can have only one.
     """
 
+    @property
+    def location(self) -> tuple[str, str]:
+        """The kind and the key of the session's record."""
+        return _KIND, self.id
+
 
 class Values(dict[str, Any]):
     """The application's session dictionary.
@@ -163,6 +168,8 @@ class Sessions:
         """
         self.lineage: tuple[bytes, ...] = ()
         """The `Session.lineage` for the sessions that this request creates."""
+        self.made_from: tuple[str, str] | None = None
+        """The kind and key of the login that this request's new session continues, or None."""
         self.origin = origin
         """A function that returns the request's IP address and device, called only for a login."""
         self.authentication = Authentication(self._tenant)
@@ -539,6 +546,7 @@ class Sessions:
             idle=None if self._idle is None else clamp_lifetime(self._idle),
             roots=roots,
             authenticated_at=position,
+            made_from=self.made_from if owner and stored is None else None,
             login=login,
             index_keys=lineage,
         )

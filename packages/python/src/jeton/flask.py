@@ -16,6 +16,7 @@ from jeton._authentication import REQUEST_KEY
 from jeton._owners import Owners, UserOption
 from jeton._transport.blocking import run
 from jeton._web_sessions import Sessions, Values
+from jeton.errors import invalid
 from jeton.sync import Tenant
 
 if TYPE_CHECKING:
@@ -28,6 +29,7 @@ class _FlaskSession(Values, SessionMixin):
     """The object behind `flask.session`."""
 
     sessions: Sessions
+    owners: Owners
     remember_me: RememberMe | None = None
     is_restored = False
     """Whether Flask-Login has logged the user in from the "remember me" cookie in this request."""
@@ -83,6 +85,7 @@ class JetonSessions(SessionInterface):
         )
         session = _FlaskSession(run(sessions.open(cookie, request.method)), self._owners.keys)
         session.sessions = sessions
+        session.owners = self._owners
         request.environ[REQUEST_KEY] = sessions.authentication
         if hasattr(app, "login_manager"):
             # Import `_remember_me` only here, because it needs the optional package Flask-Login.
@@ -176,10 +179,22 @@ def _connect_to_flask_login() -> None:
     """
     import flask_login  # type: ignore[import-untyped]
 
+    flask_login.user_logged_in.connect(_refuse_empty_id)
     flask_login.user_logged_in.connect(_note_login)
     flask_login.user_logged_out.connect(_note_logout)
     flask_login.user_loaded_from_cookie.connect(_note_restoration)
     flask_login.session_protected.connect(_keep_hidden_login)
+
+
+def _refuse_empty_id(app: Flask, **_: object) -> None:
+    """Undoes a login with an empty ID, and raises `InvalidRequest`. No logout could name it."""
+    session = flask.session
+    if not isinstance(session, _FlaskSession) or session.login_id != "":
+        return
+    if session.owners.is_automatic and not session.owners.find(session):
+        session.pop("_user_id")
+        session.pop("_remember", None)
+        raise invalid("user", "has an empty ID, which no logout could name: check `get_id`")
 
 
 def _note_login(app: Flask, **_: object) -> None:

@@ -53,6 +53,7 @@ from jeton._fastmcp import (
     TOKEN_SETS,
     TRANSACTIONS,
     RecordFailures,
+    is_refreshing,
     is_revoking,
     storage_timeout,
 )
@@ -265,7 +266,11 @@ class JetonStore(AsyncKeyValue):
 
         Raises `InvalidTTLError`, `SerializationError` or `ValueTooLargeError` for invalid input.
         """
-        await self.put_many([key], [value], collection=collection, ttl=ttl)
+        if collection == TOKEN_SETS and is_refreshing.get():
+            self._warn_of_ownerless_logins()
+            unwrap(await self._update(collection, key, value, _lifetime(ttl)))
+        else:
+            await self.put_many([key], [value], collection=collection, ttl=ttl)
 
     async def delete(self, key: str, *, collection: str | None = None) -> bool:
         """Deletes a value. Returns whether there was one."""
@@ -353,8 +358,8 @@ class JetonStore(AsyncKeyValue):
 
     async def _update(
         self, collection: str, key: str, value: Mapping[str, Any], ttl: float | None
-    ) -> bool:
-        """Replaces a value and keeps its owner. Returns False if the value is gone or suspended."""
+    ) -> Updated | Refusal:
+        """Replaces a value and keeps its owner. Is refused if the value is gone or suspended."""
         for _ in range(_LOOKUPS_MAX):
             updated = await self._tenant.update_record(
                 _KIND,
@@ -367,7 +372,7 @@ class JetonStore(AsyncKeyValue):
             # different key. `_find` then moves the value back to this store's newest key, and the
             # loop repeats the update.
             if documents.result_or_none(updated) or not await self._find(collection, key, {}):
-                return not isinstance(updated, Refusal)
+                return updated
         raise Overloaded(_MOVING_MESSAGE)
 
     async def _rewrite(
