@@ -228,9 +228,14 @@ fn inherit_from_source(
         predicate::check_code(ctx.tenant_rows(tenant), &source, fields, &row.roots())?;
     }
 
-    // A login that moves to another record keeps its age, which `created_before` compares.
-    if row.matched_fields().is_some() && source.matched_fields().is_some() {
+    // A login that moves to another record keeps what predicates compare: its age, and its address
+    // unless the caller knows a newer one.
+    if let (Some(login), Some(source_login)) = (&mut row.login, &source.login)
+        && row.roots.subject.is_some()
+        && row.roots.subject == source.roots.subject
+    {
         row.created_at = row.created_at.min(source.created_at);
+        login.ip = login.ip.take().or_else(|| source_login.ip.clone());
     }
 
     row.origin = row.origin.min(source.origin);
