@@ -111,11 +111,13 @@ fn log_clocks(replica: &Replica, logged: &mut LoggedClockWarnings, jump: Option<
 /// corrected since they caused `jump` in the cluster's clock. Returns `None` otherwise, or if this
 /// node is not the leader.
 fn corrected_host_time(replica: &Replica, jump: &ClockJump) -> Option<UnixMs> {
-    let is_serving_leader = replica.is_serving_leader();
-    let (now, host_time) = replica.timestamp_source().cluster_and_voter_time()?;
-    if !is_serving_leader {
+    if !replica.is_serving_leader() {
         return None;
     }
+    // Setting the clock back makes expired logins valid again, so a majority must agree.
+    let timestamps = replica.timestamp_source();
+    let host_time = timestamps.wall_time_upper_bound(&replica.leadership().voters())?;
+    let (now, _) = timestamps.cluster_and_voter_time()?;
 
     // The real time is at least the time that the cluster's clock would show if it had not jumped.
     // So host clocks that show an earlier time are still incorrect.

@@ -239,6 +239,19 @@ impl TimestampSource {
         self.inner.lock().update_median(voter_sets, self.clock.uptime())
     }
 
+    /// Returns the earliest time that the wall clocks of a majority of `voters` have not passed, or
+    /// `None` unless a majority has reported recently. Unlike the median of the reports, a minority
+    /// of slow clocks can't lower it while other voters are down.
+    pub(crate) fn wall_time_upper_bound(&self, voters: &BTreeSet<NodeId>) -> Option<UnixMs> {
+        let uptime = self.clock.uptime();
+        let inner = self.inner.lock();
+        let reports = voters.iter().filter_map(|node| inner.fresh_report(*node, uptime));
+        let mut times: Vec<UnixMs> =
+            reports.map(|report| report.wall_time.extrapolate(uptime)).collect();
+        times.sort_unstable();
+        times.get(voters.len() / 2).copied()
+    }
+
     /// Returns the leader's timestamp for a new entry or read index. `last_applied_time` is the
     /// timestamp of the last applied entry.
     ///
@@ -705,6 +718,19 @@ mod tests {
         stamps.record_wall_clock(1, UnixMs(1_000_000), now);
         stamps.record_wall_clock(2, UnixMs(9_999_999_999), now);
         assert_eq!(stamps.median_wall_time(&voters(&[1, 2, 3])), Some(UnixMs(1_000_000)));
+    }
+
+    #[test]
+    fn only_a_majority_of_slow_clocks_lowers_the_upper_bound_of_the_wall_time() {
+        let (_, stamps) = single_node();
+        let now = Instant::now();
+        let voters = BTreeSet::from([1, 2, 3]);
+        stamps.record_wall_clock(1, UnixMs(1_000), now);
+        assert_eq!(stamps.wall_time_upper_bound(&voters), None);
+        stamps.record_wall_clock(2, T0, now);
+        assert_eq!(stamps.wall_time_upper_bound(&voters), Some(T0));
+        stamps.record_wall_clock(3, UnixMs(2_000), now);
+        assert_eq!(stamps.wall_time_upper_bound(&voters), Some(UnixMs(2_000)));
     }
 
     #[test]
