@@ -107,7 +107,11 @@ async fn vote_for(
     let request = VoteRequest { vote, last_log_id, leadership_transfer_from };
 
     let mut network = peers.new_heartbeat_client(status.node_id, &member).await;
-    let response = network.vote(request, RPCOption::new(CALL_TIMEOUT)).await?;
-    ensure!(response.vote_granted, "node {node} doesn't vote for the rival");
+    match network.vote(request, RPCOption::new(CALL_TIMEOUT)).await {
+        Ok(response) => ensure!(response.vote_granted, "node {node} doesn't vote for the rival"),
+        // This client lacks the rival's boot ids, so it discards the response. The caller still
+        // notices a refused vote, because no new term begins.
+        Err(error) => ensure!(error.to_string().contains("old copy"), error),
+    }
     Ok(())
 }
