@@ -161,12 +161,22 @@ async fn documented_tls_setup_admits_only_authorized_callers() -> Result<()> {
     let metrics = shell(dir.path(), &localize(&format!("{exports}{scrape}"))).await?;
     assert!(metrics.contains("jeton_ready 1"), "{metrics}");
 
+    // Something listens at this peer address, but it is the client port.
+    let write_settings = |advertises_client_port: bool| {
+        for (node, (client, peer)) in (1..).zip(&addresses) {
+            let home = dir.path().join(format!("node{node}"));
+            let settings = settings.replace("/etc/jeton/tls", &home.display().to_string());
+            let address = if advertises_client_port { client } else { peer };
+            let text = format!("peer_advertise = \"{address}\"\n{settings}");
+            std::fs::write(home.join("jeton.toml"), text)?;
+        }
+        anyhow::Ok(())
+    };
+    write_settings(true)?;
+    wait_for_result("changes its peer address").await?;
+
     // The check also tests new files under the old names, which the nodes haven't read yet.
-    for node in 1..=3 {
-        let home = dir.path().join(format!("node{node}"));
-        let settings = settings.replace("/etc/jeton/tls", &home.display().to_string());
-        std::fs::write(home.join("jeton.toml"), settings)?;
-    }
+    write_settings(false)?;
     wait_for_result("OK: node 1 can be stopped").await?;
     shell(dir.path(), "for home in node[123]; do cp -bS .old other/node/*.pem $home; done").await?;
     let result = shell(dir.path(), &can_stop).await?;

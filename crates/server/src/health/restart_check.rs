@@ -219,8 +219,19 @@ fn check_new_address(key: &str, address: SocketAddr, running: &Config) -> Option
 
 /// Checks that the other members would reach this node after a start with `next`.
 fn check_peer_address(node: &Node, running: &Config, next: &Config) -> Option<Alarm> {
-    let mistake = peer_address::find_mistake(running, next, &other_member_addresses(node))?;
-    Some(restart_fails(&mistake, "correct peer_listen or peer_advertise"))
+    if !peer_address::has_changed(running, next) {
+        return None;
+    }
+    let other_members = other_member_addresses(node);
+    if let Some(mistake) = peer_address::find_mistake(running, next, &other_members) {
+        return Some(restart_fails(&mistake, "correct peer_listen or peer_advertise"));
+    }
+
+    // This host can't see the firewalls and proxies between the members and its new address.
+    let description = "its next start changes its peer address, which no member has tried yet";
+    let advice = "if that is intended, check the address and the firewalls, and restart the node";
+    let alarm = Alarm::new(AlarmKind::RestartFails, description.to_owned(), advice);
+    (!other_members.is_empty()).then_some(alarm)
 }
 
 fn other_member_addresses(node: &Node) -> Vec<String> {

@@ -193,6 +193,10 @@ impl Disk for RealDisk {
 
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
         let stats = rustix::fs::statvfs(dir)?;
+        // Free blocks are useless without inodes. Some file systems don't count their inodes.
+        if stats.f_files > 0 && stats.f_favail == 0 {
+            return Ok(0);
+        }
         // Some file systems report a size of zero. Treat their free space as unlimited.
         let reports_size = stats.f_blocks > 0;
         Ok(if reports_size { stats.f_bavail.saturating_mul(stats.f_frsize) } else { u64::MAX })

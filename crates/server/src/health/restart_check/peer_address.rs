@@ -8,20 +8,20 @@ use crate::config::{Config, advertised_address};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
+/// Returns whether a start with `next` would listen on or advertise another peer address.
+pub(super) fn has_changed(running: &Config, next: &Config) -> bool {
+    next.peer_listen != running.peer_listen || advertised(next) != advertised(running)
+}
+
 /// Returns why the members at `other_members` would not reach this node after a start with `next`.
-/// Returns `None` if its peer addresses are unchanged, or if nothing speaks against them. Blocks.
+/// Returns `None` if this host can find no mistake in the changed addresses. Blocks.
 pub(super) fn find_mistake(
     running: &Config,
     next: &Config,
     other_members: &[String],
 ) -> Option<String> {
     let listen = next.peer_listen;
-    let address = advertised_address(&next.peer_advertise, listen);
-    let running_address = advertised_address(&running.peer_advertise, running.peer_listen);
-    if listen == running.peer_listen && address == running_address {
-        return None;
-    }
-
+    let address = advertised(next);
     let targets: Vec<SocketAddr> = match address.to_socket_addrs() {
         Ok(targets) => targets.collect(),
         Err(error) => return Some(format!("its peer address {address} doesn't resolve: {error}")),
@@ -44,7 +44,7 @@ pub(super) fn find_mistake(
 
     let old_port = running.peer_listen.port();
     let names_old_port = targets.iter().all(|target| target.port() == old_port);
-    if address == running_address && listen.port() != old_port && names_old_port {
+    if address == advertised(running) && listen.port() != old_port && names_old_port {
         return Some(format!("peer_listen is now {listen}, but peer_advertise is still {address}"));
     }
 
@@ -53,6 +53,10 @@ pub(super) fn find_mistake(
         return Some(format!("its peer address is now {address}, but nothing listens there"));
     }
     None
+}
+
+fn advertised(config: &Config) -> String {
+    advertised_address(&config.peer_advertise, config.peer_listen)
 }
 
 fn is_loopback(address: &SocketAddr) -> bool {
@@ -95,8 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn unchanged_and_consistently_changed_addresses_are_accepted() {
-        assert_eq!(check_change("0.0.0.0:7402", "192.0.2.1:7402"), None);
+    fn consistently_changed_addresses_are_no_mistake() {
         assert_eq!(check_change("0.0.0.0:8402", "192.0.2.1:8402"), None);
         assert_eq!(check_change("192.0.2.1:8402", ""), None);
     }
