@@ -176,14 +176,18 @@ async fn disconnected_waiter_is_skipped_and_a_retry_keeps_its_queue_position() {
     server.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn lock_granted_to_a_disconnected_waiter_is_passed_to_the_next_waiter() {
     let server = TestServer::start().await;
     let first_grant = expect_grant(acquire(&server, 1, 0).await.expect("a response"));
     let disconnected_waiter = spawn_waiter(&server, 2, 1).await;
     let next_waiter = spawn_waiter(&server, 3, 2).await;
 
+    // The release must not overtake the cancellation. With one worker thread, the node has seen the
+    // cancellation once a later call on the same connection has returned.
     disconnected_waiter.abort();
+    assert!(disconnected_waiter.await.is_err());
+    get_lock(&server).await;
     assert_eq!(release(&server, 10, 1, first_grant.fence).await, None);
     // The next waiter gets the lock. The previous lease can't simply have expired, because it lasts
     // an hour.
