@@ -73,9 +73,9 @@ const LIKELY_SEEDS: [(PlantedFault, u64); 8] = [
     (PlantedFault::IdleWinner, 1),
     (PlantedFault::IgnoredPromise, 1),
     (PlantedFault::ShortWait, 1_000_020),
-    (PlantedFault::UncountedVotes, 3),
+    (PlantedFault::UncountedVotes, 38),
     (PlantedFault::UnsyncedPromise, 1),
-    (PlantedFault::WallTimeLease, 6),
+    (PlantedFault::WallTimeLease, 4),
 ];
 /// The number of short simulations that run twice with the same seed, to check that they are
 /// deterministic.
