@@ -5,6 +5,7 @@ import static org.springframework.security.oauth2.core.endpoint.OAuth2ParameterN
 import static org.springframework.security.oauth2.core.endpoint.OAuth2ParameterNames.STATE;
 import static org.springframework.security.oauth2.core.endpoint.OAuth2ParameterNames.USER_CODE;
 
+import io.github.jetonstore.AccessClaims;
 import io.github.jetonstore.Answer;
 import io.github.jetonstore.Digest;
 import io.github.jetonstore.Family;
@@ -84,8 +85,11 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   private static final String KIND = "spring:authorization";
   private static final String ACCESS_KIND = "spring:access-token";
 
-  /** The request attribute with the key of the authorization whose token is being exchanged. */
+  /** The request attribute with the authorization whose token is being exchanged. */
   private static final String SUBJECT_LOGIN_ATTRIBUTE = "jeton.subject-login";
+
+  /** The stored attribute with the family id of the login from which an exchanged token derives. */
+  private static final String EXCHANGED_FROM_ATTRIBUTE = "jeton.exchanged-from";
 
   /** The maximum lifetime of a stored record, just below the cluster's limit of 400 days. */
   static final Duration LIFETIME_MAX = Duration.ofDays(399);
@@ -287,7 +291,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     Optional<Long> authenticatedAt = authenticatedAt(authorization, readMark);
     Transaction steps = new Transaction();
     // Refuse a token exchange if the subject token's login has ended since Spring looked it up.
-    subjectLogin(authorization).map(When::recordExists).ifPresent(steps::when);
+    Optional<OAuth2Authorization> subjectLogin = subjectLogin(authorization);
+    subjectLogin.ifPresent(login -> steps.when(When.recordExists(key(familyId(login)))));
     Step<Rotation<OpaqueToken>> rotation = null;
     if (refreshToken != null && readMark.refreshToken == null) {
       NewFamily family = family(authorization, client).id(readMark.family).ip(address);
@@ -309,7 +314,11 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     // Older releases hashed the family id and record keys with the secret. Authorizations that they
     // stored continue to use that scheme.
     boolean isLegacy = !readMark.family.equals(hex(Digest.of(authorization.getId())));
-    byte[] serialized = format.write(ReadMark.without(authorization), registered);
+    OAuth2Authorization.Builder content = OAuth2Authorization.from(ReadMark.without(authorization));
+    if (refreshToken == null) {
+      subjectLogin.ifPresent(login -> content.attribute(EXCHANGED_FROM_ATTRIBUTE, loginId(login)));
+    }
+    byte[] serialized = format.write(content.build(), registered);
     Step<Long> put = null;
     if (readMark.by != By.ACCESS_TOKEN) {
       NewRecord record = record(key, serialized, roots, expiresAt(authorization));
@@ -410,13 +419,13 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     return Optional.empty();
   }
 
-  /** Returns the key of the authorization from which this request's token exchange derives. */
-  private static Optional<RecordKey> subjectLogin(OAuth2Authorization exchanged) {
+  /** Returns the authorization from which this request's token exchange derives. */
+  private static Optional<OAuth2Authorization> subjectLogin(OAuth2Authorization exchanged) {
     if (!AuthorizationGrantType.TOKEN_EXCHANGE.equals(exchanged.getAuthorizationGrantType())) {
       return Optional.empty();
     }
     return CurrentRequest.get()
-        .map(request -> (RecordKey) request.getAttribute(SUBJECT_LOGIN_ATTRIBUTE));
+        .map(request -> (OAuth2Authorization) request.getAttribute(SUBJECT_LOGIN_ATTRIBUTE));
   }
 
   /**
@@ -520,20 +529,20 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   private void revokeAccessToken(
       OAuth2Authorization.Token<OAuth2AccessToken> access, String client) {
     Instant end = Objects.requireNonNullElse(access.getToken().getExpiresAt(), Instant.EPOCH);
-    Object id = access.getClaims() == null ? null : access.getClaims().get("jti");
+    String id = tokenId(access).orElse(null);
     if (id == null) {
       return;
     }
 
     try {
-      tenant.access().revoke(id.toString(), client, end).orElseThrow();
+      tenant.access().revoke(id, client, end).orElseThrow();
     } catch (JetonException e) {
       if (!e.reason().equals("INVALID_REQUEST")) {
         throw e;
       }
       // The cluster rejected the expiry, because it exceeds the tenant's access_ttl_max. Pass
       // Instant.EPOCH, which revokes the token for the longest time that the tenant allows.
-      tenant.access().revoke(id.toString(), client, Instant.EPOCH).orElseThrow();
+      tenant.access().revoke(id, client, Instant.EPOCH).orElseThrow();
     }
   }
 
@@ -626,7 +635,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   /** Finds an authorization by an access token, or returns null if the token's login has ended. */
   private OAuth2Authorization findByAccessToken(String token) {
     OAuth2Authorization found = find(ACCESS_KIND, token, By.ACCESS_TOKEN);
-    if (found == null) {
+    if (found == null || isDenied(found)) {
       return null;
     }
 
@@ -640,8 +649,34 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     }
     CurrentRequest.get()
         .filter(request -> token.equals(request.getParameter("subject_token")))
-        .ifPresent(request -> request.setAttribute(SUBJECT_LOGIN_ATTRIBUTE, login));
+        .ifPresent(request -> request.setAttribute(SUBJECT_LOGIN_ATTRIBUTE, found));
     return found;
+  }
+
+  /**
+   * Returns whether the cluster denies an access token although the token's record is active. The
+   * record survives a revocation by {@code jti}, and the end of a subject token's login.
+   */
+  private boolean isDenied(OAuth2Authorization found) {
+    OAuth2Authorization.Token<OAuth2AccessToken> access = found.getAccessToken();
+    if (access.isInvalidated()) {
+      return false;
+    }
+
+    long position = ReadMark.of(found).position;
+    String client = client(found.getRegisteredClientId()).getClientId();
+    AccessClaims claims =
+        AccessClaims.of(found.getPrincipalName(), client)
+            .withId(tokenId(access).orElse(""))
+            .withFamily(Objects.toString(found.getAttribute(EXCHANGED_FROM_ATTRIBUTE), ""))
+            .withPosition(position);
+    return !tenant.readingFrom(position).access().check(claims).orElseThrow().isActive();
+  }
+
+  private static Optional<String> tokenId(OAuth2Authorization.Token<OAuth2AccessToken> access) {
+    return Optional.ofNullable(access.getClaims())
+        .map(claims -> claims.get("jti"))
+        .map(Object::toString);
   }
 
   /**
@@ -882,7 +917,16 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
         .orElse(null);
   }
 
-  /** Returns the authorization's family id, which access tokens carry as a claim. */
+  /**
+   * Returns the family id that an authorization's access tokens carry as a claim. After any number
+   * of token exchanges, it is still that of the first login.
+   */
+  String loginId(OAuth2Authorization authorization) {
+    String exchangedFrom = authorization.getAttribute(EXCHANGED_FROM_ATTRIBUTE);
+    return exchangedFrom == null ? familyId(authorization) : exchangedFrom;
+  }
+
+  /** Returns the authorization's family id, which is also the key of its record. */
   String familyId(OAuth2Authorization authorization) {
     ReadMark readMark = ReadMark.of(authorization);
     return readMark == null ? hex(Digest.of(authorization.getId())) : readMark.family;

@@ -33,7 +33,7 @@ public final class JetonTokenCustomizer implements OAuth2TokenCustomizer<JwtEnco
     if (read != null) {
       // Revocations after this position apply to the token.
       context.getClaims().claim("jpos", Long.toUnsignedString(read.position));
-      context.getClaims().claim("jeton_family", authorizations.familyId(authorization));
+      context.getClaims().claim("jeton_family", authorizations.loginId(authorization));
     }
   }
 }

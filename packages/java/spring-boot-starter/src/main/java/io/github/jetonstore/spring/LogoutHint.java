@@ -55,6 +55,10 @@ record LogoutHint(
   /**
    * Returns a step that stores the data needed to accept an authorization's ID token as {@code
    * id_token_hint} in a later logout. {@code login} is the key of the authorization's record.
+   *
+   * <p>Run the step in the transaction that writes that record, which fails if the login has ended.
+   * The hint doesn't inherit the login's origin, because a revocation that has spared the family
+   * would then refuse the hint, and with it every refresh.
    */
   static Step<Long> put(
       Records records, OAuth2Authorization from, RecordKey login, Digest name, Instant expiresAt) {
@@ -74,7 +78,6 @@ record LogoutHint(
             .indexKey(login.digest())
             .indexKey(token.getTokenValue())
             .roots(Roots.NONE.withSubject(user))
-            .madeFrom(login)
             .expiresAt(expiresAt));
   }
 

@@ -493,6 +493,50 @@ class AuthorizationServerTest {
         "urn:ietf:params:oauth:token-type:access_token");
   }
 
+  private static String claim(Login.Response tokens, String name) {
+    return server.getBean(JwtDecoder.class).decode(tokens.text("access_token")).getClaim(name);
+  }
+
+  @Test
+  void exceptedFamilyStillRefreshes() throws Exception {
+    Login login = new Login(server, "edda", "web");
+    Login.Response kept = login.tokens();
+    Login.Response ended = login.tokens();
+    jeton("revoke", "--subject", "edda", "--except-family", claim(kept, "jeton_family"));
+    assertEquals("invalid_grant", login.refresh(ended).text("error"));
+    Login.Response refreshed = login.refresh(login.refresh(kept));
+    assertEquals(200, login.userInfo(refreshed, "access_token").status());
+    tenant.logOut("edda");
+    assertEquals("invalid_grant", login.refresh(refreshed).text("error"));
+  }
+
+  @Test
+  void issuerRefusesAnAccessTokenThatWasRevokedByItsId() throws Exception {
+    Login login = new Login(server, "finn", "web");
+    Login.Response tokens = login.tokens();
+    jeton("revoke", "--jti", claim(tokens, "jti"), "--client", "web");
+    assertEquals("false", login.introspect(tokens, "access_token").text("active"));
+    assertEquals(401, login.userInfo(tokens, "access_token").status());
+    assertEquals(200, login.userInfo(login.refresh(tokens), "access_token").status());
+  }
+
+  @Test
+  void chainOfExchangedTokensEndsWithItsFirstLogin() throws Exception {
+    Login login = new Login(server, "gus", "web");
+    Login service = new Login(server, "gus", "spa");
+    Login.Response tokens = login.tokens();
+    Login.Response first = exchangeToken(service, tokens);
+    Login.Response second = exchangeToken(service, first);
+    Login.Response unrelated = exchangeToken(service, login.tokens());
+    assertEquals(claim(tokens, "jeton_family"), claim(second, "jeton_family"));
+    login.revoke(tokens, "refresh_token");
+    for (Login.Response ended : List.of(first, second)) {
+      assertEquals("false", service.introspect(ended, "access_token").text("active"));
+      assertEquals("invalid_grant", exchangeToken(service, ended).text("error"));
+    }
+    assertEquals("true", service.introspect(unrelated, "access_token").text("active"));
+  }
+
   @Test
   void revocationOfAnAddressEndsAccessTokensWithoutARefreshToken() throws Exception {
     var service = server.getBean(JetonOAuth2AuthorizationService.class);
