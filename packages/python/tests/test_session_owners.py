@@ -388,3 +388,48 @@ def test_flask_login_cannot_log_in_a_user_with_an_empty_id(acme: Tenant) -> None
         with pytest.raises(jeton.InvalidRequest):
             flask_login.login_user(User(""), remember=True)
         assert not flask.session.keys() & {"_user_id", "_remember"}
+
+
+@pytest.mark.parametrize("is_older", [True, False])
+def test_password_change_replaces_a_remember_me_login_without_an_owner(
+    acme: Tenant, is_older: bool
+) -> None:
+    name = token_hex()
+    browser = open_browser(acme, user=False)
+    former = remember(browser, name, is_older)
+    assert browser.get("/me").text == name
+
+    browser.application.session_interface = JetonSessions(acme, user=True)
+    browser.post(f"/login/{name}?new_password&remember")
+    browser.delete_cookie("session")
+    assert browser.get("/me").text == name
+    browser.delete_cookie("session")
+    browser.set_cookie("remember_token", former)
+    assert browser.get("/me").text == ""
+
+
+@pytest.mark.parametrize("is_older", [True, False])
+def test_logout_applies_to_a_session_that_was_restored_later_without_an_owner(
+    acme: Tenant, is_older: bool
+) -> None:
+    name = token_hex()
+    browser = open_browser(acme, user=False)
+    remember(browser, name, is_older)
+    acme.log_out(name)
+    assert browser.get("/me").text == name
+    browser.post("/set?language=en")
+
+    browser.application.session_interface = JetonSessions(acme, user=True)
+    assert browser.get("/me").text == ""
+
+
+@pytest.mark.parametrize("query", ["concurrent_logout", "new_password"])
+def test_login_without_an_owner_is_dated_from_the_start_of_its_request_or_its_own_logout(
+    acme: Tenant, query: str
+) -> None:
+    name = token_hex()
+    browser = open_browser(acme, user=False)
+    browser.post(f"/login/{name}?{query}&remember")
+
+    browser.application.session_interface = JetonSessions(acme, user=True)
+    assert browser.get("/me").text == (name if query == "new_password" else "")

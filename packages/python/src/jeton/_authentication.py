@@ -102,6 +102,13 @@ class Authentication:
         # end the new login.
         return max(self.position, self._own_logouts.get(subject, 0), self._own_logouts.get("", 0))
 
+    async def position_for_unknown_user(self) -> int:
+        """Returns `authenticated_at` for a login without an owner. Raises `Error` if a call failed.
+
+        The position is not before any of the request's own logouts, because each may name the user.
+        """
+        return max([await self.position_for(""), *self._own_logouts.values()])
+
     def has_logged_out(self, subject: str) -> bool:
         """Returns whether this request has itself revoked logins of `subject`."""
         return subject in self._own_logouts

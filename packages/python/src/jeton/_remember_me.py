@@ -130,7 +130,7 @@ class RememberMe:
         lifetime = clamp_lifetime(max(1, expires.timestamp() - time())) if expires else LIFETIME_MAX
 
         record = await self._find() if self._token else None
-        if record is not None and self._open(record) == cookie:
+        if record is not None and await self._can_renew(record, cookie, session.roots.subject):
             token = self._token
             written = await self._tenant.update_record(_KIND, token, lifetime=lifetime)
         else:
@@ -157,6 +157,15 @@ class RememberMe:
             self._remove_headers(response)
             response.headers.add("Set-Cookie", header)
 
+    async def _can_renew(self, record: Record, cookie: str, owner: str) -> bool:
+        """Returns whether `record` is an unrevoked login of the user of Flask-Login's `cookie`."""
+        if self._open(record) != cookie:
+            return False
+        if owner and not record.roots.subject:
+            # The user's logouts reach the record only once it has its owner.
+            return await self._store_owner(record, owner)
+        return True
+
     async def _use(self, owners: Owners) -> str:
         """Returns Flask-Login's cookie from the login's record, or "" if the login is refused.
 
@@ -169,10 +178,15 @@ class RememberMe:
         user = self._decode(cookie)
         if user is None:
             return ""
+        self._position = record.origin_position
+        subject = record.roots.subject or owners.find({"_user_id": user})
+        return cookie if await self._store_owner(record, subject) else ""
 
+    async def _store_owner(self, record: Record, subject: str) -> bool:
+        """Stores a login's owner, address and device. Returns whether the login is active."""
         roots = record.roots
         login = RecordLogin()
-        if subject := roots.subject or owners.find({"_user_id": user}):
+        if subject:
             origin = self._sessions.origin()
             roots = replace(roots, subject=subject, device=origin.device or roots.device)
             login = RecordLogin(ip=origin.ip)
@@ -190,11 +204,10 @@ class RememberMe:
         except InvalidRequest:
             # The cluster rejects the user's ID as a subject. Refuse the login, because no logout
             # could end it.
-            return ""
+            return False
         if isinstance(written, Refusal) and written.code is RefusalCode.REVOKED:
             unwrap(await self._tenant.delete_record(_KIND, self._token))
-        self._position = record.origin_position
-        return "" if result_or_none(written) is None else cookie
+        return result_or_none(written) is not None
 
     async def _find(self) -> Record | None:
         """Returns the record of the "remember me" login, even if it is suspended, or None."""

@@ -523,6 +523,10 @@ class Sessions:
         if not owner:
             roots = Roots()
             position = None
+            if stored is None and usual_users(values):
+                # The login may get its owner later. All logouts since the user's authentication
+                # must then apply, and a "remember me" login can be much older than its session.
+                position = await self.authentication.position_for_unknown_user()
             is_anonymous = self._owners.check_ownerless(values, is_new=stored is None)
             login = RecordLogin(anonymous=is_anonymous)
         elif stored is not None and stored.roots.subject == owner:
