@@ -235,7 +235,11 @@ def test_revoking_a_user_also_ends_logins_created_before_the_user_option_was_ena
         ):
             client = register(web)
             tokens = {name: log_in(web, client, name) for name in ("early", "late")}
-        nodes.expect("revoke", "--tenant", "acme", "--subject", "early")
+            login = Login(web, client)
+            nodes.expect("revoke", "--tenant", "acme", "--subject", "early")
+            sent = {"code": "early", "state": login.sent["state"]}
+            code = parameters(web.get("/auth/callback", params=sent))["code"]
+            tokens["in progress"] = exchange(web, client, login.form(code))
 
         app = replica(*shared, user=True).http_app()
         with serving(app) as url, httpx.Client(base_url=url, timeout=60) as web:
@@ -482,3 +486,22 @@ def test_slow_refresh_cannot_restore_a_revoked_login_without_an_owner(
             assert response.is_error
             assert is_suspended or response.json()["error"] == "invalid_grant"
             assert call(web, token).status_code == 401
+
+
+def test_revoking_an_access_token_ends_its_login_unless_a_refresh_token_remains(
+    nodes: Cluster,
+) -> None:
+    def issuing(path: str, body: bytes) -> bytes:
+        tokens = upstream(path, body)
+        return tokens if b"code=renewable" in body else tokens.replace(b"refresh_token", b"ignored")
+
+    with answering(issuing) as other:
+        shared = "http://127.0.0.1:1", ",".join(nodes.endpoints), other
+        app = replica(*shared, user=True, upstream_revocation_endpoint=other).http_app()
+        with serving(app) as url, httpx.Client(base_url=url, timeout=60) as web:
+            client = register(web)
+            for name in ("renewable", "single"):
+                token = log_in(web, client, name)["access_token"]
+                assert post(web, "/revoke", client, token=token).status_code == 200
+    assert "is active" in nodes.expect("why", "--tenant", "acme", "renewable")
+    assert "is active" not in nodes.expect("why", "--tenant", "acme", "single")

@@ -46,6 +46,11 @@ storage_timeout: ContextVar[float | None] = ContextVar("jeton.patience", default
 
 The timeout is longer because a new upstream token would be lost if its write timed out.
 """
+login_position: ContextVar[int | None] = ContextVar("jeton.fastmcp.login", default=None)
+"""The log position at which the current login began.
+
+It is set only while FastMCP's proxy creates the login's code or stores its upstream tokens.
+"""
 is_revoking: ContextVar[bool] = ContextVar("jeton.fastmcp.revoking", default=False)
 """Whether the current request is for the revocation endpoint, which never grants access."""
 is_refreshing: ContextVar[bool] = ContextVar("jeton.fastmcp.refreshing", default=False)

@@ -30,6 +30,7 @@ from jeton._fastmcp import (
     TOKEN_SETS,
     TRANSACTIONS,
     RecordFailures,
+    login_position,
     storage_timeout,
 )
 from jeton._owners import UserOption, subject_of
@@ -48,11 +49,6 @@ _CLIENT_BYTES_MAX = 256
 """Maximum size of an OAuth client's ID in the cluster."""
 _refreshed_set: ContextVar[str | None] = ContextVar("jeton.fastmcp.set", default=None)
 """The upstream tokens that the current request has read under the refresh lock, as JSON."""
-_authenticated_at: ContextVar[int | None] = ContextVar("jeton.fastmcp.login", default=None)
-"""The log position at which the current login began.
-
-It is set only while FastMCP's proxy creates the login's code or stores its upstream tokens.
-"""
 _unspent_code: ContextVar[str | None] = ContextVar("jeton.fastmcp.code", default=None)
 """The authorization code that FastMCP's proxy is exchanging, or None once the code is deleted."""
 _reused_from: ContextVar[Origin | None] = ContextVar("jeton.fastmcp.reuse", default=None)
@@ -69,6 +65,8 @@ def name_owners(proxy: Any, user: UserOption | None, origin: OriginOption) -> No
         if user:
             raise invalid("user", "needs a JetonStore, without wrappers, as the client_storage")
         return
+    # A login without an owner needs its position, too, because it may get its owner later.
+    _pass_on_positions(proxy, store)
     if user is None:
         store._warn_of_ownerless_logins()
     elif not user:
@@ -77,7 +75,7 @@ def name_owners(proxy: Any, user: UserOption | None, origin: OriginOption) -> No
         logins = _Logins(proxy, store, user, origin)
         proxy._code_store._key_value = logins
         proxy._upstream_token_store._key_value = logins
-        _pass_on_positions(proxy, store)
+        _end_logins_with_their_only_token(proxy)
         # Older versions of FastMCP don't detect the reuse of a refresh token.
         if hasattr(proxy, "_end_grant_on_refresh_reuse"):
             _report_thefts(proxy, origin)
@@ -161,7 +159,7 @@ class _Logins:
         self, key: str, value: Mapping[str, Any], *, collection: str, ttl: float | None = None
     ) -> None:
         """Stores a value. Raises `TokenError` if its login is revoked or suspended."""
-        position = _authenticated_at.get()
+        position = login_position.get()
         if collection == CODES:
             unwrap(await self._store._write(collection, key, value, ttl, authenticated_at=position))
             return
@@ -250,7 +248,7 @@ class _Logins:
 
 
 def _pass_on_positions(proxy: Any, store: JetonStore) -> None:
-    """Patches the proxy to set `_authenticated_at` while it creates a code or a token set."""
+    """Patches the proxy to set `login_position` while it creates a code or a token set."""
     handle_callback = proxy._handle_idp_callback
     exchange_code = proxy.exchange_authorization_code
 
@@ -260,23 +258,43 @@ def _pass_on_positions(proxy: Any, store: JetonStore) -> None:
 
     async def handle_callback_with_position(request: Any) -> Any:
         transaction = request.query_params.get("state", "")
-        before = _authenticated_at.set(await position_of(TRANSACTIONS, transaction))
+        before = login_position.set(await position_of(TRANSACTIONS, transaction))
         try:
             return await handle_callback(request)
         finally:
-            _authenticated_at.reset(before)
+            login_position.reset(before)
 
     async def exchange_code_with_position(client: Any, authorization_code: Any) -> Any:
-        before = _authenticated_at.set(await position_of(CODES, authorization_code.code))
+        before = login_position.set(await position_of(CODES, authorization_code.code))
         code_before = _unspent_code.set(authorization_code.code)
         try:
             return await exchange_code(client, authorization_code)
         finally:
             _unspent_code.reset(code_before)
-            _authenticated_at.reset(before)
+            login_position.reset(before)
 
     proxy._handle_idp_callback = handle_callback_with_position
     proxy.exchange_authorization_code = exchange_code_with_position
+
+
+def _end_logins_with_their_only_token(proxy: Any) -> None:
+    """Patches the proxy to delete a login without a refresh token when its access token is revoked.
+
+    The proxy would keep the unreachable token set, which the cluster lists as an active login.
+    """
+    revoke = proxy.revoke_token
+
+    async def revoke_with_login(token: Any) -> None:
+        # Refresh tokens, and the access tokens of older versions of FastMCP, lack this attribute.
+        jti = getattr(token, "fastmcp_jti", None)
+        mapping = await proxy._jti_mapping_store.get(key=jti) if jti else None
+        await revoke(token)
+        if mapping is not None:
+            token_set = await proxy._upstream_token_store.get(key=mapping.upstream_token_id)
+            if token_set is not None and not token_set.refresh_token:
+                await proxy._upstream_token_store.delete(key=mapping.upstream_token_id)
+
+    proxy.revoke_token = revoke_with_login
 
 
 def _report_thefts(proxy: Any, origin: OriginOption) -> None:

@@ -55,6 +55,7 @@ from jeton._fastmcp import (
     RecordFailures,
     is_refreshing,
     is_revoking,
+    login_position,
     storage_timeout,
 )
 from jeton.errors import Overloaded, SealError, invalid
@@ -327,6 +328,8 @@ class JetonStore(AsyncKeyValue):
         async def put_one(key: str, value: bytes) -> None:
             record_key = self._digests(collection, key)[0]
             position = reads.get(record_key)
+            if collection in (CODES, TOKEN_SETS):
+                position = login_position.get() or position
             written = await self._put(
                 collection, key, value, lifetime=lifetime, authenticated_at=position, login=login
             )
