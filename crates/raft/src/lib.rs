@@ -73,7 +73,7 @@ pub use health::problem::HealthProblem;
 pub use health::status::{MemberStatus, NodeStatus};
 pub use maintenance::backup::{Backup, stream_file};
 pub use node::peer_handler::RelayHandler;
-pub use node::start::is_member_dir;
+pub use node::start::{check_start, is_member_dir};
 pub use node::{Node, StartingNode};
 #[doc(hidden)]
 pub use peer::fuzzing;

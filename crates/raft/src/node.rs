@@ -442,6 +442,11 @@ impl Node {
         Box::pin(self.inner.components.introductions.find_refusing_member())
     }
 
+    /// Returns a running member that accepts only connections with TLS.
+    pub fn find_member_refusing_plaintext(&self) -> BoxFuture<'_, Option<NodeId>> {
+        Box::pin(self.inner.components.monitor.find_member_refusing_plaintext())
+    }
+
     /// Writes the file `LIVES` again if it is missing or damaged. Blocks.
     ///
     /// # Errors

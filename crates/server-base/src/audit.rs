@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use jeton_core::audit::{NoteAudit, chain};
 use jeton_core::command::{Command, KeyMaterial, Operation};
-use jeton_raft::{Clock, Node};
+use jeton_raft::{Alarm, AlarmKind, Clock, Node};
 use jeton_storage::disk::{Disk, RealDisk};
 use jeton_wire::Failure;
 use jeton_wire::failure::reason;
@@ -152,6 +152,17 @@ impl AuditLog {
     /// Returns the log's MAC key, if the log is enabled.
     pub fn key(&self) -> Option<KeyMaterial> {
         self.writer.as_ref().map(AuditWriter::key)
+    }
+
+    /// Returns a problem while the node refuses calls because it can't write the log.
+    #[must_use]
+    pub fn alarm(&self) -> Option<Alarm> {
+        if !self.is_required || !self.writer.as_ref()?.has_failed() {
+            return None;
+        }
+        let description = "it can't write its audit log, so it refuses logouts".to_owned();
+        let advice = "check the disk and the permissions of audit_log";
+        Some(Alarm::new(AlarmKind::AuditFails, description, advice))
     }
 
     /// Fails if the log is required but currently can't be written.

@@ -156,6 +156,7 @@ pub(crate) async fn monitor(
         alarms.extend(restart_findings.alarms);
         alarms.extend(services.metrics.backup_alarms.lock().clone());
         alarms.extend(event_transmitter.alarm());
+        alarms.extend(services.access.audit.alarm());
         services.node.set_alarms(alarms);
         restart_check.requests().mark_published(restart_findings.request);
         services.metrics.log_lines_lost.store(logging::lost_lines(), Ordering::Relaxed);

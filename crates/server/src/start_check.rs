@@ -13,11 +13,12 @@ use std::sync::Arc;
 
 use jeton_core::text::error_chain;
 use jeton_raft::StartError as NodeError;
+use jeton_server_base::audit;
 use jeton_server_base::connections::accept;
 use jeton_server_oauth::jwt::verify::TokenVerifier;
 use jeton_storage::boot_history;
 use jeton_storage::data_dir::{DataDir, DataDirError, ENTRIES_OPENED_AT_START};
-use jeton_storage::disk::RealDisk;
+use jeton_storage::disk::{Disk as _, RealDisk};
 use jeton_storage::encryption::{self, OperatorKeys};
 use jeton_storage::ownership::NodeDirs;
 use jeton_tls::TlsMode;
@@ -27,7 +28,8 @@ use rustix::io::Errno;
 
 use crate::backups::Backups;
 use crate::certificates::Certificates;
-use crate::config::{Config, ConfigError, InvalidSetting, encryption_keys};
+use crate::config::encryption_keys::{self, KeyError, KnownKeys};
+use crate::config::{Config, ConfigError, InvalidSetting};
 use crate::start_error::StartError;
 
 /// Whether a check runs the commands in `encryption_keys`, and reads keys from pipes.
@@ -35,23 +37,34 @@ use crate::start_error::StartError;
 pub enum KeyCommands {
     /// Get all keys, as a start does.
     Run,
-    /// If any key comes from a command or a pipe, leave the keys unchecked.
+    /// If any key comes from a command or a pipe, check only that the other keys can be read.
     Skip,
 }
 
 /// Returns the errors that starting a node would cause. `config` must have passed validation. A
 /// certificate that other members would refuse counts as an error, too.
 pub async fn find_errors(config: Config, key_commands: KeyCommands) -> Vec<StartError> {
+    let entries = &config.encryption_keys;
+    let keys = match key_commands {
+        KeyCommands::Run => encryption_keys::read(entries).await.map(Some),
+        KeyCommands::Skip => encryption_keys::reread(entries, &KnownKeys::new()).await,
+    };
+    find_errors_with_keys(config, keys).await
+}
+
+/// Like [`find_errors`], for a caller that has read the keys. `None` leaves encryption unchecked.
+pub(crate) async fn find_errors_with_keys(
+    config: Config,
+    keys: Result<Option<OperatorKeys>, KeyError>,
+) -> Vec<StartError> {
     let mut errors = Vec::new();
-    let mut keys = None;
-    let should_read_keys = key_commands == KeyCommands::Run
-        || encryption_keys::can_reread(&config.encryption_keys).await;
-    if should_read_keys {
-        match encryption_keys::read(&config.encryption_keys).await {
-            Ok(read) => keys = Some(OperatorKeys { required: config.encryption_required, ..read }),
-            Err(error) => errors.push(error.into()),
+    let keys = match keys {
+        Ok(keys) => keys.map(|keys| OperatorKeys { required: config.encryption_required, ..keys }),
+        Err(error) => {
+            errors.push(error.into());
+            None
         }
-    }
+    };
 
     let check_files = move || {
         [
@@ -60,8 +73,9 @@ pub async fn find_errors(config: Config, key_commands: KeyCommands) -> Vec<Start
             read_client_keys(&config).err(),
             check_address(config.client_listen, "client_listen").err(),
             check_address(config.peer_listen, "peer_listen").err(),
+            check_distinct_ports(&config).err(),
             check_backup_destination(&config).err(),
-            check_data_dir(&config.data_dir, keys.as_ref()).err().map(StartError::from),
+            check_data_dir(&config, keys.as_ref()).err().map(StartError::from),
             check_audit_log(&config.audit_log).err(),
         ]
     };
@@ -126,13 +140,31 @@ fn check_certificates(config: &Config) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Checks that the IP address belongs to this machine. Binds an ephemeral port, because a running
-/// node may hold the configured one.
+/// Checks that this user may bind the address. A running node may hold it, which is no error. The
+/// socket doesn't listen, so it doesn't keep a node from starting.
 fn check_address(address: SocketAddr, key: &'static str) -> Result<(), StartError> {
-    let mut any_port = address;
-    any_port.set_port(0);
-    accept::bind(any_port).map_err(|source| StartError::Listen { address, key, source })?;
+    match accept::bind(address) {
+        Err(source) if source.kind() != io::ErrorKind::AddrInUse => {
+            Err(StartError::Listen { address, key, source })
+        }
+        _ => Ok(()),
+    }
+}
+
+fn check_distinct_ports(config: &Config) -> Result<(), StartError> {
+    let address = config.client_listen;
+    let is_same_family = address.is_ipv4() == config.peer_listen.is_ipv4();
+    if address.port() != 0 && is_same_family && addresses_overlap(address, config.peer_listen) {
+        let source = io::Error::new(io::ErrorKind::AddrInUse, "peer_listen has the same port");
+        return Err(StartError::Listen { address, key: "client_listen", source });
+    }
     Ok(())
+}
+
+/// Returns whether a listener on one address occupies the other one.
+pub(crate) fn addresses_overlap(first: SocketAddr, second: SocketAddr) -> bool {
+    let has_wildcard = first.ip().is_unspecified() || second.ip().is_unspecified();
+    first.port() == second.port() && (has_wildcard || first.ip() == second.ip())
 }
 
 fn check_backup_destination(config: &Config) -> Result<(), StartError> {
@@ -147,16 +179,20 @@ fn check_backup_destination(config: &Config) -> Result<(), StartError> {
 
 /// Checks that the data directory is writable and, if it exists, that a node could open it. Without
 /// `keys`, its encryption is left unchecked.
-fn check_data_dir(path: &Path, keys: Option<&OperatorKeys>) -> Result<(), NodeError> {
+fn check_data_dir(config: &Config, keys: Option<&OperatorKeys>) -> Result<(), NodeError> {
+    let path = config.data_dir.as_path();
+    let node_config = config.node_config(config.client_listen, config.peer_listen);
     if let Err(source) = check_writable(path) {
         let error = DataDirError::Io { operation: "write to", path: path.to_owned(), source };
         return Err(NodeError::DataDir(error.into()));
     }
     if !path.exists() {
-        return Ok(());
+        return jeton_raft::check_start(&node_config, None);
     }
 
-    check_file_permissions(path).map_err(|error| NodeError::DataDir(error.into()))?;
+    for name in ENTRIES_OPENED_AT_START {
+        check_permissions(&path.join(name)).map_err(|error| NodeError::DataDir(error.into()))?;
+    }
     let dir = DataDir::open_to_read(Arc::new(RealDisk), path)
         .map_err(|error| NodeError::DataDir(error.into()))?;
     if dir.is_outdated().map_err(|error| NodeError::DataDir(error.into()))? {
@@ -174,18 +210,27 @@ fn check_data_dir(path: &Path, keys: Option<&OperatorKeys>) -> Result<(), NodeEr
 
     boot_history::read(&dir).map_err(|error| NodeError::DataDir(error.into()))?;
     let node_dirs = NodeDirs { dir: &dir, log: &path.join("log"), state: &path.join("state") };
-    node_dirs.check_unopened().map_err(|error| NodeError::Ownership(error.into()))
+    node_dirs.check_unopened().map_err(|error| NodeError::Ownership(error.into()))?;
+    jeton_raft::check_start(&node_config, Some(&dir))
 }
 
-/// Checks that this user may open the node's own files, which a run as root may have taken over.
-fn check_file_permissions(data_dir: &Path) -> Result<(), DataDirError> {
-    for name in ENTRIES_OPENED_AT_START {
-        let path = data_dir.join(name);
-        match access(&path, Access::READ_OK | Access::WRITE_OK) {
-            Ok(()) | Err(Errno::NOENT) => {}
-            Err(error) => {
-                return Err(DataDirError::Io { operation: "open", path, source: error.into() });
-            }
+/// Checks that this user may open `path` and the node's files below it, which a run as root may
+/// have taken over.
+pub(crate) fn check_permissions(path: &Path) -> Result<(), DataDirError> {
+    match access(path, Access::READ_OK | Access::WRITE_OK) {
+        Ok(()) | Err(Errno::NOENT) => {}
+        Err(error) => {
+            let path = path.to_owned();
+            return Err(DataDirError::Io { operation: "open", path, source: error.into() });
+        }
+    }
+
+    // Listing fails for a file, and for a directory that the running node has just removed.
+    for name in RealDisk.list(path).unwrap_or_default() {
+        // A start ignores an operator's copies, such as `OWNER.bak`.
+        let is_foreign = name == "lost+found" || name.trim_end_matches(".tmp").contains('.');
+        if !is_foreign {
+            check_permissions(&path.join(name))?;
         }
     }
     Ok(())
@@ -195,8 +240,12 @@ fn check_audit_log(file: &Path) -> Result<(), StartError> {
     if file.as_os_str().is_empty() {
         return Ok(());
     }
-    let result =
-        if file.is_dir() { Err(io::ErrorKind::IsADirectory.into()) } else { check_writable(file) };
+    let result = if file.is_file() || file.is_dir() {
+        // A start also reads the file, and looks for its rotated predecessors.
+        RealDisk.open(file).and_then(|_| audit::files(&RealDisk, file)).map(drop)
+    } else {
+        check_writable(file)
+    };
     result.map_err(|source| StartError::Audit { file: file.to_owned(), source })
 }
 

@@ -86,8 +86,22 @@ pub const LOGINS_KEY: &str = "KEY";
 /// logins may still be encrypted with an earlier key.
 pub const LOGINS_REKEYING: &str = "REKEYING";
 /// The files and subdirectories that a starting node must be allowed to open, if they exist.
-pub const ENTRIES_OPENED_AT_START: [&str; 12] =
-    [LOCK, STAMP, AUDIT, KEYS, LIVES, INIT, YIELDED, DOUBLES, "SKIPPED", "APPLIED", "log", "state"];
+pub const ENTRIES_OPENED_AT_START: [&str; 14] = [
+    LOCK,
+    STAMP,
+    AUDIT,
+    KEYS,
+    LIVES,
+    "LIVES.tmp",
+    "logins/KEY",
+    INIT,
+    YIELDED,
+    DOUBLES,
+    "SKIPPED",
+    "APPLIED",
+    "log",
+    "state",
+];
 
 /// The names of the files and subdirectories that a data directory may contain before any node has
 /// used it.

@@ -249,26 +249,34 @@ async fn connect_to_member(
     Ok(connection)
 }
 
-/// A handshake with a member has failed because of a certificate. Contains the reason.
+/// Why a TLS handshake with a member has failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HandshakeRefusal {
     /// The member refuses this node's certificate.
     ByMember(String),
     /// This node refuses the member's certificate.
     ByThisNode(String),
+    /// The member responds in plaintext, or closes the connection.
+    NoTls,
 }
 
 impl HandshakeRefusal {
     /// Opens a new connection to the member at `address`, with the certificate of `local_port`.
-    /// Returns `None` if the handshake succeeds, or fails for another reason than a certificate.
+    /// Returns `None` if the handshake succeeds, or the member can't be reached.
     /// The caller must set a timeout.
     pub async fn probe(local_port: &TlsPort, address: &str) -> Option<Self> {
         let (host, port) = address.rsplit_once(':')?;
         let host = host.trim_matches(['[', ']']);
         let stream = addresses::connect(host, port.parse().ok()?).await.ok()?;
         let error = match handshake(local_port.client_config()?, host, stream).await {
-            // In TLS 1.3, the member's alert arrives in place of its first HTTP/2 frame.
-            Ok(mut stream) => stream.read_u8().await.err()?,
+            Ok(mut stream) => {
+                if peer_certificate(&stream).is_some_and(|peer| local_port.is_revoked(&peer)) {
+                    return Some(Self::ByThisNode(revoked_error().to_string()));
+                }
+                // In TLS 1.3, the member's alert arrives in place of its first HTTP/2 frame.
+                stream.read_u8().await.err()?
+            }
+            Err(error) if peer_lacks_tls(&error) => return Some(Self::NoTls),
             Err(error) => error,
         };
 

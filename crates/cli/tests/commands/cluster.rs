@@ -187,6 +187,36 @@ async fn node_can_be_stopped_only_while_the_others_are_a_healthy_majority() {
 }
 
 #[tokio::test]
+async fn node_must_not_be_restarted_with_a_peer_tls_mode_that_the_members_cannot_use() {
+    let dir = tempfile::tempdir().unwrap();
+    let folder = dir.path().display();
+    let authority = jeton(&format!("pki authority {folder}/ca"), "").await;
+    assert_eq!(exit_code(&authority), 0, "{authority:?}");
+    let issue = format!("pki node one.example --authority {folder}/ca --to {folder}/node");
+    let certificate = jeton(&issue, "").await;
+    assert_eq!(exit_code(&certificate), 0, "{certificate:?}");
+
+    let settings = tempfile::NamedTempFile::new().unwrap();
+    let mut spec = ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), 3);
+    spec.flags = vec!["--config".into(), settings.path().into(), "--timing=regions".into()];
+    let mut cluster = Cluster::start(spec).unwrap();
+    cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
+    let endpoints = cluster.endpoints().join(",");
+    wait_for_result(&endpoints, "OK").await;
+
+    let next_settings = format!(
+        "peer_tls = 'require'\n\
+         peer_tls_certificate = '{folder}/node/cert.pem'\n\
+         peer_tls_key = '{folder}/node/key.pem'\n\
+         peer_tls_authorities = '{folder}/node/ca.pem'\n"
+    );
+    settings.as_file().write_all(next_settings.as_bytes()).unwrap();
+    let (refusal, exit) = json("cluster check --can-stop 1", &endpoints).await;
+    assert_eq!(exit, 1, "{refusal}");
+    assert!(refusal["summary"].as_str().unwrap().contains("would cut off node"), "{refusal}");
+}
+
+#[tokio::test]
 async fn other_nodes_report_a_member_with_different_access_control() {
     let settings = tempfile::NamedTempFile::new().unwrap();
     let mut spec = ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), 3);

@@ -177,3 +177,19 @@ async fn only_a_strict_check_runs_key_commands() {
     assert_eq!(run_config(&["check", keys], &variables).await.0["doubts"], json!([]));
     assert_eq!(run_config(&["check", "--strict", keys], &variables).await.1, 74);
 }
+
+#[tokio::test]
+async fn strict_check_refuses_addresses_that_a_start_would_refuse() {
+    let dir = tempfile::tempdir().unwrap();
+    let variables = [("JETON_DATA_DIR", dir.path().to_str().unwrap())];
+    for (flags, message) in [
+        ("--join=127.0.0.1:7402,127.0.0.1:7412", "--bootstrap-expect is 1"),
+        ("--client-listen=0.0.0.0:7402 --client-advertise=127.0.0.1:7402", "the same port"),
+    ] {
+        let arguments: Vec<&str> =
+            ["check", "--strict"].into_iter().chain(flags.split(' ')).collect();
+        let (report, exit) = run_config(&arguments, &variables).await;
+        assert_ne!(exit, 0, "{report}");
+        assert!(report["problems"].to_string().contains(message), "{report}");
+    }
+}

@@ -40,6 +40,8 @@ async fn try_handshake(port: &TlsPort, node: NodeId, address: String) -> Option<
     let (kind, reason) = match refusal? {
         HandshakeRefusal::ByMember(reason) => (AlarmKind::CertificateRefused, reason),
         HandshakeRefusal::ByThisNode(reason) => (AlarmKind::RestartFails, reason),
+        // That is normal while TLS is being turned on, or while the member stops.
+        HandshakeRefusal::NoTls => return None,
     };
     Some(Alarm::new(kind, format!("new connections to node {node} fail: {reason}"), ADVICE))
 }

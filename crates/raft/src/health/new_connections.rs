@@ -3,12 +3,14 @@
 //! A stateful firewall lets open connections continue after its rules have changed. The cluster
 //! then works until a restart or a change of leader needs a new connection.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::HealthMonitor;
+use crate::peer::{JoinClient, TcpConnector};
 use crate::types::alarm::{Alarm, AlarmKind};
 use crate::types::{Member, NodeId};
 
@@ -35,6 +37,21 @@ impl HealthMonitor {
         *self.failed_connections.lock() = alarms;
     }
 
+    /// Returns a member that responds to this node, but not on a connection without TLS.
+    pub(crate) async fn find_member_refusing_plaintext(&self) -> Option<NodeId> {
+        let plaintext_client = JoinClient::new(Arc::new(TcpConnector));
+        let client = self.introductions.new_client();
+        for (node, member) in self.replica.leadership().members.iter() {
+            if *node != self.replica.id()
+                && plaintext_client.probe(&member.peer_addr, ATTEMPT_TIMEOUT).await.is_err()
+                && client.probe(&member.peer_addr, ATTEMPT_TIMEOUT).await.is_ok()
+            {
+                return Some(*node);
+            }
+        }
+        None
+    }
+
     async fn check_new_connection(&self, node: NodeId, member: &Member) -> Option<Alarm> {
         let mut attempt = 1;
         loop {
@@ -47,10 +64,50 @@ impl HealthMonitor {
             if attempt == CONNECT_ATTEMPTS {
                 let description =
                     format!("it reaches node {node} only on connections that are open: {error}");
-                return Some(Alarm::new(AlarmKind::ConnectionsFail, description, ADVICE));
+                let alarm = Alarm::new(AlarmKind::ConnectionsFail, description, ADVICE);
+                return Some(Alarm { peer: Some(node), ..alarm });
             }
             attempt += 1;
             sleep(ATTEMPT_PAUSE).await;
         }
+    }
+}
+
+/// Assigns each failed connection in `alarms` to the likelier cause: the end with more failed
+/// connections, or else the caller. Other alarms stay with the member that has raised them.
+pub(super) fn assign_causes(alarms: &[(NodeId, Alarm)]) -> Vec<(NodeId, Alarm)> {
+    let failure_count = |node: NodeId| {
+        let links = alarms.iter().filter_map(|(caller, alarm)| Some([*caller, alarm.peer?]));
+        links.filter(|ends| ends.contains(&node)).count()
+    };
+    let assign = |(caller, alarm): &(NodeId, Alarm)| match alarm.peer {
+        Some(peer) if failure_count(peer) > failure_count(*caller) => {
+            let description = format!("node {caller} reports that {alarm}");
+            (peer, Alarm { description, ..alarm.clone() })
+        }
+        _ => (*caller, alarm.clone()),
+    };
+    alarms.iter().map(assign).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn causes(failed_links: &[(NodeId, NodeId)]) -> Vec<NodeId> {
+        let mut alarms = Vec::new();
+        for &(caller, peer) in failed_links {
+            let alarm = Alarm::new(AlarmKind::ConnectionsFail, String::new(), ADVICE);
+            alarms.push((caller, Alarm { peer: Some(peer), ..alarm }));
+        }
+        assign_causes(&alarms).into_iter().map(|(node, _)| node).collect()
+    }
+
+    #[test]
+    fn failed_connections_count_against_the_member_that_they_have_in_common() {
+        assert_eq!(causes(&[(1, 3), (2, 3)]), [3, 3]);
+        assert_eq!(causes(&[(3, 1), (3, 2)]), [3, 3]);
+        assert_eq!(causes(&[(1, 3), (2, 3), (3, 1), (3, 2)]), [3, 3, 3, 3]);
+        assert_eq!(causes(&[(1, 3)]), [1]);
     }
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use jeton_core::ids::{DurationMs, millis};
 use jeton_core::planted::PlantedFault;
 
+use super::new_connections;
 use super::status::{MemberStatus, NodeStatus};
 use crate::config::NodeConfig;
 use crate::types::NodeId;
@@ -303,9 +304,9 @@ pub(crate) fn find_problems(status: &NodeStatus, config: &NodeConfig) -> Vec<Hea
         add_partial_failures(&mut problems, status, config);
     }
 
-    for (node, alarm) in &status.alarms {
-        let node = if *node == status.node { None } else { Some(*node) };
-        problems.push(HealthProblem::SelfReported { node, alarm: alarm.clone() });
+    for (node, alarm) in new_connections::assign_causes(&status.alarms) {
+        let node = (node != status.node).then_some(node);
+        problems.push(HealthProblem::SelfReported { node, alarm });
     }
 
     if let Some(ahead_ms) = status.cluster_clock_ahead_ms

@@ -65,6 +65,8 @@ fn makes_member_unhealthy(problem: &HealthProblem) -> bool {
         | HealthProblem::MemberClock { .. }
         | HealthProblem::DiskFull(_)
         | HealthProblem::WritesRefused(_) => true,
+        // The member can't take over another member's logouts.
+        HealthProblem::SelfReported { alarm, .. } if alarm.kind == AlarmKind::AuditFails => true,
         // Open connections still work, but a change of leader needs new ones.
         HealthProblem::SelfReported { alarm, .. } => {
             matches!(

@@ -10,6 +10,7 @@ use jeton_storage::boot_history::BootHistory;
 use jeton_storage::data_dir::{DataDir, DataDirError, ExpectedOwner};
 use jeton_storage::disk::Disk;
 use jeton_storage::encryption;
+use jeton_storage::log::RaftLog;
 use openraft::errors::{InitializeError, RaftError};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -34,6 +35,8 @@ use crate::read::ReadCoordinator;
 use crate::replica::Replica;
 use crate::replica::dependencies::{IncomingPeerConnections, NodeDependencies};
 use crate::store::Raft;
+use crate::store::older_cluster::OlderClusterState;
+use crate::store::skipped_commands::SkippedCommands;
 use crate::types::errors::{StartError, boxed};
 use crate::types::{Member, NodeId};
 use crate::write::WriteCoordinator;
@@ -63,15 +66,9 @@ pub(super) async fn open_node(
 ) -> Result<OpenedNode, StartError> {
     validate_config(&config)?;
 
-    let flags = BootstrapFlags { expect: config.bootstrap_expect, join: config.join.clone() };
     let (dir, disk) = open_dir(&config, &dependencies).await?;
     dependencies.disk = disk;
-
-    // A node that is already a member ignores the bootstrap flags. Its `STAMP` file contains an
-    // incarnation: the id that a data directory gets when it first takes part in consensus.
-    if dir.current_stamp().is_none_or(|stamp| stamp.incarnation.is_none()) {
-        bootstrap::check_flags(&flags, &config.peer_addr).map_err(boxed(StartError::Bootstrap))?;
-    }
+    let flags = bootstrap_flags(&config, Some(&dir))?;
 
     let progress = StartProgress::new(config.peer_addr.clone(), flags);
     let connection_source = match dependencies.peer_connections.take() {
@@ -188,6 +185,36 @@ impl OpenedNode {
 #[must_use]
 pub fn is_member_dir(data_dir: &Path) -> bool {
     data_dir.join("STAMP").exists()
+}
+
+/// Checks `config` and the small files in the data directory `dir` as a start does, but changes
+/// nothing. Blocks.
+///
+/// # Errors
+/// Returns the error with which the start would fail.
+pub fn check_start(config: &NodeConfig, dir: Option<&DataDir>) -> Result<(), StartError> {
+    validate_config(config)?;
+    bootstrap_flags(config, dir)?;
+
+    let Some(dir) = dir else { return Ok(()) };
+    SkippedCommands::check(dir, &config.skip_commands)?;
+    OlderClusterState::check(dir).map_err(boxed(StartError::DataDir))?;
+    RaftLog::check_segment_numbers(dir.disk().as_ref(), &dir.path().join("log"))
+        .map_err(boxed(StartError::Log))
+}
+
+/// Returns the settings for forming a cluster. Fails if a new node couldn't use them.
+fn bootstrap_flags(
+    config: &NodeConfig,
+    dir: Option<&DataDir>,
+) -> Result<BootstrapFlags, StartError> {
+    let flags = BootstrapFlags { expect: config.bootstrap_expect, join: config.join.clone() };
+    // A node that is already a member ignores the bootstrap flags. Its `STAMP` file contains an
+    // incarnation: the id that a data directory gets when it first takes part in consensus.
+    if dir.and_then(DataDir::current_stamp).is_none_or(|stamp| stamp.incarnation.is_none()) {
+        bootstrap::check_flags(&flags, &config.peer_addr).map_err(boxed(StartError::Bootstrap))?;
+    }
+    Ok(flags)
 }
 
 fn validate_config(config: &NodeConfig) -> Result<(), StartError> {

@@ -39,6 +39,12 @@ pub(crate) struct OlderClusterState {
 }
 
 impl OlderClusterState {
+    /// Checks that [`Self::open`] could read its files.
+    pub(crate) fn check(dir: &DataDir) -> io::Result<()> {
+        read_older_cluster(dir)?;
+        read_doubles(dir).map(drop)
+    }
+
     /// Reads the older cluster's id from the `YIELDED` file. Removes the file if that id is in
     /// `accepted`, the clusters that the operator allows to coexist with this one.
     pub(crate) fn open(dir: &Arc<DataDir>, accepted: &[ClusterId]) -> io::Result<Self> {

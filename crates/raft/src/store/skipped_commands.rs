@@ -54,6 +54,16 @@ pub(crate) fn is_placeholder(command: &Command) -> bool {
     matches!(command.operation, Operation::RaiseLevel(Level::FIRST))
 }
 
+fn check_cluster(id: &CommandId, cluster: ClusterId) -> Result<(), StartError> {
+    if id.belongs_to(cluster) {
+        return Ok(());
+    }
+    Err(StartError::Config(format!(
+        "skip_commands names {id}, which is mistyped or belongs to another cluster. Nothing was \
+         skipped. Copy the id from a node's log, or remove it"
+    )))
+}
+
 /// The ids of the commands that this node must not apply, as listed in its `SKIPPED` file.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SkippedCommands(BTreeSet<CommandId>);
@@ -81,6 +91,13 @@ impl SkippedCommands {
         })
     }
 
+    /// Checks that the file is intact, and that the `requested` ids belong to the node's cluster.
+    pub(crate) fn check(dir: &DataDir, requested: &[CommandToSkip]) -> Result<(), StartError> {
+        Self::read(dir).map_err(boxed(StartError::DataDir))?;
+        let Some(stamp) = dir.current_stamp() else { return Ok(()) };
+        requested.iter().try_for_each(|command| check_cluster(&command.id, stamp.cluster))
+    }
+
     /// Reads a directory's skipped commands, and adds `requested` durably and atomically. `applied`
     /// is the state's applied index.
     pub(crate) fn open(
@@ -97,12 +114,7 @@ impl SkippedCommands {
             if !skipped.0.insert(*id) {
                 continue;
             }
-            if !id.belongs_to(cluster) {
-                return Err(StartError::Config(format!(
-                    "skip_commands names {id}, which is mistyped or belongs to another cluster. \
-                     Nothing was skipped. Copy the id from a node's log, or remove it"
-                )));
-            }
+            check_cluster(id, cluster)?;
 
             // A command can't be skipped if the state already contains its changes.
             let command = read_command_from_log(log, id).map_err(boxed(StartError::Log))?;

@@ -4,6 +4,7 @@
 
 use std::fmt;
 
+use super::NodeId;
 use super::severity::Severity;
 
 /// The kind of an alarm.
@@ -48,11 +49,13 @@ pub enum AlarmKind {
     RestartFails,
     /// The node is configured to read its rows from sled, but can't.
     SledUnusable,
+    /// The node can't write its required audit log, so it refuses logouts and other audited calls.
+    AuditFails,
 }
 
 impl AlarmKind {
     /// All kinds that this release knows.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::CertificateExpired,
         Self::CertificateExpiring,
         Self::CertificateAddress,
@@ -72,6 +75,7 @@ impl AlarmKind {
         Self::ConnectionsFail,
         Self::RestartFails,
         Self::SledUnusable,
+        Self::AuditFails,
     ];
 
     /// Returns the stable, machine-readable name.
@@ -97,6 +101,7 @@ impl AlarmKind {
             Self::ConnectionsFail => "connections_fail",
             Self::RestartFails => "restart_fails",
             Self::SledUnusable => "sled_unusable",
+            Self::AuditFails => "audit_fails",
         }
     }
 
@@ -119,19 +124,21 @@ pub struct Alarm {
     pub description: String,
     /// The recommended action for the operator.
     pub advice: String,
+    /// For a failed connection, the member that the node has called.
+    pub peer: Option<NodeId>,
 }
 
 impl Alarm {
     /// Creates a problem report for this node.
     #[must_use]
     pub fn new(kind: AlarmKind, description: String, advice: &str) -> Self {
-        Self { kind, description, advice: advice.to_owned() }
+        Self { kind, description, advice: advice.to_owned(), peer: None }
     }
 
     /// Parses a problem received from a peer. Returns `None` if this release doesn't know the kind.
     pub(crate) fn from_peer(kind: &str, description: String, advice: String) -> Option<Self> {
         let kind = AlarmKind::ALL.into_iter().find(|known| known.name() == kind)?;
-        Some(Self { kind, description, advice })
+        Some(Self { kind, description, advice, peer: None })
     }
 }
 

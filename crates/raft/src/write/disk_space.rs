@@ -193,7 +193,10 @@ impl DiskSpace {
             return None;
         }
 
-        let description = format!("its disk has {} MiB left", free_bytes >> 20);
+        let description = match free_bytes {
+            0 => "its disk has no space or no inodes left".to_owned(),
+            _ => format!("its disk has {} MiB left", free_bytes >> 20),
+        };
         let advice = format!("make sure that {} MiB are free", needed_bytes >> 20);
         Some(Alarm::new(AlarmKind::DiskLow, description, &advice))
     }

@@ -320,7 +320,7 @@ fn find_chain_head(
     key: &KeyMaterial,
 ) -> io::Result<Option<ChainHead>> {
     for file in files(disk, path)?.iter().rev() {
-        let content = disk.open(file)?.read_all()?;
+        let content = disk.open_to_read(file)?.read_all()?;
         if let Some(head) = last_authentic_line(&content, key) {
             return Ok(Some(head));
         }

@@ -143,10 +143,14 @@ impl AuditWriter {
         }
     }
 
-    /// Returns whether the most recent audit lines could not be written. If so, also asks the
-    /// writer thread to try writing again.
+    /// Returns whether the most recent audit lines could not be written.
+    pub(super) fn has_failed(&self) -> bool {
+        self.shared.failing.load(Ordering::Relaxed)
+    }
+
+    /// Like [`Self::has_failed`], but also asks the writer thread to try writing again.
     pub(super) fn is_failing(&self) -> bool {
-        let failing = self.shared.failing.load(Ordering::Relaxed);
+        let failing = self.has_failed();
         if failing {
             // Ignore the error if the job queue is full: the queued jobs make the thread try to
             // write again anyway.

@@ -25,6 +25,7 @@ use super::{App, Components};
 use crate::backups::Backups;
 use crate::certificates::Certificates;
 use crate::config::{self, Config};
+use crate::health::restart_check::RestartCheck;
 use crate::start_check::{read_certificates, read_client_keys, read_token_keys};
 use crate::start_error::StartError;
 
@@ -69,6 +70,7 @@ impl App {
                 config::encryption_keys::read(&config.encryption_keys).await?;
         }
         node_config.encryption_keys.required = config.encryption_required;
+        let restart_check = Arc::new(RestartCheck::new(node_config.encryption_keys.clone()));
         let collector = trace_collector(&config);
         node_config.records_entry_times = collector.is_some();
 
@@ -133,7 +135,7 @@ impl App {
             backups,
             limits,
             certificates,
-            restart_check: Arc::default(),
+            restart_check,
             config_loader: None,
             token_keys,
             client_keys,

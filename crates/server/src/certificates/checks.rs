@@ -81,7 +81,10 @@ fn check_expiry(name: &str, validity: &Validity, advice: &str, now: UnixMs) -> O
 }
 
 /// Reports a certificate that doesn't cover the address that this node advertises to clients.
-fn check_host_name(certificate: &Certificate, advertised_address: &str) -> Option<Alarm> {
+pub(crate) fn check_host_name(
+    certificate: &Certificate,
+    advertised_address: &str,
+) -> Option<Alarm> {
     let (host, _port) = advertised_address.rsplit_once(':')?;
     let host = host.trim_matches(['[', ']']);
     if certificate.names.covers(host) {

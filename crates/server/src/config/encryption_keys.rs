@@ -1,5 +1,6 @@
 //! Loads the data directory's encryption keys from files, environment variables or commands.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
@@ -125,18 +126,19 @@ pub(super) fn is_enabled(entries: &[String]) -> bool {
     entries.first().is_some_and(|entry| entry != ENCRYPTION_OFF_ENTRY)
 }
 
-/// Returns whether the keys can be read again without side effects. They can't if a key comes from
-/// a command, or from a pipe or device, whose data a read would consume.
-pub(crate) async fn can_reread(entries: &[String]) -> bool {
-    let entries = entries.to_vec();
-    let can_reread_entry = |entry: &String| match KeySource::parse(entry) {
+/// Returns whether an entry can be read without side effects. It can't if it names a command, or a
+/// pipe or device, whose data a read would consume.
+async fn can_reread(entry: &str) -> bool {
+    match KeySource::parse(entry) {
         Some(KeySource::Command(_)) => false,
-        // Anything but a pipe, socket or device. Reading a directory or a missing file just fails.
-        Some(KeySource::File(path)) => path.is_file() || path.is_dir() || !path.exists(),
+        Some(KeySource::File(path)) => {
+            let path = path.to_owned();
+            // Reading a directory or a missing file just fails.
+            let check = move || path.is_file() || path.is_dir() || !path.exists();
+            run_detached("checking the keys", check).await.unwrap_or(false)
+        }
         Some(KeySource::Variable(_)) | None => true,
-    };
-    let check = run_detached("checking the keys", move || entries.iter().all(can_reread_entry));
-    check.await.unwrap_or(false)
+    }
 }
 
 /// Validates the entries for [`super::Config::check`].
@@ -163,20 +165,54 @@ pub(super) fn validation_errors(entries: &[String]) -> impl Iterator<Item = Stri
 /// fix.
 pub async fn read(entries: &[String]) -> Result<OperatorKeys, KeyError> {
     let mut keys = OperatorKeys::default();
-    for (index, entry) in entries.iter().enumerate() {
-        if entry == ENCRYPTION_OFF_ENTRY {
-            continue;
-        }
-
-        let key = Arc::new(read_entry(entry, index + 1).await?);
-        // If the first entry is "off", no key has index 0. There is then no current key, and the
-        // other keys only decrypt existing files.
-        match index {
-            0 => keys.current = Some(key),
-            _ => keys.earlier.push(key),
-        }
+    for (index, entry) in key_entries(entries) {
+        add_key(&mut keys, index, Arc::new(read_entry(entry, index + 1).await?));
     }
     Ok(keys)
+}
+
+/// Keys that have been read, by their entry in `encryption_keys`.
+pub(crate) type KnownKeys = BTreeMap<String, Arc<Passphrase>>;
+
+/// Pairs `entries` with the `keys` that [`read`] has returned for them.
+pub(crate) fn by_entry(entries: &[String], keys: &OperatorKeys) -> KnownKeys {
+    let entries = key_entries(entries).into_iter().map(|(_, entry)| entry.to_owned());
+    entries.zip(keys.current.iter().chain(&keys.earlier).cloned()).collect()
+}
+
+/// Reads the keys without side effects: those of commands and pipes come from `known_keys`. Returns
+/// `None` if one is missing there.
+pub(crate) async fn reread(
+    entries: &[String],
+    known_keys: &KnownKeys,
+) -> Result<Option<OperatorKeys>, KeyError> {
+    let mut keys = OperatorKeys::default();
+    let mut is_complete = true;
+    for (index, entry) in key_entries(entries) {
+        if can_reread(entry).await {
+            add_key(&mut keys, index, Arc::new(read_entry(entry, index + 1).await?));
+        } else if let Some(key) = known_keys.get(entry) {
+            add_key(&mut keys, index, Arc::clone(key));
+        } else {
+            is_complete = false;
+        }
+    }
+    Ok(is_complete.then_some(keys))
+}
+
+/// Returns the entries that name a key, each with its index in `entries`.
+fn key_entries(entries: &[String]) -> Vec<(usize, &str)> {
+    let entries = entries.iter().map(String::as_str).enumerate();
+    entries.filter(|(_, entry)| *entry != ENCRYPTION_OFF_ENTRY).collect()
+}
+
+/// Adds the key of the entry at `index`. If the first entry is "off", no key has index 0. There is
+/// then no current key, and the other keys only decrypt existing files.
+fn add_key(keys: &mut OperatorKeys, index: usize, key: Arc<Passphrase>) {
+    match index {
+        0 => keys.current = Some(key),
+        _ => keys.earlier.push(key),
+    }
 }
 
 /// Reads the key of one entry. `number` is the entry's 1-based index, for error messages.

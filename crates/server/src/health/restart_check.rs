@@ -4,6 +4,7 @@
 //! monitor adds each finding to the node's status as an `Alarm`: a problem with advice.
 
 mod peer_address;
+mod tls;
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,19 +12,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use jeton_raft::{Alarm, AlarmKind, Node};
 use jeton_server_base::connections::accept;
 use jeton_server_base::services::check_requests::CheckRequests;
+use jeton_storage::encryption::OperatorKeys;
 use jeton_tls::waiting::run_detached;
-use jeton_tls::{HandshakeRefusal, TlsPort};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::certificates::Certificates;
-use crate::config::{Config, ConfigError};
-use crate::start_check::{self, KeyCommands};
+use crate::config::{Config, ConfigError, encryption_keys};
+use crate::start_check;
 use crate::start_error::StartError;
+use tls::TlsSetup;
 
 const RESTART_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The minimum time between two checks, however many callers request one.
@@ -31,9 +32,8 @@ const RESTART_CHECK_PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a verification of the files is this many times its duration.
 const FILE_CHECK_PAUSE_FACTOR: u32 = 4;
 const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(1500);
-const PEER_TLS_ADVICE: &str = "correct the peer_tls settings; to replace the CA, first add the new \
-                               one to peer_tls_authorities on every node";
+/// The free space that a start needs to record changed settings in the data directory.
+const SETTINGS_CHANGE_BYTES: u64 = 64 << 10;
 const ADVICE: &str =
     "correct that before you restart the node; jeton config check --strict tests it on its host";
 
@@ -46,6 +46,8 @@ pub(crate) struct RestartCheck {
     findings: Mutex<RestartFindings>,
     requests: Arc<CheckRequests>,
     file_requests: Arc<CheckRequests>,
+    /// The encryption keys that the node has read at its start.
+    start_keys: OperatorKeys,
 }
 
 /// The result of one check.
@@ -57,6 +59,10 @@ pub(crate) struct RestartFindings {
 }
 
 impl RestartCheck {
+    pub(crate) fn new(start_keys: OperatorKeys) -> Self {
+        Self { start_keys, ..Self::default() }
+    }
+
     /// Returns the result of the latest check.
     pub(crate) fn findings(&self) -> RestartFindings {
         self.findings.lock().clone()
@@ -104,8 +110,6 @@ impl RestartCheck {
             let previous_request = request;
             request = *requests.borrow();
             let is_requested = request > previous_request;
-            // The files may have changed since the node last read them.
-            let tests_same_files = is_requested && !certificates.is_stale("peer_tls");
 
             // This check is not periodic. If this node is itself a copy, each introduction is
             // another chance for it to take the place of its original.
@@ -119,32 +123,30 @@ impl RestartCheck {
             let read_files = move || {
                 let loaded = load();
                 let mut alarms = check_data(&checked_node, &running.data_dir, loaded.as_ref().ok());
-                let mut peer_port = None;
+                let mut next_certificates = None;
                 if let Ok(next) = &loaded {
                     alarms.extend(check_new_address("client_listen", next.client_listen, &running));
                     alarms.extend(check_new_address("peer_listen", next.peer_listen, &running));
                     alarms.extend(check_peer_address(&checked_node, &running, next));
-                    if tests_same_files || !has_same_peer_tls(&running, next) {
-                        // `start_check` reports files that can't be loaded.
-                        let certificates = start_check::read_certificates(next).ok();
-                        peer_port = certificates.and_then(|loaded| loaded.peer_port());
-                    }
+                    alarms.extend(check_free_space(&checked_node, &running, next));
+                    // `start_check` reports files that can't be loaded.
+                    next_certificates = start_check::read_certificates(next).ok();
                 }
-                (loaded, alarms, peer_port)
+                (loaded, alarms, next_certificates)
             };
             let result = run_detached("checking the configuration", read_files).await;
-            let Ok((loaded, mut alarms, peer_port)) = result else { continue };
+            let Ok((loaded, mut alarms, next_certificates)) = result else { continue };
             alarms.extend(refusal.clone());
-            if let Some(port) = peer_port {
-                alarms.extend(check_handshakes(&node, &port).await);
-            }
             match loaded {
                 Ok(config) => {
-                    let mut errors = start_check::find_errors(config, KeyCommands::Skip).await;
-                    errors.retain(|error| !is_reported_elsewhere(error, &certificates));
-                    for error in &errors {
-                        alarms.push(restart_fails(&start_check::describe(error), ADVICE));
+                    if let Some(next_certificates) = &next_certificates {
+                        let running =
+                            TlsSetup { config: &running_config, certificates: &certificates };
+                        let next = TlsSetup { config: &config, certificates: next_certificates };
+                        alarms
+                            .extend(tls::find_problems(&node, &running, &next, is_requested).await);
                     }
+                    alarms.extend(self.check_start(&running_config, config, &certificates).await);
                 }
                 // The error may quote a line of the file, which may contain a secret.
                 Err(_) => {
@@ -156,6 +158,31 @@ impl RestartCheck {
             *self.findings.lock() = RestartFindings { alarms, request };
             tokio::time::sleep(RESTART_CHECK_PAUSE).await;
         }
+    }
+
+    /// Runs the checks of `jeton config check` on `next`. Instead of running a key command, it uses
+    /// the key that the same command printed at the start.
+    async fn check_start(
+        &self,
+        running: &Config,
+        next: Config,
+        certificates: &Certificates,
+    ) -> Vec<Alarm> {
+        let known_keys = encryption_keys::by_entry(&running.encryption_keys, &self.start_keys);
+        let keys = encryption_keys::reread(&next.encryption_keys, &known_keys).await;
+
+        let mut alarms = Vec::new();
+        if let Ok(None) = keys {
+            let description = "its next start reads a key from a new command or pipe".to_owned();
+            let advice = "test that with jeton config check --strict, and restart the node";
+            alarms.push(Alarm::new(AlarmKind::RestartFails, description, advice));
+        }
+        for error in start_check::find_errors_with_keys(next, keys).await {
+            if !is_reported_elsewhere(&error, certificates) {
+                alarms.push(restart_fails(&start_check::describe(&error), ADVICE));
+            }
+        }
+        alarms
     }
 }
 
@@ -188,7 +215,10 @@ fn check_data(node: &Node, data_dir: &Path, next_config: Option<&Config>) -> Vec
         let advice = "correct data_dir; to move the data, stop the node first";
         alarms.push(restart_fails(&reason, advice));
     }
-    if let Some(file) = node.incomplete_log_file() {
+    // `start_check` reports a file that this user may not open.
+    if let Some(file) = node.incomplete_log_file()
+        && start_check::check_permissions(&file).is_ok()
+    {
         let reason = format!("{} is missing or damaged", file.display());
         let advice = "don't restart the node while it repairs its log; if this lasts, replace it";
         alarms.push(restart_fails(&reason, advice));
@@ -201,16 +231,13 @@ fn check_data(node: &Node, data_dir: &Path, next_config: Option<&Config>) -> Vec
 
 /// Checks that `address` can be bound, unless the running node itself occupies it.
 fn check_new_address(key: &str, address: SocketAddr, running: &Config) -> Option<Alarm> {
-    let overlaps = |own: SocketAddr| {
-        let has_wildcard = own.ip().is_unspecified() || address.ip().is_unspecified();
-        own.port() == address.port() && (has_wildcard || own.ip() == address.ip())
-    };
+    let overlaps = |own| start_check::addresses_overlap(own, address);
     if overlaps(running.client_listen) || overlaps(running.peer_listen) {
         return None;
     }
     let error = accept::bind(address).err()?;
-    // `start_check` reports an address of another machine.
-    if error.kind() == io::ErrorKind::AddrNotAvailable {
+    // `start_check` reports the other errors.
+    if error.kind() != io::ErrorKind::AddrInUse {
         return None;
     }
     let reason = format!("{key} is now {address}, on which it can't listen: {error}");
@@ -239,29 +266,17 @@ fn other_member_addresses(node: &Node) -> Vec<String> {
     others.map(|other| other.member.peer_addr).collect()
 }
 
-fn has_same_peer_tls(running: &Config, next: &Config) -> bool {
-    running.peer_tls == next.peer_tls
-        && running.peer_tls_certificate == next.peer_tls_certificate
-        && running.peer_tls_key == next.peer_tls_key
-        && running.peer_tls_authorities == next.peer_tls_authorities
+/// Checks that the disk has room for the files in which a start records changed settings.
+fn check_free_space(node: &Node, running: &Config, next: &Config) -> Option<Alarm> {
+    let start_writes = next.encryption_keys != running.encryption_keys
+        || next.peer_tls != running.peer_tls
+        || next.audit_log != running.audit_log;
+    let is_full = node.status().disk_free? < SETTINGS_CHANGE_BYTES;
+    let reason = "its disk is too full to record the changed settings";
+    (start_writes && is_full).then(|| restart_fails(reason, "free some space first"))
 }
 
-/// Connects to the other members with the certificate of `port`, and returns the first refusal.
-async fn check_handshakes(node: &Node, port: &TlsPort) -> Option<Alarm> {
-    let addresses = other_member_addresses(node);
-    let handshakes = addresses.into_iter().map(|address| check_handshake(port, address));
-    join_all(handshakes).await.into_iter().flatten().next()
-}
-
-async fn check_handshake(port: &TlsPort, address: String) -> Option<Alarm> {
-    let probe = HandshakeRefusal::probe(port, &address);
-    let refusal = tokio::time::timeout(HANDSHAKE_TIMEOUT, probe).await.ok()??;
-    let (HandshakeRefusal::ByMember(cause) | HandshakeRefusal::ByThisNode(cause)) = refusal;
-    let reason = format!("with its new peer_tls settings, connections to {address} fail: {cause}");
-    Some(restart_fails(&reason, PEER_TLS_ADVICE))
-}
-
-fn restart_fails(reason: &str, advice: &'static str) -> Alarm {
+fn restart_fails(reason: &str, advice: &str) -> Alarm {
     Alarm::new(AlarmKind::RestartFails, format!("its next start would fail: {reason}"), advice)
 }
 

@@ -97,7 +97,9 @@ async fn overwritten_encryption_key_or_metadata_file_is_reported_until_it_is_res
     let key_file = dir.path().join("disk.key");
     fs::write(&key_file, "a".repeat(40)).unwrap();
     let mut config = config(&dir.path().join("data"));
-    config.encryption_keys = vec![format!("file:{}", key_file.display())];
+    // The checks don't run the command, but they still cover the other key.
+    let command = format!("command:echo {}", "c".repeat(40));
+    config.encryption_keys = vec![format!("file:{}", key_file.display()), command];
     let (server, reload) = start(dir, config).await;
 
     for name in ["disk.key", "data/STAMP", "data/KEYS", "data/state/OWNER"] {
@@ -111,6 +113,38 @@ async fn overwritten_encryption_key_or_metadata_file_is_reported_until_it_is_res
         reload();
         wait_for_problems(&server, |problems| !problems.contains("restart_fails")).await;
     }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn added_file_that_would_fail_the_start_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = config(&dir.path().join("data"));
+    let (server, reload) = start(dir, config).await;
+
+    for (name, message) in [
+        ("SKIPPED", "SKIPPED is damaged"),
+        ("DOUBLES", "DOUBLES is damaged"),
+        ("log/log-0000000000000009", "the next segment is missing"),
+    ] {
+        let path = server.dir.path().join("data").join(name);
+        fs::write(&path, "nonsense").unwrap();
+        reload();
+        wait_for_problems(&server, |problems| problems.contains(message)).await;
+        fs::remove_file(&path).unwrap();
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn required_audit_log_on_a_full_disk_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = config(&dir.path().join("data"));
+    config.audit_log = "/dev/full".into();
+    config.audit_log_required = true;
+    let (server, _reload) = start(dir, config).await;
+
+    wait_for_problems(&server, |problems| problems.contains("audit_fails")).await;
     server.stop().await;
 }
 

@@ -8,7 +8,7 @@
 //! caller removes that segment by purging its entries.
 
 use std::io::{self, BufRead as _, BufReader, Read};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::record::{self, HEADER_BYTES, LogRecordKind};
@@ -20,6 +20,28 @@ use crate::disk::{Disk, DiskFile};
 const READ_BUFFER_BYTES: usize = 256 << 10;
 
 impl RaftLog {
+    /// Checks that the segments in `dir` have consecutive numbers, as recovery requires. The log
+    /// may be open.
+    ///
+    /// # Errors
+    /// Names the segment before the first gap.
+    pub fn check_segment_numbers(disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
+        let find_gap = || {
+            let names = disk.list(dir).ok()?;
+            let sequences: Vec<u64> =
+                names.iter().filter_map(|name| segment::parse_sequence(name)).collect();
+            sequences.windows(2).find(|pair| pair[0] + 1 != pair[1]).map(|pair| pair[0])
+        };
+        // A purge during a listing can look like a gap, but not like the same gap twice.
+        match find_gap() {
+            Some(sequence) if find_gap() == Some(sequence) => {
+                let reason = "the next segment is missing, or this file was copied here";
+                Err(LogError::damaged(&segment::path(dir, sequence), 0, reason))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the path of the segment that is being written, if that file was deleted or moved.
     /// Writes through the open handle still succeed in that case, but a restart loses them.
     #[must_use]

@@ -296,9 +296,21 @@ fn list_problems(
     } else if best_status.leader_id.is_none() {
         problems.push(no_leader_problem());
     }
+
+    // The command has asked several nodes, so "it" would not say which one is meant.
+    for problem in &mut node_problems {
+        let is_own_problem = problem.node_id.is_none() && !CLUSTER_KINDS.contains(&&*problem.kind);
+        if is_own_problem && best_status.members.len() > 1 {
+            problem.what = format!("node {}: {}", best_status.node_id, problem.what);
+        }
+    }
     problems.extend(node_problems);
     problems
 }
+
+/// The problem kinds that concern the whole cluster, and not the node that reports them.
+const CLUSTER_KINDS: [&str; 5] =
+    ["commits_stalled", "few_voters", "settings_differ", "clocks_apart", "clock_jumped"];
 
 /// Returns whether a ready node lacks a recent health report from the leader, and so doesn't know
 /// the other members' problems. The sign is a missing failure tolerance, except before release 0.4,

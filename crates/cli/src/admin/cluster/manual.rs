@@ -17,14 +17,14 @@ pub fn page(kind: &str) -> &'static str {
         "stopping" => "docs/operate/configure.md#stop-a-node",
         "failed" | "fenced" => "docs/operate/members.md#replace-a-node",
         "removed" | "host_stalls" | "few_voters" => "docs/operate/members.md#add-or-remove-a-node",
-        "behind" | "writes_refused" | "disk_full" | "disk_low" | "sled_unusable" => {
+        "writes_refused" | "disk_full" | "disk_low" | "sled_unusable" => {
             "docs/operate/resources.md#full-disks"
         }
         "commits_stalled" | "member_behind" | "member_not_ready" | "member_cut_off"
         | "connections_fail" => "docs/reference/health.md#failure-tolerance",
         "settings_differ" => "docs/reference/health.md#settings-that-must-agree",
         "restart_fails" => "docs/reference/health.md#check-before-you-stop-a-node",
-        "sweep_backlog" => "docs/operate/resources.md#slow-disks",
+        "behind" | "sweep_backlog" => "docs/operate/resources.md#slow-disks",
         "certificate_ended"
         | "certificate_ends"
         | "certificate_address"
@@ -42,6 +42,7 @@ pub fn page(kind: &str) -> &'static str {
         "backup_missing" => "docs/reference/backup.md#when-a-backup-fails",
         "backup_key_missing" => "docs/reference/backup.md#backups-after-a-change-of-key",
         "backup_not_deleted" => "docs/reference/backup.md#old-backups",
+        "audit_fails" => "docs/reference/audit.md#when-the-audit-log-cant-be-written",
         "receiver_fails" => "docs/reference/signals.md#delivery",
         "clock_jumped" => "docs/reference/clocks.md#after-a-full-stop",
         _ => PROBLEM_LIST_PAGE,

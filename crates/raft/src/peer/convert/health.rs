@@ -17,12 +17,13 @@ pub(crate) fn health_to_pb(cluster: &ClusterHealth) -> pb::ClusterHealth {
 }
 
 pub(crate) fn alarm_to_pb(node_id: NodeId, alarm: Alarm) -> pb::Trouble {
-    let Alarm { kind, description, advice } = alarm;
-    pb::Trouble { node_id, kind: kind.name().to_owned(), what: description, advice }
+    let Alarm { kind, description, advice, peer } = alarm;
+    pb::Trouble { node_id, kind: kind.name().to_owned(), what: description, advice, peer_id: peer }
 }
 
 pub(crate) fn alarm_from_pb(alarm: pb::Trouble) -> Option<Alarm> {
-    Alarm::from_peer(&alarm.kind, alarm.what, alarm.advice)
+    let peer = alarm.peer_id;
+    Some(Alarm { peer, ..Alarm::from_peer(&alarm.kind, alarm.what, alarm.advice)? })
 }
 
 pub(crate) fn health_from_pb(cluster: pb::ClusterHealth) -> ClusterHealth {

@@ -1,0 +1,76 @@
+//! Detects a disk on which every fsync is slow.
+//!
+//! Such a member never falls far behind, because each fsync covers all entries that have arrived.
+//! But once the cluster needs it for a majority, elections and writes time out.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::types::alarm::{Alarm, AlarmKind};
+use crate::types::durations::DurationHistogram;
+
+/// A disk is reported once all its writes have been slow for this long.
+const SLOW_PERIOD_MIN: Duration = Duration::from_secs(9);
+
+/// Follows the latency of the appends to this node's log.
+#[derive(Default)]
+pub(super) struct SlowDiskDetector {
+    append_count: u64,
+    total_latency: Duration,
+    slow_since: Option<Instant>,
+    /// The latest latency, once the disk has been slow for long enough.
+    reported_latency: Option<Duration>,
+}
+
+impl SlowDiskDetector {
+    /// Compares the appends that have finished since the last call with `latency_max`.
+    pub(super) fn sample(&mut self, appends: &DurationHistogram, latency_max: Duration, now: Instant) {
+        let append_count = appends.count();
+        if append_count == self.append_count {
+            return;
+        }
+        let total_latency = appends.sum();
+        let new_appends = (append_count - self.append_count) as f64;
+        let latency = total_latency.saturating_sub(self.total_latency).div_f64(new_appends);
+        self.append_count = append_count;
+        self.total_latency = total_latency;
+
+        self.slow_since = (latency > latency_max).then(|| self.slow_since.unwrap_or(now));
+        let is_lasting = self.slow_since.is_some_and(|since| now - since >= SLOW_PERIOD_MIN);
+        self.reported_latency = is_lasting.then_some(latency);
+    }
+
+    pub(super) fn alarm(&self) -> Option<Alarm> {
+        let latency_ms = self.reported_latency?.as_millis();
+        let description = format!("its disk takes {latency_ms} ms for a write to the log");
+        let advice = "check that disk and its load; if this node leads, move leadership (jeton \
+                      cluster transfer-leader)";
+        Some(Alarm::new(AlarmKind::DiskSlow, description, advice))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_reported_after(latencies_ms: &[u64]) -> bool {
+        let mut detector = SlowDiskDetector::default();
+        let appends = DurationHistogram::default();
+        let mut now = Instant::now();
+        for latency in latencies_ms.iter().copied().map(Duration::from_millis) {
+            now += latency;
+            appends.add(latency);
+            detector.sample(&appends, Duration::from_millis(400), now);
+        }
+        detector.alarm().is_some()
+    }
+
+    #[test]
+    fn disk_is_reported_only_while_all_its_writes_are_slow() {
+        assert!(is_reported_after(&[2_000; 6]));
+        assert!(!is_reported_after(&[300; 100]));
+        assert!(!is_reported_after(&[1, 60_000]), "a single stall is over when it is measured");
+        assert!(!is_reported_after(&[5_000, 5_000, 5_000, 1]));
+    }
+}
