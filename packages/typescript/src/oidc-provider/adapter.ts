@@ -278,7 +278,9 @@ export class JetonAdapter {
     // The cluster refuses to store a token if its grant was revoked after this request consumed the
     // code, for example because the code was reused. Don't report that refusal as an error: the
     // client gets an invalid token, just as if the revocation had come a moment later.
-    if (code === "REVOKED" && madeFrom !== undefined) {
+    // A predicate must fail the request: it refuses only the new family, so the response would
+    // deliver a valid access token.
+    if (code === "REVOKED" && madeFrom !== undefined && refused.refusal.by?.cause !== "PREDICATE") {
       return;
     }
 

@@ -276,3 +276,10 @@ test("a browser that visits during a suspension is logged in again when the susp
   await tenant.revocations.resume({ subject: "alice" });
   assert(await codeFrom(current, browser, silent));
 });
+
+test("a code from before a revocation of its address yields no access token", async () => {
+  const form = { grant_type: "authorization_code", client_id: "web", ...(await codeFrom(current)) };
+  await tenant.revocations.revoke({ where: { ip: "127.0.0.1" } });
+  assert.equal((await post(`${current}/token`, form)).body["error"], "invalid_grant");
+  assert(await isActive(await logIn(current)));
+});
