@@ -138,6 +138,7 @@ export class JetonStorage {
     this.#sessions = new ReadSessions(this.#records, previous, {
       owners,
       isSession,
+      addressOf,
       lifetimeOf: (text) => lifetimeUntil((JSON.parse(text) as StoredSession).session.expiresAt),
     });
     this.#logouts = new LogoutMarkers(this.#records);
@@ -386,10 +387,9 @@ export class JetonStorage {
     currentWrites()?.sessions.add(token);
     await this.#logouts.exempt(token);
     await this.#impersonations.link(token, text);
-    const ip = valueAt(JSON.parse(text), "session.ipAddress");
     const put = await this.#sessions.create(token, text, lifetime, {
       authentication: tracked ?? new Authentication(this.#tenant),
-      origin: await this.#owners.originOf(endpoint ?? {}, ip),
+      origin: await this.#owners.originOf(endpoint ?? {}, addressOf(text)),
     });
     // Fail the sign-in, because better-auth's cookie cache would accept a session that isn't stored.
     if (acceptedOr(put, ...LOGIN_REFUSED_CODES) === undefined) {
@@ -656,6 +656,10 @@ function isSession(text: string): boolean {
   } catch {
     return false;
   }
+}
+
+function addressOf(text: string): unknown {
+  return valueAt(JSON.parse(text), "session.ipAddress");
 }
 
 type Lifetime = Pick<NewRecord, "lifetimeMs" | "expiresAt">;

@@ -31,6 +31,21 @@ export const FASTIFY_METADATA = "__fastifySessionMetadata";
 /** The text with which `@fastify/session` 11.2 and later marks its cookies. */
 const FASTIFY_COOKIE_MARKER = "@fastify/session:";
 
+const USUAL_PLACES = ["passport.user", "userId", "user_id", "user"];
+
+/**
+ * Returns the paths at which a session may hold its user. `@fastify/passport` stores the user
+ * directly in `passport`. Passport for Express leaves an object without a user there at a logout.
+ */
+export function usualPlacesOf(session: unknown): readonly string[] {
+  const isFastify = valueAt(session, FASTIFY_METADATA) !== undefined;
+  if (isFastify || typeof valueAt(session, "passport") !== "object") {
+    return [...USUAL_PLACES, "passport"];
+  }
+  // Before version 11.2, the sessions of Fastify have no metadata.
+  return [...USUAL_PLACES, "passport.id", "passport.sub"];
+}
+
 /** Returns the request that a session belongs to. Fastify keeps it under a symbol. */
 export function requestOf(session: SessionData): SessionRequest | undefined {
   return Reflect.get(session, symbolOf(session, "request") ?? "req") as SessionRequest | undefined;

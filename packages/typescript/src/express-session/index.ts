@@ -41,6 +41,7 @@ import {
   preventStaleCookieDeletion,
   requestOf,
   storeIdOf,
+  usualPlacesOf,
   type FastifyReply,
   type SessionRequest,
 } from "./frameworks.js";
@@ -64,7 +65,6 @@ export interface StoreOptions extends SecretOptions, OwnerOptions<any, any> {
 
 type Callback = (error?: unknown) => void;
 
-const USUAL_PLACES = ["passport.user", "userId", "user_id", "user"];
 const SAFE_METHODS = new Set<unknown>(["GET", "HEAD", "OPTIONS"]);
 const DAY_MS = 86_400_000;
 /** The shortest idle lifetime that the cluster accepts. */
@@ -117,7 +117,7 @@ export class JetonStore extends Store {
     this.#tenant = tenant.strict();
     this.#records = new SealedRecords(tenant, kind, new StorageSecrets(tenant, kind, secret));
     this.#previous = previous && storageOf(previous);
-    this.#owners = new Owners(tenant, "JetonStore", USUAL_PLACES, options);
+    this.#owners = new Owners(tenant, "JetonStore", usualPlacesOf, options);
     this.#sessions = new ReadSessions(this.#records, this.#previous, {
       owners: this.#owners,
       isHidden: (text) => this.#hasInvalidOwner(text),

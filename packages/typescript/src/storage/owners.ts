@@ -32,6 +32,9 @@ interface AnyOwnerOptions extends OwnerOptions<never, never> {
   readonly namesSubjects?: boolean | undefined;
 }
 
+/** The paths at which a framework keeps the user, or a function that returns them for a value. */
+type UsualPlaces = readonly string[] | ((value: unknown) => readonly string[]);
+
 /** The adapter warns after it has created this many sessions without ever seeing an owner. */
 const OWNERLESS_SESSIONS_MAX = 100;
 const IP_BYTES_MAX = 64;
@@ -42,7 +45,7 @@ export class Owners {
   readonly areNamed: boolean;
   readonly #tenant: Tenant;
   readonly #adapter: string;
-  readonly #usualPlaces: readonly string[];
+  readonly #usualPlaces: UsualPlaces;
   readonly #subject: AnyOwnerOptions["subject"];
   readonly #origin: AnyOwnerOptions["origin"];
   readonly #warnings = new Set<string>();
@@ -54,12 +57,7 @@ export class Owners {
    * @param usualPlaces The paths at which the framework keeps the user, such as `passport.user`.
    * @throws JetonError `INVALID_REQUEST` if an option is neither a boolean nor a function.
    */
-  constructor(
-    tenant: Tenant,
-    adapter: string,
-    usualPlaces: readonly string[],
-    options: AnyOwnerOptions,
-  ) {
+  constructor(tenant: Tenant, adapter: string, usualPlaces: UsualPlaces, options: AnyOwnerOptions) {
     for (const field of ["subject", "origin"] as const) {
       if (!["boolean", "function"].includes(typeof (options[field] ?? false))) {
         throw invalid({ field, problem: "is not true, false or a function" });
@@ -90,7 +88,9 @@ export class Owners {
       return undefined;
     }
 
-    const place = this.#usualPlaces.find((path) => !isNobody(valueAt(value, path)));
+    const places =
+      typeof this.#usualPlaces === "function" ? this.#usualPlaces(value) : this.#usualPlaces;
+    const place = places.find((path) => !isNobody(valueAt(value, path)));
     const usual = place === undefined ? undefined : valueAt(value, place);
     const subject = idOf(
       typeof this.#subject === "function" ? this.#subject(value as never) : usual,
@@ -133,7 +133,7 @@ export class Owners {
   /** Returns the usable parts of a request's origin. `reportedIp` is the framework's address. */
   async originOf(request: unknown, reportedIp: unknown): Promise<Origin> {
     if (typeof this.#origin !== "function") {
-      return { ip: this.#origin ? usableIp(reportedIp) : undefined };
+      return this.reportedOrigin(reportedIp);
     }
 
     try {
@@ -144,6 +144,11 @@ export class Owners {
       this.warnOnce("stored a login without an address, because the function in origin has thrown");
       return {};
     }
+  }
+
+  /** Returns the framework's address as an origin, unless `origin` is off or is a function. */
+  reportedOrigin(reportedIp: unknown): Origin {
+    return { ip: this.#origin === true ? usableIp(reportedIp) : undefined };
   }
 
   /** Counts a new session, and warns if many were created and no session ever had an owner. */

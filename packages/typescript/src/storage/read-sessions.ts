@@ -47,6 +47,8 @@ export interface SessionFormat {
   readonly isSession?: (text: string) => boolean;
   /** Returns whether to treat a session like a suspended one. Default: never. */
   readonly isHidden?: (text: string) => boolean;
+  /** Returns the login's address, if the framework stores it in the session. */
+  readonly addressOf?: (text: string) => unknown;
   /** Returns the remaining lifetime of a session that is in the previous store. */
   readonly lifetimeOf: (text: string) => WriteOptions;
 }
@@ -143,7 +145,7 @@ export class ReadSessions {
         return current;
       }
 
-      const ownership = this.#withOwner({}, subject, {});
+      const ownership = this.#withOwner({}, subject, this.#storedOrigin(text));
       const outcome =
         found === undefined
           ? await this.migrate(id, text)
@@ -284,7 +286,11 @@ export class ReadSessions {
   /** Moves a login from the previous store to Jeton, unless its owner was ever logged out. */
   async migrate(id: string, text: string): Promise<"changed" | "suspended"> {
     const put = await this.#records.put(id, text, {
-      ...this.#withOwner(this.#format.lifetimeOf(text), this.subjectOf(text), {}),
+      ...this.#withOwner(
+        this.#format.lifetimeOf(text),
+        this.subjectOf(text),
+        this.#storedOrigin(text),
+      ),
       when: "absent",
       authenticatedAt: BEFORE_ALL_LOGOUTS,
     });
@@ -294,6 +300,11 @@ export class ReadSessions {
     acceptedOr(put, "ALREADY", "ALREADY_EXISTS", "REVOKED");
     await this.#previous?.delete(id);
     return "changed";
+  }
+
+  #storedOrigin(text: string): Origin {
+    const { owners, addressOf } = this.#format;
+    return owners.reportedOrigin(addressOf?.(text));
   }
 
   #withOwner(

@@ -93,6 +93,41 @@ test("a session keeps its owner when the storage secret is replaced", async () =
   assert.equal(await userOf(store, "id"), undefined);
 });
 
+test("a logout ends the logins of Passport and of @fastify/passport, but no anonymous session", async () => {
+  const store = newStore();
+  const survivesLogout = async (passport: unknown): Promise<boolean> => {
+    const id = randomUUID();
+    await save(store, id, { passport });
+    await tenant.logOut("42");
+    return (await promisify(store.get.bind(store))(id)) !== null;
+  };
+  for (const passport of [{ user: 42 }, "42", 42, { id: 42 }, { sub: "42" }]) {
+    assert.equal(await survivesLogout(passport), false, JSON.stringify(passport));
+  }
+  for (const passport of [{}, { user: null }, { returnTo: "/" }]) {
+    assert.equal(await survivesLogout(passport), true, JSON.stringify(passport));
+  }
+
+  const withoutId = { passport: { name: "Alice" }, __fastifySessionMetadata: {} };
+  await assert.rejects(save(store, randomUUID(), withoutId), /not a string/u);
+});
+
+test("better-auth: an older session gets its address with its owner, unless origin is off", async () => {
+  const ip = "192.0.2.7";
+  const expiresAt = new Date(Date.now() + 600_000);
+  const text = JSON.stringify({ session: { userId: "olga", ipAddress: ip, expiresAt } });
+  const previous = new Map<string, string>();
+  for (const older of [jetonStorage(tenant, { secret, subject: false }), previous]) {
+    for (const origin of [true, false]) {
+      const token = randomBytes(16).toString("hex");
+      await older.set(token, text, 600);
+      await tenant.revocations.revoke({ where: { ip } });
+      const storage = jetonStorage(tenant, { secret, subject: true, origin, previous });
+      assert.equal(await storage.get(token), origin ? null : text);
+    }
+  }
+});
+
 test("each mistake in the option subject is reported once", async () => {
   warnings.length = 0;
   newStore({ subject: false });
@@ -365,7 +400,7 @@ test("if a GET request can't read the log position, its login counts as older th
   assert.equal(await authentication.positionFor("alice"), BEFORE_ALL_LOGOUTS);
 });
 
-test("better-auth: a suspended session keeps its cookie until the sign-out", async () => {
+test("better-auth: a suspended session keeps its cookie until the sign-out", async (t) => {
   const storage = jetonStorage(tenant, { secret, subject: true });
   const { api } = betterAuth({
     baseURL: "http://127.0.0.1:3000",
@@ -387,6 +422,11 @@ test("better-auth: a suspended session keeps its cookie until the sign-out", asy
   assert.equal(deletesCookie(await api.getSession(call)), false);
   assert.equal(deletesCookie(await api.listSessions(call)), false);
   assert.equal(deletesCookie(await api.signOut(call)), true);
+
+  // For a minute, another tab may just have received a new cookie.
+  assert.equal(deletesCookie(await api.getSession(call)), false);
+  const later = Date.now() + 61_000;
+  t.mock.method(Date, "now", () => later);
   assert.equal(deletesCookie(await api.getSession(call)), true);
 });
 
