@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from actors.app import OFFLINE
 from actors.realm import Realm
-from actors.response import OK, REFUSED
+from actors.response import OK, REFUSED, claims
 from actors.timing import eventually, next_second
 
 from runner.story import expect, story
@@ -39,6 +39,19 @@ def revoke_a_subject(site):
     yield expect("another user", shop.refresh(ben).outcome, OK)
     yield expect("new login", shop.refresh(shop.log_in(browser)).outcome, OK)
     yield expect("counts of a second revocation", revoke(site, ada), (1, 1))
+
+
+@story(quick=True)
+def revoke_an_access_token(site):
+    shop = Realm(site).shop
+    tokens = shop.log_in()
+    jti = claims(tokens["access_token"])["jti"]
+    site.deployment.jeton("revoke", f"--jti={jti}", "--client=wiki")
+    yield expect("active after naming another client", shop.is_active(tokens), True)
+    site.deployment.jeton("revoke", f"--jti={jti}", "--client=shop")
+    yield expect("active", shop.is_active(tokens), False)
+    yield expect("user info", shop.userinfo(tokens).status, 401)
+    yield expect("the next token is active", shop.is_active(shop.refresh(tokens)), True)
 
 
 @story(quick=True, disrupts=True)

@@ -8,6 +8,7 @@ import io.github.jetonstore.Origin;
 import io.github.jetonstore.RefreshContext;
 import io.github.jetonstore.SessionChange;
 import io.github.jetonstore.Step;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.HexFormat;
@@ -254,6 +255,8 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
             .payload(BackchannelLogouts.payload(clientData))
             .lifetime(mirror.lifetime())
             .idle(mirror.idle())
+            // RefreshChain enforces the grace. Jeton's tools report the family's value.
+            .grace(Duration.ofSeconds(JetonStoreFactory.running().settings().refreshGraceS()))
             .authenticatedAt(clientData.origin);
     if (store.origin() == login.origin || mayBind(login, mirror.client)) {
       family.session(login.mirror.id);

@@ -68,6 +68,7 @@ public final class RevokedTokens implements RevokedTokenProvider {
   public boolean contains(String id) {
     return records.get(records.key(KIND, id)).isPresent()
         || isInDatabase(id)
+        || new RequestTokens(session).isRevoked(id)
         || new ExchangedTokens(session).isRevoked(id);
   }
 
