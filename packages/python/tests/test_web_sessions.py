@@ -510,6 +510,79 @@ def test_django_session_survives_logging_out_its_user_only_if_its_auth_hash_is_u
         assert SESSION_KEY not in SessionStore(old_key)
 
 
+@pytest.mark.parametrize("cycles_key", [False, True])
+@pytest.mark.parametrize("way", ["clear", "clear unread", "pop", "switch"])
+def test_django_cycle_key_cannot_restore_a_user_that_another_request_has_removed(
+    nodes: Cluster, way: str, cycles_key: bool
+) -> None:
+    with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
+        django_app(client.tenant("acme"))
+        from jeton.django import SessionStore
+
+        session = SessionStore()
+        session.update({SESSION_KEY: "alice", "language": "fr"})
+        session.create()
+        sibling = SessionStore(session.session_key)
+        assert sibling[SESSION_KEY] == "alice"
+        session.cycle_key()
+        sibling.cycle_key()
+        slow = SessionStore(session.session_key)
+        assert slow[SESSION_KEY] == "alice"
+
+        if way == "clear unread":
+            session = SessionStore(session.session_key)
+        if way == "pop":
+            session.pop(SESSION_KEY)
+        elif way == "switch":
+            session[SESSION_KEY] = "bob"
+        else:
+            session.clear()
+        kept = dict(session.items())
+        if cycles_key:
+            session.cycle_key()
+        session.save()
+
+        with pytest.raises(SessionInterrupted):
+            slow.cycle_key()
+        assert SESSION_KEY not in SessionStore(sibling.session_key)
+        assert SessionStore(session.session_key).load() == kept
+
+
+@pytest.mark.parametrize("event", ["own logout", "double click", "other logout"])
+def test_django_login_after_clear_fails_only_if_another_request_has_logged_out(
+    nodes: Cluster, event: str
+) -> None:
+    with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
+        django_app(client.tenant("acme"))
+        from jeton.django import SessionStore
+
+        name = jeton.OpaqueToken().expose()
+
+        def log_in(session: SessionStore) -> None:
+            session.clear()
+            session.cycle_key()
+            session[SESSION_KEY] = name
+            session.save()
+
+        other = SessionStore()
+        log_in(other)
+        session = SessionStore(other.session_key)
+        assert session[SESSION_KEY] == name
+
+        if event == "other logout":
+            other.flush()
+            with pytest.raises(SessionInterrupted):
+                log_in(session)
+            return
+        if event == "own logout":
+            client.tenant("acme").log_out(name)
+        else:
+            log_in(other)
+        log_in(session)
+        assert SessionStore(session.session_key)[SESSION_KEY] == name
+        assert (SESSION_KEY in SessionStore(other.session_key)) == (event == "double click")
+
+
 def test_django_suspended_session_ends_when_the_app_removes_its_user_id(
     nodes: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -339,6 +339,16 @@ class Sessions:
             )
             unwrap(done)
 
+    async def retire_login(self, session: Session) -> None:
+        """Retires a session's cookie, and ends the sessions that were made from the same login."""
+        await self.retire(session.id)
+        # `retire` ignores an unusual ID, which a session from a previous store may have.
+        await self.end(session.id)
+        for key in session.lineage or (digest(session.id),):
+            unwrap(await self._tenant.delete_records(_ROTATED_KIND, key))
+            await self.end_lineage(key)
+        self.lineage = ()
+
     async def replace(self, id: str, user: str) -> bool:
         """Deletes a session's old record when the session gets a new ID.
 

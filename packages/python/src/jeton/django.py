@@ -169,8 +169,17 @@ class SessionStore(SessionBase):
     def cycle_key(self) -> None:
         """Rotates the session key. Raises `SessionInterrupted` after a concurrent logout."""
         data = self._get_session()  # type: ignore[attr-defined]
+        self._load_if_cleared()
         key = None if self._is_guest else self.session_key
         user = "" if self._loaded_session is None else self._loaded_session.roots.subject
+        if key and (login := self._abandoned_login(data)):
+            is_own_logout = self._sessions.authentication.has_logged_out(user)
+            if not is_own_logout and not run(self._sessions.is_reserved(key)):
+                raise SessionInterrupted("the session has ended meanwhile")
+            run(self._sessions.retire_login(login))
+            self.create()
+            return
+
         if user and HASH_SESSION_KEY in data and self._sessions.authentication.has_logged_out(user):
             # This request has logged its own user out everywhere, which revoked this session. Start
             # a new session, but without the password hash. Django accepts a login only if its
@@ -197,9 +206,7 @@ class SessionStore(SessionBase):
         """Saves the changed values. Raises `UpdateError` if the session has ended meanwhile."""
         data = self._get_session(no_load=must_create)  # type: ignore[attr-defined]
         if not must_create:
-            if self.session_key and self._loaded_session is None and not self._is_guest:
-                # The session isn't loaded yet, because `clear` empties it without reading it.
-                self.load()
+            self._load_if_cleared()
             if self._missing_key and self._is_logged_out:
                 self.delete(self._missing_key)
             self._discard_needless_key(data)
@@ -212,10 +219,28 @@ class SessionStore(SessionBase):
                 return run(self._sessions.save_guest(key, self._encode(data), age))
             return self.create()
 
+        login = self._abandoned_login(data)
         self._write(self.session_key, data, must_create)
+        if login is not None:
+            # Move the remaining values to a new key. While the old record exists, a slow request's
+            # `cycle_key` would treat the login as active, and copy its user into a new session.
+            self.delete(login.id)
+            self.create()
         if self._missing_key and SESSION_KEY in data:
             run(self._sessions.retire(self._missing_key))
             self._missing_key = None
+
+    def _load_if_cleared(self) -> None:
+        """Reads the stored session if `clear` has emptied the session without reading it."""
+        if self.session_key and self._loaded_session is None and not self._is_guest:
+            self.load()
+
+    def _abandoned_login(self, data: dict[str, Any]) -> Session | None:
+        """Returns the stored session if this request has removed or replaced its user."""
+        session = self._loaded_session
+        if session is None or session.id != self.session_key or not session.roots.subject:
+            return None
+        return session if _owners.find(data) != session.roots.subject else None
 
     def _discard_needless_key(self, data: dict[str, Any]) -> None:
         """Undoes a change of the session key if the old cookie is reserved and nobody logged in.
