@@ -152,18 +152,22 @@ export class JetonAdapter {
   }
 
   /**
-   * Completes the write options of a payload that has an owner. Adds the position at which the
-   * authentication began and, for a session, the login's address and device.
+   * Completes the write options of a payload that names a user. Adds the position at which the
+   * authentication began and, for a session with an owner, the login's address and device.
    */
   async #withLogin(payload: Payload, writeOptions: WriteOptions): Promise<WriteOptions> {
     const { model, owners } = this.#config;
     const { roots, madeFrom } = writeOptions;
-    if (roots?.subject === undefined || model === "Grant") {
+    if (payload["accountId"] === undefined || model === "Grant" || model === "Client") {
       return writeOptions;
     }
 
     const sessionOrigin = model === "Session" ? originOf(payload) : undefined;
     let authenticatedAt = sessionOrigin ?? logins.authenticatedAt(payload);
+    if (roots?.subject === undefined) {
+      // A logout of all users also ends logins without an owner, so they need the position, too.
+      return { ...writeOptions, authenticatedAt };
+    }
     if (authenticatedAt === undefined && madeFrom === undefined) {
       authenticatedAt = await this.#tenant.position();
     }
@@ -335,9 +339,7 @@ export class JetonAdapter {
     }
 
     onFound?.(found, payload);
-    if (owners.areNamed) {
-      this.#rememberLogin(id, payload, found);
-    }
+    this.#rememberLogin(id, payload, found);
     if (model === "Client" || found.record.expiresAt === undefined) {
       // This record may never expire, as with a registered OAuth client. Re-encrypt it with the
       // current storage secret, so that it stays readable after the old secret is retired.

@@ -55,9 +55,7 @@ export function jetonAdapter(
   const secrets = new StorageSecrets(strict, `${prefix}Secret`, secret);
   const grants = new Grants(strict, `${prefix}Grant`, secrets.peppers);
   const owners = new Owners(strict, "jetonAdapter", ["accountId"], options);
-  if (owners.areNamed) {
-    trackLogins();
-  }
+  trackLogins();
   return (model) =>
     new JetonAdapter(strict, { ...fieldsOf(options), secrets, grants, owners, model, prefix });
 }

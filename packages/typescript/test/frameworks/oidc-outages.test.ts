@@ -33,6 +33,7 @@ const GRACE_MS = 100;
  * new login.
  */
 const LOGIN_TIME = Math.floor(Date.now() / 1_000);
+const secret = randomBytes(32);
 const server = createServer();
 let cluster: Cluster;
 let tenant: Tenant;
@@ -47,10 +48,24 @@ before(async () => {
   await once(server.listen(0, "127.0.0.1"), "listening");
   issuer = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}`;
 
-  provider = new Provider(issuer, {
+  provider = createProvider(true);
+  server.on("request", (request, response) => {
+    const handler = request.url?.startsWith("/interaction/") ? interact : provider.callback();
+    void handler(request, response);
+  });
+});
+
+after(async () => {
+  server.close();
+  server.closeAllConnections();
+  await cluster[Symbol.asyncDispose]();
+});
+
+function createProvider(namesSubjects: boolean): Provider {
+  const created = new Provider(issuer, {
     adapter: jetonAdapter(tenant, {
-      secret: randomBytes(32),
-      namesSubjects: true,
+      secret,
+      namesSubjects,
       origin: () => ({ ip }),
     }),
     clients: [
@@ -65,18 +80,9 @@ before(async () => {
     findAccount: (_, id) => ({ accountId: id, claims: () => ({ sub: id }) }),
   });
 
-  provider.use(refreshGrace({ graceMs: GRACE_MS }));
-  const result = provider.callback();
-  server.on("request", (request, response) => {
-    void (request.url?.startsWith("/interaction/") ? interact : result)(request, response);
-  });
-});
-
-after(async () => {
-  server.close();
-  server.closeAllConnections();
-  await cluster[Symbol.asyncDispose]();
-});
+  created.use(refreshGrace({ graceMs: GRACE_MS }));
+  return created;
+}
 
 async function interact(request: IncomingMessage, response: ServerResponse): Promise<void> {
   const { params } = await provider.interactionDetails(request, response);
@@ -367,4 +373,26 @@ test("a session's new id is not a new login from a revoked address", async () =>
   await tenant.revocations.revoke({ where: { ip } });
   await codeFrom(issuer, browser);
   assert(await isActive(await logIn(browser, silent)));
+});
+
+test("without owners, a running request doesn't undo a logout of all users", async (t) => {
+  const withOwners = provider;
+  provider = createProvider(false);
+  t.after(() => (provider = withOwners));
+  const findGrant = provider.Grant.find.bind(provider.Grant);
+  const logOutMeanwhile = async (id: string): ReturnType<typeof findGrant> => {
+    await tenant.logOutAllUsers();
+    return await findGrant(id);
+  };
+
+  for (const isLoggedIn of [true, false]) {
+    const browser = new Browser();
+    if (isLoggedIn) {
+      await logIn(browser);
+    }
+    t.mock.method(provider.Grant, "find", logOutMeanwhile, { times: 1 });
+    await assert.rejects(codeFrom(issuer, browser, isLoggedIn ? silent : {}), /access_denied/u);
+    await assert.rejects(codeFrom(issuer, browser, silent), /login_required/u);
+    assert(await isActive(await logIn(browser)));
+  }
 });
