@@ -255,6 +255,7 @@ def sign_out_during_a_suspension(site):
     tokens = shop.log_in(browser)
     jeton("suspend", f"--subject={ada}")
     realm.sign_out()
+    yield expect("back-channel logouts", eventually(shop.logged_out_sids), [tokens.sid])
     jeton("resume", f"--subject={ada}")
     yield expect("sessions in Jeton", jeton("session", "list", ada)["sessions"], [])
     yield expect("sessions in Keycloak", realm.sessions(), [])

@@ -1,11 +1,14 @@
 """Actions after a revocation or a failed request must neither revive nor end a login."""
 
+from functools import partial
+
 from actors.app import OFFLINE
 from actors.realm import Realm
 from actors.response import OK, REFUSED, Unexpected
 from actors.timing import next_second
 
 from runner.story import expect, story
+from stories.compared.grants import poll
 
 
 @story()
@@ -33,6 +36,37 @@ def code_of_a_revoked_client(site):
         new = app.log_in(browser)
         yield expect(f"old code {more}", app.redeem(old).outcome, REFUSED)
         yield expect(f"new login {more}", app.refresh(new).outcome, OK)
+
+
+@story()
+def device_code_of_an_ended_login(site):
+    realm, jeton = Realm(site, oauth2DevicePollingInterval=1), site.deployment.jeton
+    browser, app = realm.browser(), realm.add_app(f"app-of-{realm.name}")
+    client, other_login = f"--client={app.name}", realm.shop.log_in(browser)
+
+    def approve():
+        request = app.post("auth/device", scope="openid")
+        browser.consent(browser.visit(request["verification_uri_complete"]))
+        grant_type = "urn:ietf:params:oauth:grant-type:device_code"
+        return partial(poll, app, grant_type, device_code=request["device_code"])
+
+    for way, end in {
+        "command": lambda: jeton("revoke", client),
+        "endpoint": lambda: app.revoke(app.log_in(browser), "refresh_token"),
+    }.items():
+        fetch_early, fetch_late = approve(), approve()
+        end()
+        yield expect(f"{way}: before a new login", fetch_early().outcome, REFUSED)
+        fetch_new = approve()
+        yield expect(f"{way}: after a new login", fetch_late().outcome, REFUSED)
+        yield expect(f"{way}: new device code", app.refresh(fetch_new()).outcome, OK)
+
+    fetch = approve()
+    realm.shop.revoke(other_login, "refresh_token")
+    jeton("suspend", client)
+    yield expect("during a suspension", fetch().outcome, REFUSED)
+    jeton("resume", client)
+    yield expect("after the suspension, and another client's logout", fetch().outcome, OK)
 
 
 @story()

@@ -51,6 +51,12 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   static final String REVOKED = "its session or client was revoked";
 
   /**
+   * The reason that is recorded when an administrator signs out a suspended user. Keycloak can't
+   * see her sessions, so {@link RevocationWatcher} sends the back-channel logouts.
+   */
+  static final String SUSPENDED_LOGOUT = "logout during a suspension";
+
+  /**
    * Keeps a transaction within the cluster's limit on steps. Once it has this many steps, updates
    * of further families are postponed until the login is next written. The value is below the
    * cluster's limit, because one family can add several steps.

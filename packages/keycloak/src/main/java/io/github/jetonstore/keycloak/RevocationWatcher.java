@@ -128,7 +128,8 @@ final class RevocationWatcher {
         && revocation.position() > 0
         && revocation.cause() != RevocationCause.SUSPENSION
         && (!revocation.reason().startsWith(LoginMirrors.KEYCLOAK_REASON_PREFIX)
-            || revocation.reason().endsWith(LoginMirrors.REVOKED))
+            || revocation.reason().endsWith(LoginMirrors.REVOKED)
+            || revocation.reason().endsWith(LoginMirrors.SUSPENDED_LOGOUT))
         && (revocation.position() == notice.position()
             || notice.changes().stream().noneMatch(RevocationChange.Cutoff.class::isInstance));
   }

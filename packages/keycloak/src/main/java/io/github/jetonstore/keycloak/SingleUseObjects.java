@@ -78,7 +78,11 @@ public final class SingleUseObjects implements SingleUseObjectProvider {
 
   @Override
   public Map<String, String> get(String key) {
-    return records.get(key(key)).map(this::notes).orElse(null);
+    return records
+        .get(key(key))
+        .map(this::notes)
+        .filter(notes -> !Redemption.isRevokedDeviceCode(session, key, notes))
+        .orElse(null);
   }
 
   @Override
@@ -105,8 +109,8 @@ public final class SingleUseObjects implements SingleUseObjectProvider {
   @Override
   public boolean replace(String key, Map<String, String> notes) {
     RecordKey recordKey = key(key);
-    RecordChange change =
-        new RecordChange(recordKey).value(records.seal(recordKey, Content.of(notes)));
+    Content content = Content.of(Redemption.withApprovalTime(notes));
+    RecordChange change = new RecordChange(recordKey).value(records.seal(recordKey, content));
     return SealedRecords.valueIfFound(records.write(tenant -> tenant.records().update(change)))
         .isPresent();
   }

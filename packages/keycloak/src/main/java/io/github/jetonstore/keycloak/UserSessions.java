@@ -275,7 +275,7 @@ public final class UserSessions implements UserSessionProvider {
     if (Math.abs(Entity.now() - session.users().getNotBeforeOfUser(realm, user)) <= 1
         && check(user, "") instanceof Access.Denied denial
         && denial.cause() == RevocationCause.SUSPENSION) {
-      removeAll(realm, user, "logout");
+      removeAll(realm, user, LoginMirrors.SUSPENDED_LOGOUT);
     }
     migration.move(session, rows -> rows.loadUserSessionsStream(realm, user, offline, 0, null));
     return findAll(realm, UserSessionData.ofUser(realm.getId(), user.getId()), offline);
