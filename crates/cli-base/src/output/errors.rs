@@ -90,6 +90,12 @@ pub fn add_tenant_context(error: anyhow::Error, matches: &ArgMatches) -> anyhow:
             "there is no tenant {tenant:?}: it was deleted, or never created. Check the name \
              (jeton tenant list), or create a new tenant (jeton tenant create)"
         )
+    } else if is_not_found && subcommand_name == "why" {
+        format!(
+            "that was not found in the tenant {tenant:?}. Check the spelling and the tenant. If \
+             it is a user's id, pass it as --subject. The cluster also forgets things some time \
+             after their end"
+        )
     } else if is_not_found {
         format!(
             "that was not found in the tenant {tenant:?}. Check the spelling and the tenant. \

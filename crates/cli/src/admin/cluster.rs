@@ -2,7 +2,7 @@
 
 mod bundle;
 mod can_stop;
-mod check;
+pub(super) mod check;
 mod local_checks;
 mod manual;
 pub(super) mod status;

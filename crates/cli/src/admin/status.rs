@@ -8,6 +8,7 @@ use clap::Args;
 use jeton_client::admin::{Admin, ClusterStatus, Overview};
 use jeton_core::text::rounded_duration;
 
+use super::cluster::check;
 use super::cluster::status::{self, ProblemReport, member_state, role};
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::ConnectionFlags;
@@ -41,13 +42,15 @@ pub async fn run(args: StatusArgs, format: OutputFormat) -> Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
     if !args.watch {
-        return format.print(&fetch_report(&admin, timeout).await?).map(|()| Exit::Ok);
+        return format
+            .print(&fetch_report(&admin, &args.connection, timeout).await?)
+            .map(|()| Exit::Ok);
     }
 
     let should_redraw =
         format == OutputFormat::Table && TerminalCapabilities::detect(io::stdout()).can_redraw();
     loop {
-        let report = fetch_report(&admin, timeout.min(WATCH_INTERVAL)).await;
+        let report = fetch_report(&admin, &args.connection, timeout.min(WATCH_INTERVAL)).await;
         let report = report
             .unwrap_or_else(|error| CliOutput::default().field("error", full_message(&error)));
         let report = report.note(format!("\nAs of {}", time::format(time::now().0)));
@@ -64,11 +67,31 @@ pub async fn run(args: StatusArgs, format: OutputFormat) -> Result<Exit> {
     }
 }
 
+/// Asks one node for its report. A node that doesn't serve may only be cut off from the others, so
+/// another endpoint is preferred then.
+async fn fetch_report(
+    admin: &Admin,
+    connection: &ConnectionFlags,
+    timeout: Duration,
+) -> Result<CliOutput> {
+    let status = admin.status(timeout).await?;
+    if status.not_ready.is_some() && connection.endpoints.len() > 1 {
+        let statuses = check::fetch_statuses(connection).await;
+        if let Some((endpoint, status)) = check::evaluate_statuses(statuses).source {
+            let admin = connect::client(&connection.with_endpoint(&endpoint)).await?.admin();
+            return add_overview(&admin, status, timeout).await;
+        }
+    }
+    add_overview(admin, status, timeout).await
+}
+
 /// Combines two responses: the status, which is what one node already knows, and the overview, for
 /// which that node queries all members.
-async fn fetch_report(admin: &Admin, timeout: Duration) -> Result<CliOutput> {
-    let status = admin.status(timeout).await?;
-
+async fn add_overview(
+    admin: &Admin,
+    status: ClusterStatus,
+    timeout: Duration,
+) -> Result<CliOutput> {
     // The overview request fails while the node is starting, or if it runs an older release. Print
     // only the status in that case.
     Ok(match admin.overview(timeout.min(WATCH_INTERVAL)).await {

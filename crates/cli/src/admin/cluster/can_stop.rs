@@ -81,7 +81,7 @@ async fn decide(connection: &ConnectionFlags, node: u64) -> StopDecision {
         return refusal(CheckStatus::Critical, node, &reason);
     }
 
-    let mut caveat = ", but its next start was not checked: it doesn't respond";
+    let mut caveat = ", but its next start was not checked: it doesn't respond to the members";
     if overview.members.iter().any(|state| state.node_id == node && state.counted) {
         let node_endpoint = node_endpoint.as_deref().unwrap_or(&member.client_address);
         match fetch_rechecked_status(connection, node_endpoint, node).await {
