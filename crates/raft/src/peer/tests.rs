@@ -102,6 +102,9 @@ struct FakeNode {
     vote: Mutex<Option<Vote>>,
 }
 
+/// The time that a [`FakeRaft`] takes to sync its vote.
+const VOTE_SYNC_TIME: Duration = Duration::from_millis(20);
+
 fn incoming_snapshot_dir() -> PathBuf {
     PathBuf::from("/node/incoming")
 }
@@ -259,6 +262,7 @@ impl RaftRpc for FakeRaft {
         &self,
         request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, ConsensusStopped> {
+        tokio::time::sleep(VOTE_SYNC_TIME).await;
         // Refusing shows a test that the transferring leader's vote has arrived.
         let is_granted = request.leadership_transfer_from != Some(leader_vote());
         Ok(VoteResponse::new(request.vote, request.last_log_id, is_granted))

@@ -6,6 +6,7 @@
 //! openraft never cancels a request, so every call needs a timeout here. Votes use openraft's hard
 //! timeout. Its soft timeout is a quarter shorter, and would discard responses from distant nodes.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,6 +44,9 @@ pub(super) const PIPELINE_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// factor, and the connection is then replaced. Attempts on the new connection may take the full
 /// [`PIPELINE_OPEN_TIMEOUT`].
 const RECONNECT_TIMEOUT_FACTOR: u32 = 3;
+/// How long a candidate waits for a vote beyond openraft's timeout. A late vote counts as long as
+/// the candidate has not begun a new term.
+const LATE_VOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 type VoteResult = Result<VoteResponse, PeerCallError>;
@@ -102,9 +106,19 @@ impl PeerNetwork {
         let mut client = self.peers.raft_client(self.target, address, Lane::Liveness)?;
         let message = self.vote_message(rpc);
         let call = client.vote(self.peers.request_to(message, self.target));
-        let response = self
-            .await_response(address, call_with_timeout(option.hard_ttl(), address, call))
-            .await?;
+        let mut call =
+            pin!(call_with_timeout(option.hard_ttl() + LATE_VOTE_TIMEOUT, address, call));
+
+        let timely_response = self.await_response(address, &mut call);
+        let response = match tokio::time::timeout(option.hard_ttl(), timely_response).await {
+            Ok(response) => response?,
+            // The connection may be dead, so the next request opens a new one. But the voter may
+            // also be waiting for its disk, and would be just as late in the next election.
+            Err(_) => {
+                self.peers.reconnect(self.target, address, Lane::Liveness);
+                call.await?
+            }
+        };
         self.accept_vote(address, response)
     }
 

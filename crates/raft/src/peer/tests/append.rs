@@ -253,6 +253,14 @@ async fn replication_stream_without_requests_ends_without_error() {
 }
 
 #[tokio::test]
+async fn vote_that_a_slow_disk_has_delayed_reaches_the_candidate() {
+    let fixture = TestServer::with_running_node(0).await;
+    let mut network = network(&fixture).await;
+    let vote = VoteRequest::new(Vote::new(9, CLIENT), None);
+    assert!(network.vote(vote, RPCOption::new(VOTE_SYNC_TIME / 4)).await.unwrap().vote_granted);
+}
+
+#[tokio::test]
 async fn peer_responds_to_heartbeat_vote_and_leadership_transfer() {
     let fixture = TestServer::with_running_node(0).await;
     let mut network = peers().new_heartbeat_client(SERVER, &fixture.member()).await;
