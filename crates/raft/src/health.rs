@@ -12,6 +12,7 @@ pub(crate) mod other_clusters;
 pub(crate) mod problem;
 pub(crate) mod reports;
 mod round_trips;
+mod slow_disk;
 pub(crate) mod stalls;
 pub(crate) mod status;
 mod symptoms;
@@ -34,6 +35,7 @@ use crate::write::WriteCoordinator;
 use crate::write::disk_space::DiskSpace;
 use backlog::BacklogMonitor;
 use other_clusters::sightings::Sightings;
+use slow_disk::SlowDiskDetector;
 use stalls::StallPercentage;
 use status::NodeStatus;
 use symptoms::SymptomTracker;
@@ -51,6 +53,7 @@ pub(crate) struct HealthMonitor {
     member_names: Arc<MemberNames>,
     /// The share of time in which the host didn't schedule this node.
     stall_percentage: StallPercentage,
+    slow_disk: Mutex<SlowDiskDetector>,
     backlog: BacklogMonitor,
     /// How long each member has been lagging, unready or unable to reach other voters.
     symptoms: Mutex<SymptomTracker>,
@@ -91,6 +94,7 @@ impl HealthMonitor {
             introductions: Arc::clone(introductions),
             member_names: Arc::clone(names),
             stall_percentage: StallPercentage::default(),
+            slow_disk: Mutex::default(),
             backlog: BacklogMonitor::default(),
             symptoms: Mutex::default(),
             other_clusters: Mutex::default(),
@@ -123,7 +127,9 @@ impl HealthMonitor {
         alarms.extend(self.failed_connections.lock().clone());
         alarms.extend(self.file_checks.alarms());
         alarms.extend(self.disk_space.low_space_problem());
+        alarms.extend(self.disk_space.no_space_problem());
         alarms.extend(self.stall_percentage.alarm());
+        alarms.extend(self.slow_disk.lock().alarm());
         alarms.extend(self.backlog.alarm());
         alarms.extend(self.sled_alarm());
         alarms

@@ -58,6 +58,7 @@ use crate::read::{Consistency, ReadCoordinator, ReadPoint, relay};
 use crate::replica::Replica;
 use crate::replica::dependencies::NodeDependencies;
 use crate::replica::distances::REMOTE_ROUND_TRIP_MIN;
+use crate::replica::leader_check::LeaderCheck;
 use crate::store::timeline::EntryTimes;
 use crate::types::alarm::Alarm;
 use crate::types::errors::{
@@ -95,6 +96,7 @@ struct NodeComponents {
     compaction: Arc<Compaction>,
     monitor: HealthMonitor,
     transfer: LeaderTransfer,
+    leader_check: LeaderCheck,
     /// Answers the reads that other nodes forward.
     relay: OnceLock<Arc<dyn RelayHandler>>,
 }

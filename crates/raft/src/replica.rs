@@ -6,6 +6,7 @@ pub(crate) mod dependencies;
 pub(crate) mod digests;
 pub(crate) mod distances;
 mod fitness;
+pub(crate) mod leader_check;
 pub(crate) mod liveness;
 mod packet_tests;
 mod promises;

@@ -195,10 +195,6 @@ fn check_data_dir(config: &Config, keys: Option<&OperatorKeys>) -> Result<(), No
     }
     let dir = DataDir::open_to_read(Arc::new(RealDisk), path)
         .map_err(|error| NodeError::DataDir(error.into()))?;
-    if dir.is_outdated().map_err(|error| NodeError::DataDir(error.into()))? {
-        let message = format!("{} is an old copy: replace the node", path.display());
-        return Err(NodeError::DataDir(message.into()));
-    }
 
     if let Some(keys) = keys {
         match encryption::check(&dir, keys) {

@@ -63,6 +63,8 @@ const PROMOTE: &str = "PROMOTE";
 const TLS: &str = "TLS";
 /// Marker file that exists if the directory lacks log entries that its node has acknowledged.
 const OUTDATED: &str = "OUTDATED";
+/// Marker file that exists if the directory has committed log entries that its cluster lacks.
+const DIVERGED: &str = "DIVERGED";
 /// File that exists while the node refuses all calls because it has discovered an older cluster,
 /// which takes precedence over its own. The file contains that cluster's id.
 pub const YIELDED: &str = "YIELDED";
@@ -516,6 +518,23 @@ impl DataDir {
     /// [`DataDirError::Io`].
     pub fn mark_outdated(&self) -> Result<(), DataDirError> {
         self.set_marker(OUTDATED, b"acknowledged entries are missing", true)
+    }
+
+    /// Whether the directory is known to have committed log entries that its cluster lacks.
+    ///
+    /// # Errors
+    /// [`DataDirError::Io`].
+    pub fn has_diverged(&self) -> Result<bool, DataDirError> {
+        let file = self.path.join(DIVERGED);
+        self.disk.exists(&file).map_err(io_error("look for", &file))
+    }
+
+    /// Durably records that the directory has committed log entries that its cluster lacks.
+    ///
+    /// # Errors
+    /// [`DataDirError::Io`].
+    pub fn mark_diverged(&self) -> Result<(), DataDirError> {
+        self.set_marker(DIVERGED, b"the cluster lacks committed entries", true)
     }
 
     /// Whether the node was set to refuse peers without TLS at its last start.

@@ -176,15 +176,22 @@ pub fn open(
     Ok(Arc::new(disk))
 }
 
-/// Checks that [`open`] would accept `dir` with these keys. Changes nothing.
+/// Checks that [`open`] would accept `dir` with these keys, and that they decrypt the key of the
+/// audit log. Changes nothing.
 ///
 /// # Errors
 /// Returns an [`EncryptionError`] whose message describes the remedy.
 pub fn check(dir: &DataDir, operator_keys: &OperatorKeys) -> Result<(), EncryptionError> {
-    let keys_file = KeysFile::read(dir, operator_keys)?;
-    let is_fully_encrypted = keys_file.is_some_and(|(file, _)| file.is_fully_encrypted);
-    check_plaintext_files(dir, operator_keys, is_fully_encrypted)?;
-    Ok(())
+    // Only writes use the seed.
+    let disk = open_copies(dir, operator_keys, &|| Ok(Default::default()))?;
+    let audit_path = dir.path().join(AUDIT);
+    match disk.open_to_read(&audit_path).and_then(|file| file.read_all().map(Zeroizing::new)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            let message = format!("{error}; without this file, the audit log begins a new chain");
+            Err(io_error("read", &audit_path)(io::Error::new(error.kind(), message)))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Returns whether plaintext files must be refused. Turning encryption off allows them again.

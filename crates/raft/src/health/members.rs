@@ -103,6 +103,11 @@ impl HealthMonitor {
             observations.push(observation);
         }
         self.symptoms.lock().record(last_index.unwrap_or(0), &observations, Instant::now());
+
+        // A vote must reach the disk before its election times out.
+        let latency_max = self.replica.config().timers.election_max;
+        let appends = &self.replica.stage_latencies().log;
+        self.slow_disk.lock().sample(appends, latency_max, Instant::now());
     }
 
     /// Returns the node whose full disk makes the leader refuse writes, if this node knows of one.

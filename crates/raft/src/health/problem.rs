@@ -241,7 +241,8 @@ impl HealthProblem {
                 "check the members' disks, and whether large packets from the leader arrive"
             }
             Self::MemberBehind { .. } => {
-                "unless it is catching up, check its disk, its load, and its link to the leader"
+                "unless it is catching up, check its disk, its load, and its link to the leader, \
+                 and ask it for the reason (jeton health)"
             }
             Self::MemberNotReady(_) => "ask that node for the reason (jeton health)",
             Self::MemberCutOff { .. } => {
@@ -489,7 +490,9 @@ mod tests {
             | HealthProblem::ClockJumped(_) => {}
         };
 
-        let self_reported = AlarmKind::ALL.map(|kind| HealthProblem::SelfReported {
+        // `AlarmKind::DiskFull` is the same kind of problem as `HealthProblem::DiskFull`.
+        let alarm_kinds = AlarmKind::ALL.into_iter().filter(|kind| *kind != AlarmKind::DiskFull);
+        let self_reported = alarm_kinds.map(|kind| HealthProblem::SelfReported {
             node: None,
             alarm: Alarm::new(kind, String::new(), ""),
         });

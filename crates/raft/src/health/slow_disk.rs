@@ -25,7 +25,12 @@ pub(super) struct SlowDiskDetector {
 
 impl SlowDiskDetector {
     /// Compares the appends that have finished since the last call with `latency_max`.
-    pub(super) fn sample(&mut self, appends: &DurationHistogram, latency_max: Duration, now: Instant) {
+    pub(super) fn sample(
+        &mut self,
+        appends: &DurationHistogram,
+        latency_max: Duration,
+        now: Instant,
+    ) {
         let append_count = appends.count();
         if append_count == self.append_count {
             return;

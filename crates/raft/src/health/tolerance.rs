@@ -40,6 +40,9 @@ pub(crate) fn find_obstacle_to_removal(
     for problem in &status.problems {
         let unusable = match problem {
             HealthProblem::MemberBehind { node, .. } => node,
+            HealthProblem::SelfReported { node, alarm } if alarm.kind == AlarmKind::DiskSlow => {
+                node.as_ref().unwrap_or(&status.node)
+            }
             // The current leader reaches both ends of the link, but its successor may not.
             HealthProblem::MemberCutOff { node, peer }
                 if status.leader == Some(removed) && remaining.contains(peer) =>
@@ -65,17 +68,14 @@ fn makes_member_unhealthy(problem: &HealthProblem) -> bool {
         | HealthProblem::MemberClock { .. }
         | HealthProblem::DiskFull(_)
         | HealthProblem::WritesRefused(_) => true,
-        // The member can't take over another member's logouts.
-        HealthProblem::SelfReported { alarm, .. } if alarm.kind == AlarmKind::AuditFails => true,
-        // Open connections still work, but a change of leader needs new ones.
-        HealthProblem::SelfReported { alarm, .. } => {
-            matches!(
-                alarm.kind,
-                AlarmKind::CertificateExpired
-                    | AlarmKind::CertificateRefused
-                    | AlarmKind::ConnectionsFail
-            )
-        }
+        HealthProblem::SelfReported { alarm, .. } => match alarm.kind {
+            AlarmKind::AuditFails | AlarmKind::DiskSlow | AlarmKind::DiskFull => true,
+            // Open connections still work, but a change of leader needs new ones.
+            AlarmKind::CertificateExpired
+            | AlarmKind::CertificateRefused
+            | AlarmKind::ConnectionsFail => true,
+            _ => false,
+        },
         _ => false,
     }
 }

@@ -78,6 +78,10 @@ impl PeerHandler for NodeComponents {
         self.replica.record_heartbeat(vote);
     }
 
+    fn check_leader_log(&self, vote: Vote, log_ids: &[LogId]) -> Result<(), String> {
+        self.leader_check.check(&self.replica, vote, log_ids)
+    }
+
     fn handle_lost_entries(&self) {
         // Use a separate task, because the leader may cancel its call.
         let introductions = Arc::clone(&self.introductions);

@@ -34,6 +34,7 @@ use crate::peer::{PeerServer, RunningNode};
 use crate::read::ReadCoordinator;
 use crate::replica::Replica;
 use crate::replica::dependencies::{IncomingPeerConnections, NodeDependencies};
+use crate::replica::leader_check::{DIVERGED_MESSAGE, LeaderCheck};
 use crate::store::Raft;
 use crate::store::older_cluster::OlderClusterState;
 use crate::store::skipped_commands::SkippedCommands;
@@ -197,6 +198,7 @@ pub fn check_start(config: &NodeConfig, dir: Option<&DataDir>) -> Result<(), Sta
     bootstrap_flags(config, dir)?;
 
     let Some(dir) = dir else { return Ok(()) };
+    check_markers(dir)?;
     SkippedCommands::check(dir, &config.skip_commands)?;
     OlderClusterState::check(dir).map_err(boxed(StartError::DataDir))?;
     RaftLog::check_segment_numbers(dir.disk().as_ref(), &dir.path().join("log"))
@@ -215,6 +217,19 @@ fn bootstrap_flags(
         bootstrap::check_flags(&flags, &config.peer_addr).map_err(boxed(StartError::Bootstrap))?;
     }
     Ok(flags)
+}
+
+/// Fails if an earlier run has found that the directory must not take part in consensus again.
+fn check_markers(dir: &DataDir) -> Result<(), StartError> {
+    let Some(stamp) = dir.current_stamp() else { return Ok(()) };
+    if dir.has_diverged().map_err(boxed(StartError::DataDir))? {
+        let message = format!("{DIVERGED_MESSAGE} (see docs/operate/members.md#replace-a-node)");
+        return Err(StartError::DataDir(message.into()));
+    }
+    if dir.is_outdated().map_err(boxed(StartError::DataDir))? {
+        return Err(StartError::DataDir(old_copy_message(stamp.node).into()));
+    }
+    Ok(())
 }
 
 fn validate_config(config: &NodeConfig) -> Result<(), StartError> {
@@ -251,11 +266,7 @@ async fn open_dir(
                 DataDirError::InUse { .. } => StartError::InUse(error.into()),
                 _ => StartError::DataDir(error.into()),
             })?;
-        if let Some(stamp) = dir.current_stamp()
-            && dir.is_outdated().map_err(boxed(StartError::DataDir))?
-        {
-            return Err(StartError::DataDir(old_copy_message(stamp.node).into()));
-        }
+        check_markers(&dir)?;
         let dir = Arc::new(dir);
 
         let disk = encryption::open(&dir, &keys, &random).map_err(|error| match error {
@@ -312,6 +323,7 @@ fn assemble_components(
         compaction,
         monitor,
         transfer,
+        leader_check: LeaderCheck::new(join_handler.dir()),
         relay,
     })
 }

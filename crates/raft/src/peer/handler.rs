@@ -70,6 +70,14 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// Records the vote in a leader's heartbeat, before openraft processes the heartbeat.
     fn record_heartbeat(&self, _vote: Vote) {}
 
+    /// Checks that a leader's log, which contains `log_ids`, has this node's committed entries.
+    ///
+    /// # Errors
+    /// Returns why the leader's request must be dropped.
+    fn check_leader_log(&self, _vote: Vote, _log_ids: &[LogId]) -> Result<(), String> {
+        Ok(())
+    }
+
     /// Called when a leader has found that this node lacks log entries that it had acknowledged.
     fn handle_lost_entries(&self) {}
 

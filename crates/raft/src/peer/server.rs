@@ -47,7 +47,7 @@ use super::pb::door_service_server::DoorService;
 use super::pb::leader_service_server::LeaderService;
 use super::pb::raft_service_server::RaftService;
 use super::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, headers, pb};
-use crate::types::{NodeId, VoteResponse};
+use crate::types::{AppendRequest, NodeId, VoteResponse};
 use forwarded::ForwardedStream;
 use receipts::Receipts;
 use receive_snapshot::receive;
@@ -244,7 +244,9 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
             if !request.entries.is_empty() && !handler.has_log_space(bytes) {
                 return Err(Status::resource_exhausted("the disk is full: the log can't grow"));
             }
-            Ok(append_from_pb(request)?)
+            let request = append_from_pb(request)?;
+            check_leader_log(&*handler, &request)?;
+            Ok(request)
         });
 
         let responses = node.raft.append(requests).map(|result| match result {
@@ -268,6 +270,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         let pb::HeartbeatRequest { append, previous_acknowledged } = request.into_inner();
         let append = required(append, "a heartbeat without its append")?;
         let request = append_from_pb(append)?;
+        check_leader_log(&*node.handler, &request)?;
         node.handler.record_heartbeat(request.vote);
 
         let mut responses = node.raft.append(stream::iter([request]).boxed());
@@ -543,4 +546,11 @@ impl<H: PeerHandler> DoorService for PeerServer<H> {
         };
         Ok(Response::new(pb::OfferResponse { result: Some(result) }))
     }
+}
+
+/// Fails if `request` contradicts an entry that this node has committed.
+fn check_leader_log(handler: &impl PeerHandler, request: &AppendRequest) -> Result<(), Status> {
+    let entries = request.entries.iter().map(|entry| entry.log_id);
+    let log_ids: Vec<_> = entries.chain(request.prev_log_id).collect();
+    handler.check_leader_log(request.vote, &log_ids).map_err(Status::unavailable)
 }

@@ -197,6 +197,25 @@ impl LogStore {
         write_finished.await
     }
 
+    /// Returns this node's last committed entry if the leader with `vote` can't have it, because
+    /// that leader's log contains `log_ids`.
+    pub(crate) fn committed_entry_contradicted_by(
+        &self,
+        vote: Vote,
+        log_ids: &[LogId],
+    ) -> Option<LogId> {
+        let shared = self.shared.lock();
+        let committed = shared.committed?;
+        // A deposed leader may have any entries. openraft refuses its request.
+        if vote.leader_id < shared.vote?.leader_id {
+            return None;
+        }
+
+        // Log ids are ordered by their leader first. In one log, that is the order of the indexes.
+        let contradicts = |id: &LogId| id.cmp(&committed) != id.index().cmp(&committed.index());
+        log_ids.iter().any(contradicts).then_some(committed)
+    }
+
     /// Returns the index of the first entry that contradicts the entry `committed`: a different
     /// entry at its index, or an earlier entry from a later leader.
     fn first_conflict_with(&self, committed: LogId) -> io::Result<Option<u64>> {

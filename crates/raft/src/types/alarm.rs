@@ -51,11 +51,15 @@ pub enum AlarmKind {
     SledUnusable,
     /// The node can't write its required audit log, so it refuses logouts and other audited calls.
     AuditFails,
+    /// Each write to the node's log takes longer than an election may.
+    DiskSlow,
+    /// The node's disk has no room for another log segment, although no write has failed yet.
+    DiskFull,
 }
 
 impl AlarmKind {
     /// All kinds that this release knows.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 22] = [
         Self::CertificateExpired,
         Self::CertificateExpiring,
         Self::CertificateAddress,
@@ -76,6 +80,8 @@ impl AlarmKind {
         Self::RestartFails,
         Self::SledUnusable,
         Self::AuditFails,
+        Self::DiskSlow,
+        Self::DiskFull,
     ];
 
     /// Returns the stable, machine-readable name.
@@ -102,6 +108,8 @@ impl AlarmKind {
             Self::RestartFails => "restart_fails",
             Self::SledUnusable => "sled_unusable",
             Self::AuditFails => "audit_fails",
+            Self::DiskSlow => "disk_slow",
+            Self::DiskFull => "disk_full",
         }
     }
 

@@ -162,9 +162,8 @@ impl DiskSpace {
             period.is_logged = true;
 
             let config = self.replica.config();
-            let reserved_bytes = self.replica.state().reserved_disk_bytes();
             let dir = config.data_dir.display();
-            let needed_bytes = config.segment_bytes + reserved_bytes.load(Ordering::Acquire);
+            let needed_bytes = self.next_segment_space();
             let free_mib = self.replica.disk().free_bytes(&config.data_dir).unwrap_or(0) >> 20;
             let needed_mib = (needed_bytes >> 20) + 1;
             tracing::error!(%dir, free_mib, needed_mib, "the disk is full: this node serves reads \
@@ -183,6 +182,21 @@ impl DiskSpace {
     pub(crate) fn lacking_space(&self) -> u64 {
         let needed_bytes = self.needed_space();
         (needed_bytes + needed_bytes / 4).saturating_sub(self.free_bytes.load(Ordering::Relaxed))
+    }
+
+    /// Returns a problem if the disk is too full for the log to grow, but the log hasn't tried yet.
+    pub(crate) fn no_space_problem(&self) -> Option<Alarm> {
+        if self.is_out_of_space() || self.free_bytes()? >= self.next_segment_space() {
+            return None;
+        }
+        let description = "its disk is too full for the next segment of its log".to_owned();
+        Some(Alarm::new(AlarmKind::DiskFull, description, "free space on it"))
+    }
+
+    /// The free space without which the log gets no new segment.
+    fn next_segment_space(&self) -> u64 {
+        self.replica.config().segment_bytes
+            + self.replica.state().reserved_disk_bytes().load(Ordering::Acquire)
     }
 
     /// Returns a problem report if free space is low.

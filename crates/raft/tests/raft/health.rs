@@ -8,6 +8,7 @@ use jeton_core::command::{Operation, RevokeFamily};
 use jeton_core::reply::Event;
 use jeton_raft::peer::{Connector, TcpConnector};
 use jeton_raft::{AlarmKind, EventSink, HealthProblem, Node, NodeId};
+use jeton_storage::disk::MemDisk;
 use parking_lot::{Condvar, Mutex};
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
@@ -266,5 +267,29 @@ async fn node_that_cannot_open_new_connections_is_unhealthy() {
     firewall.is_blocking.store(false, Ordering::Relaxed);
     node.check_new_connections().await;
     assert!(!has_alarm());
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_with_a_full_disk_is_unhealthy_before_a_write_fails() {
+    let disk = MemDisk::new();
+    let cluster = Cluster::start_with_dependencies(3, |index, dependencies| {
+        if index == 2 {
+            dependencies.disk = Arc::new(disk.clone());
+        }
+    })
+    .await;
+    let wait_for_tolerance = async |tolerance| {
+        let deadline = test_deadline();
+        while cluster.nodes[2].status().failure_tolerance != Some(tolerance) {
+            poll_delay(deadline).await;
+        }
+    };
+    wait_for_tolerance(1).await;
+
+    disk.limit(Some(disk.used()));
+    wait_for_tolerance(0).await;
+    disk.limit(None);
+    wait_for_tolerance(1).await;
     cluster.stop().await;
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use jeton_raft::{Consistency, Node, NodeConfig, NodeHealth, StartError, Timers};
-use jeton_storage::disk::{CrashLoss, MemDisk};
+use jeton_storage::disk::{CrashLoss, Disk as _, MemDisk};
 use tokio::time::Instant;
 
 use crate::full_disk::put_record;
@@ -228,4 +228,57 @@ async fn follower_whose_disk_was_rolled_back_stops_and_refuses_to_restart() {
         .await;
     let Err(StartError::DataDir(reason)) = restart else { panic!("{restart:?}") };
     assert!(reason.to_string().contains("an old copy"), "{reason}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_node_with_a_committed_write_refuses_a_leader_that_an_old_copy_has_elected() {
+    let disks: [_; 3] = std::array::from_fn(|_| MemDisk::new());
+    let mut cluster = Cluster::start_with_config(3, |index, _, dependencies| {
+        dependencies.disk = Arc::new(disks[index].clone());
+    })
+    .await;
+    prepare(&cluster).await;
+    let keeper = cluster.leader().await;
+    let rolled_back = (keeper + 1) % 3;
+    let lagging = (keeper + 2) % 3;
+    cluster.nodes[lagging].shutdown().await;
+    let snapshot = disks[rolled_back].fork();
+    snapshot.crash(CrashLoss::Unsynced);
+
+    new_family(&cluster.nodes[keeper]).await;
+    cluster.nodes[rolled_back].shutdown().await;
+    cluster.nodes[keeper].shutdown().await;
+
+    for (node, disk) in [(rolled_back, &snapshot), (lagging, &disks[lagging])] {
+        let disk = Arc::new(disk.clone());
+        cluster
+            .restart_with_dependencies(node, |_, dependencies| dependencies.disk = disk.clone())
+            .await;
+    }
+    let deadline = test_deadline();
+    while !cluster.nodes[lagging].status().ready() {
+        poll_delay(deadline).await;
+    }
+
+    let disk = Arc::new(disks[keeper].clone());
+    cluster
+        .restart_with_dependencies(keeper, |_, dependencies| dependencies.disk = disk.clone())
+        .await;
+    while cluster.nodes[keeper].status().health == NodeHealth::Serving {
+        poll_delay(deadline).await;
+    }
+    let health = cluster.nodes[keeper].status().health;
+    assert!(
+        matches!(&health, NodeHealth::Fenced(why) if why.contains("lacks entry")),
+        "{health:?}"
+    );
+
+    // After a restart, a base file could replace the write without contradicting it.
+    while !disk.exists(&cluster.slots[keeper].config().data_dir.join("DIVERGED")).unwrap() {
+        poll_delay(deadline).await;
+    }
+    let restart =
+        cluster.try_restart(keeper, |dependencies| dependencies.disk = disk.clone()).await;
+    let Err(StartError::DataDir(reason)) = restart else { panic!("{restart:?}") };
+    assert!(reason.to_string().contains("Keep this data directory"), "{reason}");
 }

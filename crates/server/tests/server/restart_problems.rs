@@ -100,6 +100,7 @@ async fn overwritten_encryption_key_or_metadata_file_is_reported_until_it_is_res
     // The checks don't run the command, but they still cover the other key.
     let command = format!("command:echo {}", "c".repeat(40));
     config.encryption_keys = vec![format!("file:{}", key_file.display()), command];
+    config.audit_log = dir.path().join("audit.jsonl");
     let (server, reload) = start(dir, config).await;
 
     for name in ["disk.key", "data/STAMP", "data/KEYS", "data/state/OWNER"] {
@@ -113,6 +114,11 @@ async fn overwritten_encryption_key_or_metadata_file_is_reported_until_it_is_res
         reload();
         wait_for_problems(&server, |problems| !problems.contains("restart_fails")).await;
     }
+
+    let audit_key = server.dir.path().join("data/AUDIT");
+    damage(&audit_key, fs::metadata(&audit_key).unwrap().len() - 16);
+    reload();
+    wait_for_problems(&server, |problems| problems.contains("data/AUDIT")).await;
     server.stop().await;
 }
 

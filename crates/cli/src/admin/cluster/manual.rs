@@ -24,7 +24,7 @@ pub fn page(kind: &str) -> &'static str {
         | "connections_fail" => "docs/reference/health.md#failure-tolerance",
         "settings_differ" => "docs/reference/health.md#settings-that-must-agree",
         "restart_fails" => "docs/reference/health.md#check-before-you-stop-a-node",
-        "behind" | "sweep_backlog" => "docs/operate/resources.md#slow-disks",
+        "behind" | "disk_slow" | "sweep_backlog" => "docs/operate/resources.md#slow-disks",
         "certificate_ended"
         | "certificate_ends"
         | "certificate_address"

@@ -154,6 +154,9 @@ async fn receive_and_install<H: PeerHandler>(
     };
     let (vote, meta, file_id, bytes_total) =
         snapshot_begin_from_pb(begin).map_err(|error| ReceiveError::Interrupted(error.into()))?;
+    handler
+        .check_leader_log(vote, meta.last_log_id.as_slice())
+        .map_err(|reason| ReceiveError::Interrupted(Status::unavailable(reason)))?;
 
     let mut partial_file = PartialFile::open(handler, &file_id, bytes_total).await?;
     let disk = handler.disk();
