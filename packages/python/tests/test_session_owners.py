@@ -155,6 +155,26 @@ def remember(browser: Any, name: str, is_older: bool = False) -> str:
     return str(browser.get_cookie("remember_token").value)
 
 
+@pytest.mark.parametrize("user", ["user_id", False])
+@pytest.mark.parametrize("is_remembered", [True, False])
+def test_login_keeps_its_owner_in_a_process_without_the_user_option(
+    acme: Tenant, user: bool | str, is_remembered: bool
+) -> None:
+    name = token_hex()
+    browser = open_browser(acme, user=True)
+    if is_remembered:
+        remember(browser, name)
+    else:
+        browser.post(f"/login/{name}")
+
+    browser.application.session_interface = JetonSessions(acme, user=user)
+    assert browser.get("/me").text == name
+    browser.post("/set?language=en")
+    assert browser.get("/me").text == name
+    acme.log_out(name)
+    assert browser.get("/me").text == ""
+
+
 @pytest.mark.parametrize("is_older", [True, False])
 def test_remember_me_cookie_is_refused_during_a_suspension_and_after_a_logout(
     acme: Tenant, is_older: bool

@@ -48,6 +48,7 @@ class RememberMe:
         # the same value in all browsers of a user, so it doesn't identify one login.
         self._is_shared = self._decode(self._token) is not None
         self._position: int | None = None
+        self._owner = ""
         self.user: str | None = None
         """The user who is logged in or remembered when the request begins."""
 
@@ -73,6 +74,7 @@ class RememberMe:
         """Links the request's new session to the "remember me" login that has restored it."""
         self._sessions.authentication = Authentication(self._tenant, self._position)
         self._sessions.made_from = (_KIND, self._token)
+        self._sessions.made_from_owner = self._owner
         if not self._is_shared:
             self._sessions.lineage = (digest(self._token),)
 
@@ -179,8 +181,8 @@ class RememberMe:
         if user is None:
             return ""
         self._position = record.origin_position
-        subject = record.roots.subject or owners.find({"_user_id": user})
-        return cookie if await self._store_owner(record, subject) else ""
+        self._owner = record.roots.subject or owners.find({"_user_id": user})
+        return cookie if await self._store_owner(record, self._owner) else ""
 
     async def _store_owner(self, record: Record, subject: str) -> bool:
         """Stores a login's owner, address and device. Returns whether the login is active."""

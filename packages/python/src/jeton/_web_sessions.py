@@ -170,6 +170,8 @@ class Sessions:
         """The `Session.lineage` for the sessions that this request creates."""
         self.made_from: tuple[str, str] | None = None
         """The kind and key of the login that this request's new session continues, or None."""
+        self.made_from_owner = ""
+        """The subject that owns the login in `made_from`, or "" if there is none."""
         self.origin = origin
         """A function that returns the request's IP address and device, called only for a login."""
         self.authentication = Authentication(self._tenant)
@@ -525,11 +527,22 @@ class Sessions:
             login=RecordLogin(),
         )
 
+    def _inherited_owner(self, stored: Session | None) -> str:
+        """Returns the owner that a process with another option `user` has given this login, or "".
+
+        Such processes run side by side during a deployment. A write that dropped the owner would
+        hide the session from its user's logouts.
+        """
+        if stored is None:
+            return self.made_from_owner
+        is_user_removed = bool(self._owners.find(self.decode(stored.parts)))
+        return "" if is_user_removed else stored.roots.subject
+
     async def _put(
         self, id: str, stored: Session | None, parts: Parts, lifetime: Seconds
     ) -> Session | Refusal:
         values = self.decode(parts)
-        owner = self._owners.find(values)
+        owner = self._owners.find(values) or self._inherited_owner(stored)
         if not owner:
             roots = Roots()
             position = None
