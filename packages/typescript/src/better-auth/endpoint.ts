@@ -219,9 +219,16 @@ async function mustKeepCookies(
 /** Removes the response's changes to the cookies that identify a session. */
 function withholdCookies(endpoint: object): void {
   const headers = valueAt(endpoint, "context.responseHeaders") as Headers | undefined;
-  const prefixes = ["sessionToken", "dontRememberToken"].map(
-    (cookie) => `${String(valueAt(endpoint, `context.authCookies.${cookie}.name`))}=`,
-  );
+  const nameOf = (cookie: string): string =>
+    String(valueAt(endpoint, `context.authCookies.${cookie}.name`));
+  const prefixes = [`${nameOf("sessionToken")}=`, `${nameOf("dontRememberToken")}=`];
+  for (const [token, state] of currentCall()?.sessions ?? []) {
+    if (state === "suspended") {
+      // The multi-session plugin has one more cookie for each account of the browser.
+      prefixes.push(`${nameOf("sessionToken")}_multi-${token.toLowerCase()}=`);
+    }
+  }
+
   const cookies = headers?.getSetCookie() ?? [];
   headers?.delete("set-cookie");
   for (const cookie of cookies) {

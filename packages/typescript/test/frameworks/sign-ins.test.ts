@@ -137,6 +137,39 @@ test("better-auth: only an accepted sign-in ends the former session", async () =
   }
 });
 
+test("better-auth: a switch to a suspended account keeps that account's cookie", async () => {
+  const storage = jetonStorage(tenant, { secret, subject: true });
+  const password = { hash: () => Promise.resolve("hash"), verify: () => Promise.resolve(true) };
+  const { api, handler } = betterAuth({
+    baseURL,
+    secret,
+    database: memoryAdapter({ user: [], account: [], session: [], verification: [] }),
+    emailAndPassword: { enabled: true, password },
+    secondaryStorage: storage,
+    plugins: [storage.trackLogins, multiSession()],
+  });
+  const signUp = await api.signUpEmail({
+    body: { name: "Erin", email: "erin@example.com", password: "correct horse" },
+    returnHeaders: true,
+  });
+  const subject = signUp.response.user.id;
+  const cookie = signUp.headers.getSetCookie().find((line) => line.includes("_multi-")) ?? "";
+  const switchAccount = async (): Promise<[status: number, changesCookies: boolean]> => {
+    const headers = { cookie, origin: baseURL, "content-type": "application/json" };
+    const body = JSON.stringify({ sessionToken: signUp.response.token });
+    const url = `${baseURL}/api/auth/multi-session/set-active`;
+    const response = await handler(new Request(url, { method: "POST", headers, body }));
+    return [response.status, response.headers.has("set-cookie")];
+  };
+
+  await tenant.revocations.suspend({ subject });
+  assert.deepEqual(await switchAccount(), [401, false]);
+  await tenant.revocations.resume({ subject });
+  assert.deepEqual(await switchAccount(), [200, true]);
+  await tenant.logOut(subject);
+  assert.deepEqual(await switchAccount(), [401, true]);
+});
+
 test("Express: a suspended user's login fails, and keeps the suspended session", async (t) => {
   const store = new JetonStore(tenant, { secret, subject: true });
   const app = express().use(session({ store, secret, resave: false, saveUninitialized: false }));
