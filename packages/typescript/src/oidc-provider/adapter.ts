@@ -153,7 +153,7 @@ export class JetonAdapter {
 
   /**
    * Completes the write options of a payload that names a user. Adds the position at which the
-   * authentication began and, for a session with an owner, the login's address and device.
+   * authentication began and, for a login with an owner, its address and device.
    */
   async #withLogin(payload: Payload, writeOptions: WriteOptions): Promise<WriteOptions> {
     const { model, owners } = this.#config;
@@ -171,7 +171,9 @@ export class JetonAdapter {
     if (authenticatedAt === undefined && madeFrom === undefined) {
       authenticatedAt = await this.#tenant.position();
     }
-    if (model !== "Session") {
+    // At the token endpoint, an access token may still join a family: see `#putAccessToken`.
+    const isImplicit = ["authorization", "resume"].includes(currentRoute() ?? "");
+    if (model !== "Session" && !(isImplicit && this.#outlastsSession(payload))) {
       return { ...writeOptions, authenticatedAt };
     }
 
@@ -239,8 +241,46 @@ export class JetonAdapter {
       request.accessToken = this.#records.record(id, text, writeOptions);
     }
 
+    if (familyId === undefined && this.#outlastsSession(JSON.parse(text) as Payload)) {
+      request.markAccessToken = () => this.#markAsLogin(request, id, text, writeOptions);
+    }
+
     const put = await this.#records.put(id, text, options);
-    return put.outcome === "refused" && put.refusal.code !== "ALREADY_EXISTS" ? put : undefined;
+    if (put.outcome !== "refused" || put.refusal.code === "ALREADY_EXISTS") {
+      return undefined;
+    }
+    request.markAccessToken = undefined;
+    return put;
+  }
+
+  /**
+   * Returns whether a payload is a user's access token that doesn't end with a session. Without a
+   * family, such a token must be a login itself, or revocations by address or time would miss it.
+   */
+  #outlastsSession(payload: Payload): boolean {
+    const isUnbound = this.#config.model === "AccessToken" && !payload["expiresWithSession"];
+    return this.#usesFamilies && isUnbound && this.#subjectOf(payload) !== undefined;
+  }
+
+  /** Stores a new access token again, as a login. */
+  async #markAsLogin(
+    { context }: ProviderRequest,
+    id: string,
+    text: string,
+    writeOptions: WriteOptions,
+  ): Promise<void> {
+    const { ip, device } = await this.#config.owners.originOf(context, context.ip);
+    const put = await this.#records.put(id, text, {
+      ...writeOptions,
+      roots: { ...writeOptions.roots, ...(device !== undefined && { device }) },
+      login: { ip },
+      // The record already has its source's origin. Without a source, the cluster also applies the
+      // predicates that were made since the authentication.
+      madeFrom: undefined,
+    });
+    if (put.outcome === "refused") {
+      await this.#handleRefusal(id, JSON.parse(text) as Payload, writeOptions, put);
+    }
   }
 
   /** Spends the request's refresh token, and stores its successor. Throws if that is refused. */
@@ -465,6 +505,7 @@ export class JetonAdapter {
     const request = requests.getStore();
     if (model === "AccessToken" && request !== undefined) {
       request.accessToken = undefined;
+      request.markAccessToken = undefined;
     }
 
     if (this.#sessions) {
@@ -577,7 +618,11 @@ export class JetonAdapter {
   async #adopt(id: string, read: StoredValue | undefined): Promise<StoredValue | undefined> {
     let found = read;
     while (found !== undefined && this.#lacksOwner(found)) {
-      const writeOptions = this.#writeOptions(payloadOf(found) ?? {}, undefined);
+      const payload = payloadOf(found) ?? {};
+      const writeOptions = {
+        ...this.#writeOptions(payload, undefined),
+        ...(this.#outlastsSession(payload) && { login: {} }),
+      };
       if ((await this.#records.adopt(id, found, writeOptions)) === "suspended") {
         return undefined;
       }

@@ -81,6 +81,7 @@ export class RefreshFamilies {
     const done = await this.#tenant.transact({ steps: [step.issueOpaque(family, token), ...puts] });
     const answer = done.outcome === "stopped" ? done.answer : done;
     if (answer.outcome !== "refused") {
+      request.markAccessToken = undefined;
       return "stored";
     }
 

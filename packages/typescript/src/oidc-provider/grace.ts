@@ -82,6 +82,7 @@ async function finish(request: ProviderRequest): Promise<void> {
     await Promise.all(request.earlyWrites.values());
     if (!hasFailed(context)) {
       await request.verify?.();
+      await request.markAccessToken?.();
     }
   } catch (cause) {
     if (!hasFailed(context)) {

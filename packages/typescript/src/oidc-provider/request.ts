@@ -93,6 +93,8 @@ export interface ProviderRequest {
   familyId?: string | undefined;
   /** The access token that this request has stored before its family existed. */
   accessToken?: NewRecord | undefined;
+  /** Marks the new access token as a login. The field is cleared when that token joins a family. */
+  markAccessToken?: (() => Promise<void>) | undefined;
   /**
    * Checks the presented refresh token, and throws if it has ended. The field is cleared when the
    * provider rotates the token, because the rotation makes the same check.

@@ -35,6 +35,7 @@ let releasedProcess: ChildProcess;
 let current: string;
 let released: string;
 let rotates = true;
+let outlastsSession = false;
 
 before(async () => {
   const program = execFileSync(BUILD_RELEASE, ["0.3.0"], { encoding: "utf8" }).trim();
@@ -57,6 +58,7 @@ before(async () => {
     adapter: jetonAdapter(tenant, { secret, subject: true }),
     clients,
     cookies: { keys: [secret] },
+    expiresWithSession: (_, code) => !outlastsSession && !code.scopes.has("offline_access"),
     features: { devInteractions: { enabled: false } },
     findAccount: (_, id) => ({ accountId: id, claims: () => ({ sub: id }) }),
     rotateRefreshToken: () => rotates,
@@ -282,4 +284,22 @@ test("a code from before a revocation of its address yields no access token", as
   await tenant.revocations.revoke({ where: { ip: "127.0.0.1" } });
   assert.equal((await post(`${current}/token`, form)).body["error"], "invalid_grant");
   assert(await isActive(await logIn(current)));
+});
+
+test("a revocation by time ends access tokens that have neither a family nor a session", async (t) => {
+  outlastsSession = true;
+  t.after(() => (outlastsSession = false));
+  const unread = await logIn(released);
+  const adopted = await logIn(released);
+  const alone = await logIn(current, undefined, { scope: "openid" });
+  assert((await isActive(adopted)) && (await isActive(alone)));
+
+  await tenant.revocations.revoke({ where: { subject: "alice", createdBefore: new Date() } });
+  assert.deepEqual(await Promise.all([unread, adopted, alone].map(isActive)), [
+    false,
+    false,
+    false,
+  ]);
+  assert(await isActive(await logIn(released)));
+  assert(await isActive(await logIn(current, undefined, { scope: "openid" })));
 });
