@@ -161,7 +161,7 @@ final class Login {
 
   /** Removes expired and revoked sessions. Returns whether the login is still usable. */
   boolean verify() {
-    document.removeIf(data -> data.end(realm) <= Entity.now());
+    document.removeIf(data -> data.isTimedOut(realm));
     UserSessionData data = document.value();
     if (data == null) {
       return false;
@@ -226,7 +226,7 @@ final class Login {
     }
     String id = client.getId();
     UserSessionData.Client clientData = data.clients.get(id);
-    long expiresAt = Timeouts.of(data, realm, client).end();
+    long expiresAt = Math.min(Timeouts.of(data, realm, client).end(), clientData.storedEnd);
     boolean isTimedOut = expiresAt <= Entity.now();
     if (!isTimedOut
         && access.isActive()

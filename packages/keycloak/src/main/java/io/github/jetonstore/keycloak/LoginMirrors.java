@@ -177,6 +177,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   private boolean syncSession(
       UserSessionData before, UserSessionData login, List<Step<?>> first, List<Step<?>> later) {
     Timeouts timeouts = Timeouts.of(login, realm);
+    login.storedEnd = timeouts.end();
     if (login.mirror != null && !login.mirror.isTooShort(timeouts)) {
       if (login.mirror.needsRenewal(timeouts)) {
         login.mirror.renewedAt = Entity.now();
@@ -212,6 +213,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
       UserSessionData login, ClientModel client, boolean isSessionNew, List<Step<?>> steps) {
     UserSessionData.Client clientData = login.clients.get(client.getId());
     Timeouts timeouts = Timeouts.of(login, realm, client);
+    clientData.storedEnd = timeouts.end();
     Mirror old = clientData.mirror;
     boolean isReusable =
         old != null

@@ -70,7 +70,7 @@ final class Logins {
     }
     Login login = new Login(store, realm, document);
     if (!login.verify()) {
-      boolean isTimedOut = document.lastValue().end(realm) <= Entity.now();
+      boolean isTimedOut = document.lastValue().isTimedOut(realm);
       login
           .mirrors()
           .setEndReason(

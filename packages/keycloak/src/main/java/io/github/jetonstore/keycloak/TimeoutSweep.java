@@ -19,11 +19,10 @@ import org.keycloak.models.utils.RealmExpiration;
  */
 final class TimeoutSweep {
   /**
-   * The interval at which changed realm timeouts are applied to stored logins. It is shorter than
-   * {@link Entity#EXPIRY_MARGIN_S}, so that a raised timeout reaches a record before the cluster
-   * deletes the record as expired.
+   * The interval at which changed realm timeouts are applied to stored logins. An unused login
+   * still expires by its old timeouts until the sweep reaches it.
    */
-  static final Duration SWEEP_INTERVAL = Duration.ofSeconds(Entity.EXPIRY_MARGIN_S / 3);
+  static final Duration SWEEP_INTERVAL = Duration.ofSeconds(20);
 
   private static final String KIND = "keycloak:timeouts";
 
@@ -89,9 +88,7 @@ final class TimeoutSweep {
    */
   private Login update(KeycloakSession job, RealmModel realm, StoredRecord stored) {
     UserSessionData data = records.open(stored, UserSessionData.class);
-    long marginS = stored.expiresAt().orElseThrow().getEpochSecond() - data.end(realm);
-    if (data.origin > 0
-        && Math.abs(marginS - Entity.EXPIRY_MARGIN_S) < Entity.EXPIRY_MARGIN_S / 2) {
+    if (data.storedEnd == data.end(realm)) {
       return null;
     }
 

@@ -72,6 +72,13 @@ final class UserSessionData extends Entity {
    */
   public TreeSet<String> offlineClients;
 
+  /**
+   * The session's expiry under the timeouts at its last write, in Unix seconds. The record outlasts
+   * that time, so without this field a raised timeout would make an expired session valid again. It
+   * has the maximum value if the session is new, or a release before 0.4.0 stored it.
+   */
+  public long storedEnd = Long.MAX_VALUE;
+
   /** The stored form of a client session. */
   @JsonIgnoreProperties(ignoreUnknown = true)
   static final class Client {
@@ -106,6 +113,9 @@ final class UserSessionData extends Entity {
      * in the deleted notes, in Unix seconds.
      */
     public int forgottenAt;
+
+    /** The client session's expiry at its last write. See {@link UserSessionData#storedEnd}. */
+    public long storedEnd = Long.MAX_VALUE;
 
     @SuppressWarnings("removal") // Keycloak still uses the timestamp
     static Client of(AuthenticatedClientSessionModel session) {
@@ -263,6 +273,11 @@ final class UserSessionData extends Entity {
   @Override
   boolean canSubstituteFor(Entity other) {
     return super.canSubstituteFor(other) && user.equals(((UserSessionData) other).user);
+  }
+
+  /** Returns whether the session has expired under the current timeouts, or the stored ones. */
+  boolean isTimedOut(RealmModel realm) {
+    return Math.min(end(realm), storedEnd) <= now();
   }
 
   @Override

@@ -38,6 +38,7 @@ class KeycloakTest {
         "aRemovedKeyIsFreeAgain",
         "tabsOfABrowserLogInTogether",
         "sessionsExpireByRealmTimeouts",
+        "raisedTimeoutsExtendOnlyActiveSessions",
         "sessionsAreFoundAndChanged",
         "transientSessionsAreNeverStored",
         "offlineSessionOutlivesOnlineSession",

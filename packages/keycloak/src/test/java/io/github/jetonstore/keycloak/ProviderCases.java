@@ -275,6 +275,49 @@ final class ProviderCases {
     }
   }
 
+  void raisedTimeoutsExtendOnlyActiveSessions(KeycloakSessionFactory factory) {
+    String expired = request(factory, session -> login(session, "alice", "web"));
+    String withExpiredClient = request(factory, session -> login(session, "alice", "web"));
+    int idleS = request(factory, session -> shop(session).getSsoSessionIdleTimeout());
+    SealedRecords records =
+        request(factory, session -> JetonProviderFactory.store(session).records());
+    Function<String, Integer> countClients =
+        id ->
+            request(factory, session -> find(session, id).getAuthenticatedClientSessions().size());
+
+    try {
+      Time.setOffset(idleS / 2);
+      String active = request(factory, session -> login(session, "alice", "web"));
+      request(
+          factory,
+          session -> {
+            find(session, withExpiredClient).setLastSessionRefresh(Entity.now());
+            return null;
+          });
+
+      Time.setOffset(idleS + 1);
+      setIdleTimeout(factory, 3 * idleS);
+      assertEqual(null, request(factory, session -> find(session, expired)));
+      assertEqual(0, countClients.apply(withExpiredClient));
+
+      new TimeoutSweep(factory, records).run();
+      Time.setOffset(2 * idleS);
+      assertEqual(1, countClients.apply(active));
+    } finally {
+      Time.setOffset(0);
+      setIdleTimeout(factory, idleS);
+    }
+  }
+
+  private static void setIdleTimeout(KeycloakSessionFactory factory, int idleS) {
+    request(
+        factory,
+        session -> {
+          shop(session).setSsoSessionIdleTimeout(idleS);
+          return null;
+        });
+  }
+
   void sessionsAreFoundAndChanged(KeycloakSessionFactory factory) throws Exception {
     String name = "user-" + UUID.randomUUID();
     String one = request(factory, session -> login(session, name, "web", "wiki"));
