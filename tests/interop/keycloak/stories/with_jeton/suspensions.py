@@ -18,6 +18,7 @@ def end_logins_while_suspended(site: Site, root: str) -> Iterator[Observation]:
     suspended = f"--{root}={realm.user_id() if root == 'subject' else app.name}"
     leaving = realm.browser()
     staying = realm.browser()
+    emptied = realm.browser()
     ended = {
         "logout in the browser": app.log_in(leaving),
         "logout by the application": app.log_in_directly(),
@@ -27,6 +28,7 @@ def end_logins_while_suspended(site: Site, root: str) -> Iterator[Observation]:
     }
     at_wiki = realm.wiki.log_in(staying)
     kept = app.log_in_directly()
+    all_of_a_session = [(client, client.log_in(emptied)) for client in (app, realm.wiki)]
 
     site.deployment.jeton("suspend", suspended)
     leaving.copy().visit(app.logout_url(ended["logout in the browser"]))
@@ -35,12 +37,15 @@ def end_logins_while_suspended(site: Site, root: str) -> Iterator[Observation]:
     app.revoke(ended["revoked refresh token"], "refresh_token")
     app.revoke(ended["revoked offline token"], "refresh_token")
     app.revoke(kept, "access_token")
+    for client, tokens in all_of_a_session:
+        client.revoke(tokens, "refresh_token")
     yield expect("refresh during the suspension", app.refresh(kept).outcome, REFUSED)
     site.deployment.jeton("resume", suspended)
 
     for way, tokens in ended.items():
         yield expect(way, app.refresh(tokens).outcome, REFUSED)
     yield expect("the old cookies sign in", app.recognizes(leaving), False)
+    yield expect("a session without clients signs in", app.recognizes(emptied), False)
     yield expect("the revoked access token is active", app.is_active(kept), False)
     yield expect("another login", app.refresh(kept).outcome, OK)
     yield expect("another client of a session", realm.wiki.refresh(at_wiki).outcome, OK)

@@ -2,6 +2,7 @@ package io.github.jetonstore.keycloak;
 
 import io.github.jetonstore.Access;
 import io.github.jetonstore.AccessClaims;
+import io.github.jetonstore.Refusal;
 import io.github.jetonstore.RevocationCause;
 import io.github.jetonstore.Tenant;
 import java.util.ArrayList;
@@ -220,14 +221,19 @@ final class Login {
   }
 
   private boolean removeIfEnded(UserSessionData data, ClientModel client, Access access) {
-    if (access instanceof Access.Denied denial && denial.cause() == RevocationCause.SUSPENSION) {
-      suspendedClients.put(client.getId(), client);
-      return false;
-    }
     String id = client.getId();
     UserSessionData.Client clientData = data.clients.get(id);
     long expiresAt = Math.min(Timeouts.of(data, realm, client).end(), clientData.storedEnd);
     boolean isTimedOut = expiresAt <= Entity.now();
+    if (access instanceof Access.Denied denial && denial.cause() == RevocationCause.SUSPENSION) {
+      // CheckAccess reports a suspension even if the family has ended. A logout must not see such
+      // a client session, because Keycloak ends a user session with its last client session.
+      boolean hasEnded = store.includesSuspended() && (isTimedOut || isRevoked(clientData.mirror));
+      if (!hasEnded) {
+        suspendedClients.put(id, client);
+        return false;
+      }
+    }
     if (!isTimedOut
         && access.isActive()
         && (clientData.mirror == null || isActive(clientData.mirror))) {
@@ -252,6 +258,22 @@ final class Login {
           }
         });
     return true;
+  }
+
+  /**
+   * Returns whether a family has ended for good, as opposed to being active or only suspended.
+   * Returns false for null, which stands for a family that has not been created yet.
+   */
+  private boolean isRevoked(Mirror family) {
+    return family != null
+        && SealedRecords.valueIfFound(store.monotonicReader().families().get(family.id))
+            .filter(found -> found.ended().map(Login::isSuspension).orElse(true))
+            .isEmpty();
+  }
+
+  private static boolean isSuspension(Refusal refusal) {
+    return refusal instanceof Refusal.Revoked revoked
+        && revoked.cause() == RevocationCause.SUSPENSION;
   }
 
   private boolean isActive(Mirror family) {
