@@ -158,6 +158,7 @@ transcripts! {
     feed_reports_ended_logins: "the feed reports what has ended.txt",
     predicate_revokes_older_codes: "a predicate reaches older codes.txt",
     predicate_revokes_logins_in_progress: "a predicate reaches logins in progress.txt",
+    moved_login_keeps_its_age: "a moved login keeps its age.txt",
     predicate_denies_tokens_of_a_login_record: "a login record has access tokens.txt",
     exception_includes_continuations: "a session is continued.txt",
     a_family_is_revoked: "a family is revoked.txt",

@@ -25,7 +25,7 @@ use crate::context::level::Level;
 use crate::context::{Context, expiry};
 use crate::error::{ApplyResult, Error};
 use crate::ids::{FamilyId, TenantId, UnixMs};
-use crate::record::{RecordRow, consume};
+use crate::record::{RecordRow, consume, owner};
 use crate::reply::{FamilyCreated, LoginEventKind, Refusal, Success};
 use crate::request::admission;
 use crate::revocation::{denial, exchange, outliving, predicate, roots};
@@ -60,8 +60,14 @@ pub(crate) fn create(
     };
 
     let mut row = row::new(ctx, tenant, command, session.as_ref().map(|(_, loaded)| &loaded.row));
-    if let Some((_, code)) = &code {
+    if let Some((consume, code)) = &code {
         inherit_from_code(&mut row, &code.row);
+        // A login that moves from a record into a family keeps its age, which predicates compare.
+        if ctx.level >= Level::OF_LOGIN_RECORDS
+            && owner::classify(&consume.kind, &code.row).is_some()
+        {
+            row.created_at = row.created_at.min(code.row.created_at);
+        }
     }
 
     if let Some(parent) = command.parent {
