@@ -83,6 +83,7 @@ impl HealthMonitor {
         let last_index = self.replica.raft().metrics().borrow_watched().last_log_index;
         let members = self.member_statuses(&leadership);
 
+        let recent_reporters = self.replica.liveness().recent_reports(Instant::now(), |_| ());
         let mut observations = Vec::new();
         for member in &members {
             let node = member.id;
@@ -93,12 +94,18 @@ impl HealthMonitor {
             };
             let mut observation = MemberObservation { node, lag_entries, ..Default::default() };
 
-            // The last report of an unreachable member is outdated.
+            // The last report of an unreachable member is outdated. So is a report that a new leader
+            // has kept from an earlier term.
+            let is_from_earlier_term =
+                leadership.is_leader() && !recent_reporters.contains_key(&node);
             if member.reachable == Some(true)
+                && !is_from_earlier_term
                 && let Some(candidacy) = &member.health.candidacy
             {
                 observation.is_unready = !candidacy.ready;
-                observation.unreached_voters = Some(unreached_voters(node, candidacy, &members));
+                let mut unreached = unreached_voters(node, candidacy, &members);
+                unreached.extend(self.broken_links_known_to_leader(&leadership, node));
+                observation.unreached_voters = Some(unreached);
             }
             observations.push(observation);
         }
@@ -108,6 +115,16 @@ impl HealthMonitor {
         let latency_max = self.replica.config().timers.election_max;
         let appends = &self.replica.stage_latencies().log;
         self.slow_disk.lock().sample(appends, latency_max, Instant::now());
+    }
+
+    /// On a follower, returns the voters that `node` doesn't reach according to the leader. Unlike
+    /// the follower, the leader knows which of the members' reports are outdated.
+    fn broken_links_known_to_leader(&self, leadership: &Leadership, node: NodeId) -> Vec<NodeId> {
+        let report = self.replica.liveness().leader_report().filter(|_| !leadership.is_leader());
+        let Some((_, cluster)) = report else { return Vec::new() };
+        let member = cluster.members.into_iter().find(|member| member.node_id == node);
+        let symptoms = member.and_then(|member| member.symptoms).unwrap_or_default();
+        symptoms.broken_links.iter().map(|link| link.node_id).collect()
     }
 
     /// Returns the node whose full disk makes the leader refuse writes, if this node knows of one.
