@@ -176,14 +176,21 @@ pub fn open(
     Ok(Arc::new(disk))
 }
 
-/// Checks that [`open`] would accept `dir` with these keys, and that they decrypt the key of the
-/// audit log. Changes nothing.
+/// Checks that [`open`] would accept `dir` with these keys, and that they decrypt the Raft log and
+/// the key of the audit log. Changes nothing.
 ///
 /// # Errors
 /// Returns an [`EncryptionError`] whose message describes the remedy.
 pub fn check(dir: &DataDir, operator_keys: &OperatorKeys) -> Result<(), EncryptionError> {
     // Only writes use the seed.
     let disk = open_copies(dir, operator_keys, &|| Ok(Default::default()))?;
+    if let Some(encrypted) = disk.encryption()
+        && let Some(segment) = files::find_segment_without_key(dir, encrypted.keyring())
+    {
+        let message = "KEYS lacks its key: put back this node's own, newest KEYS";
+        return Err(io_error("decrypt", &segment)(io::Error::other(message)));
+    }
+
     let audit_path = dir.path().join(AUDIT);
     match disk.open_to_read(&audit_path).and_then(|file| file.read_all().map(Zeroizing::new)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {

@@ -71,11 +71,11 @@ pub enum OwnershipError {
     /// The log or the state comes from another data directory: that of another node, or an earlier
     /// one of this node.
     #[error(
-        "{} does not belong to node {node} of cluster {cluster}: it comes from another directory. \
-         If the node's own was moved, move it back, but never use an older copy. Otherwise \
-         replace the node: remove it from the cluster (jeton cluster remove {node}), and only if \
-         that succeeds, move the contents of {} aside, start it again and add it as a new node \
-         (jeton cluster add --voter)",
+        "{} does not belong to node {node} of cluster {cluster}: it comes from another directory, \
+         or STAMP does. If the node's own was moved, move it back, but never use an older copy. \
+         Otherwise replace the node: look up this host's number in jeton status, remove that node \
+         (jeton cluster remove), and only if that succeeds, move the contents of {} aside, start \
+         it again and add it as a new node (jeton cluster add --voter)",
         part.display(), dir.display()
     )]
     Exchanged {

@@ -448,3 +448,17 @@ fn encryption_change_does_not_finish_until_the_login_history_is_reencrypted() {
     disk.remove(&logins_dir.join("REKEYING")).unwrap();
     assert!(node.replace_files().unwrap());
 }
+
+#[test]
+fn check_notices_the_keys_file_of_another_node() {
+    let [disk, other_disk] = [MemDisk::new(), MemDisk::new()];
+    drop(Node::start(&disk, &["shared"]).unwrap());
+    drop(Node::start(&other_disk, &["shared"]).unwrap());
+    let dir = DataDir::open_to_read(Arc::new(disk.clone()), Path::new(DIR)).unwrap();
+    encryption::check(&dir, &keys(&["shared"])).unwrap();
+
+    let keys_file = Path::new(DIR).join("KEYS");
+    disk.damage(&keys_file, |bytes| *bytes = other_disk.content(&keys_file).unwrap());
+    let error = encryption::check(&dir, &keys(&["shared"])).unwrap_err();
+    assert!(error.to_string().contains("decrypt /data/log/log-"), "{error}");
+}

@@ -160,7 +160,8 @@ fn log_or_state_from_another_data_directory_is_refused() {
             matches!(&error, OwnershipError::Exchanged { part: p, .. } if *p == part),
             "{error}"
         );
-        assert!(error.to_string().contains("cluster remove 3"), "{error}");
+        // With another node's STAMP, that number would name a healthy member.
+        assert!(error.to_string().contains("(jeton cluster remove)"), "{error}");
     }
 
     // A state that has rows but no `OWNER` file is refused, too.

@@ -80,6 +80,19 @@ fn is_plaintext(raw_disk: &dyn Disk, path: &Path, name: &str) -> io::Result<bool
     }
 }
 
+/// Returns a segment of the log whose data key is not in `keyring`.
+pub(super) fn find_segment_without_key(dir: &DataDir, keyring: &Keyring) -> Option<PathBuf> {
+    let disk = dir.disk().as_ref();
+    let log_dir = dir.path().join("log");
+    let lacks_key = |path: &PathBuf| {
+        let file_id = read_header(disk, path).ok().flatten().and_then(|head| parse_file_id(&head));
+        file_id.is_some_and(|id| keyring.cipher(&id).is_err())
+    };
+    let names = disk.list(&log_dir).ok()?.into_iter();
+    let segments = names.filter(|name| name.starts_with("log-") && !name.contains('.'));
+    segments.map(|name| log_dir.join(name)).find(lacks_key)
+}
+
 /// Returns the data files in `subdir` that don't use the current encryption.
 pub(crate) fn outdated_files(
     raw_disk: &dyn Disk,
