@@ -444,6 +444,12 @@ impl Node {
         Box::pin(self.inner.components.introductions.find_refusing_member())
     }
 
+    /// Sets the size of the largest packets that this host sends to members. The node tests whether
+    /// its links carry them.
+    pub fn set_peer_mtu(&self, bytes: u32) {
+        self.inner.components.replica.peers().set_mtu(bytes);
+    }
+
     /// Returns a running member that accepts only connections with TLS.
     pub fn find_member_refusing_plaintext(&self) -> BoxFuture<'_, Option<NodeId>> {
         Box::pin(self.inner.components.monitor.find_member_refusing_plaintext())

@@ -5,6 +5,7 @@
 //! expiring certificate.
 
 pub(crate) mod restart_check;
+mod route_mtu;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;

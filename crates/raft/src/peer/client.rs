@@ -16,6 +16,7 @@ pub(crate) mod vote_stream;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -64,8 +65,8 @@ use vote_stream::{PersistedVote, VoteStreams};
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for subscribing to the leader's early commit notifications: see [`Peers::promises`].
 const PROMISE_SUBSCRIPTION_TIMEOUT: Duration = Duration::from_secs(2);
-/// Padding that makes a request larger than one Ethernet packet.
-static PACKET_TEST_PADDING: [u8; 4_096] = [0; 4_096];
+/// Padding that makes a request larger than one Ethernet packet. Jumbo frames need more.
+const PACKET_TEST_BYTES_MIN: u32 = 4_096;
 
 /// The result of an RPC to a known member. On failure, the error contains that member's node id.
 type CallResult<T> = Result<T, CallError>;
@@ -92,6 +93,8 @@ pub struct Peers {
     snapshot_refusal: Arc<Mutex<Option<String>>>,
     /// The error of the last vote request to each peer, if it failed.
     vote_errors: Arc<Mutex<BTreeMap<NodeId, String>>>,
+    /// The size of the largest packets to any peer, or 0 if it is unknown.
+    mtu_bytes: Arc<AtomicU32>,
     timers: Timers,
 }
 
@@ -113,6 +116,7 @@ impl Peers {
             waiters: Arc::default(),
             throttled_index: Arc::default(),
             snapshot_refusal: Arc::default(),
+            mtu_bytes: Arc::default(),
             vote_errors: Arc::default(),
             timers: Timers::LOCAL,
         }
@@ -342,6 +346,10 @@ impl Peers {
         matches!(response, Ok(Ok(PersistedVote::Vote(_)))).then(|| sent_at.elapsed())
     }
 
+    pub(crate) fn set_mtu(&self, bytes: u32) {
+        self.mtu_bytes.store(bytes, Ordering::Relaxed);
+    }
+
     /// Sends a member a request that fills whole packets, and returns whether the response has
     /// arrived. The response is equally large, unless the member runs release 0.3.0 or older.
     pub(crate) async fn test_large_packets(
@@ -353,7 +361,8 @@ impl Peers {
         let address = &self.address(to, &member.peer_addr);
         let Ok(mut client) = self.raft_client(to, address, Lane::PacketTest) else { return false };
         // The query for a member's persisted vote only carries the padding. Its result is ignored.
-        let message = pb::HeldVoteRequest { padding: Bytes::from_static(&PACKET_TEST_PADDING) };
+        let padding_bytes = self.mtu_bytes.load(Ordering::Relaxed).max(PACKET_TEST_BYTES_MIN);
+        let message = pb::HeldVoteRequest { padding: vec![0; padding_bytes as usize].into() };
         let request = self.request_to(futures::stream::iter([message]), to);
         let call = async {
             let mut responses = client.held_vote(request).await?.into_inner();

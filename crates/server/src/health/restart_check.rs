@@ -20,6 +20,7 @@ use jeton_tls::waiting::run_detached;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::route_mtu;
 use crate::certificates::Certificates;
 use crate::config::{Config, ConfigError, encryption_keys};
 use crate::start_check;
@@ -31,6 +32,8 @@ const RESTART_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const RESTART_CHECK_PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a verification of the files is this many times its duration.
 const FILE_CHECK_PAUSE_FACTOR: u32 = 4;
+/// Without this limit, a disk that has hung for minutes would delay the next check even longer.
+const FILE_CHECK_PAUSE_MAX: Duration = Duration::from_secs(60);
 const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The free space that a start needs to record changed settings in the data directory.
 const SETTINGS_CHANGE_BYTES: u64 = 64 << 10;
@@ -88,7 +91,7 @@ impl RestartCheck {
                 self.file_requests.mark_published(request);
             }
             let pause = started_at.elapsed() * FILE_CHECK_PAUSE_FACTOR;
-            tokio::time::sleep(pause.max(RESTART_CHECK_PAUSE)).await;
+            tokio::time::sleep(pause.clamp(RESTART_CHECK_PAUSE, FILE_CHECK_PAUSE_MAX)).await;
         }
     }
 
@@ -186,11 +189,19 @@ impl RestartCheck {
     }
 }
 
-/// Periodically tests new connections to the other members, as a restart needs them. Never returns.
+/// Periodically tests new connections to the other members, as a restart needs them, and tells the
+/// node how large their packets are. Never returns.
 pub(crate) async fn run_connection_checks(node: Node) {
     loop {
         tokio::time::sleep(CONNECTION_CHECK_INTERVAL).await;
-        node.check_new_connections().await;
+        let addresses = other_member_addresses(&node);
+        let find_mtu = move || route_mtu::find_largest(&addresses);
+        let update_mtu = async {
+            if let Ok(Some(mtu)) = run_detached("looking up the members' routes", find_mtu).await {
+                node.set_peer_mtu(mtu);
+            }
+        };
+        tokio::join!(node.check_new_connections(), update_mtu);
     }
 }
 
