@@ -83,6 +83,13 @@ pub fn describe_from_history(events: &[&LoginEvent]) -> String {
     let intro = format!("A login at {} has ended", events[0].client);
     for event in events.iter().rev() {
         match &event.kind {
+            // Without a session of its own, the login is a web session that was deleted.
+            LoginEventKind::Revoked(by)
+                if by.cause == RevocationCause::Session && event.session.is_none() =>
+            {
+                let at = time::format(by.at.0);
+                return format!("{intro} at {at}, because the application ended or replaced it.");
+            }
             LoginEventKind::Revoked(by) => {
                 let (reason, _advice) = describe_cause(by, events, None);
                 return format!("{intro} at {}, because {reason}.", time::format(by.at.0));
