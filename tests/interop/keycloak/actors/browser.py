@@ -1,5 +1,6 @@
 """A user's browser. It keeps cookies, and follows redirects until they leave Keycloak."""
 
+from dataclasses import replace
 from http.cookies import SimpleCookie
 
 from .response import Response
@@ -18,6 +19,10 @@ class Browser:
         other = Browser(self._site.at(server), self._user)
         other._cookies = self._cookies.copy()
         return other
+
+    def move_to(self, address: str) -> None:
+        """Sends all later requests from this loopback address."""
+        self._site = replace(self._site, source=address)
 
     def visit(self, url: str, form: dict[str, str] | None = None) -> Response:
         keycloak = self._site.deployment.url

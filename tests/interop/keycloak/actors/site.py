@@ -19,6 +19,8 @@ class Site:
     deployment: Deployment
     server: int = 0
     server_errors: list[str] = field(default_factory=list)
+    # The loopback address from which the requests come.
+    source: str = "127.0.0.1"
 
     def at(self, server: int) -> Self:
         return replace(self, server=server)
@@ -47,18 +49,21 @@ class Site:
         elif document is not None:
             headers["Content-Type"] = "application/json"
             body = json.dumps(document)
-        response = request(self.deployment.ports[self.server].http, method, path, body, headers)
+        port = self.deployment.ports[self.server].http
+        response = self._request(port, method, path, body, headers)
         if response.status >= 500:
             self.server_errors.append(f"{method} {path.partition('?')[0]}: {response}")
         return response
 
     def readiness(self) -> str:
         port = self.deployment.ports[self.server].management
-        return request(port, "GET", "/health/ready", None, {})["status"]
+        return self._request(port, "GET", "/health/ready", None, {})["status"]
 
-
-def request(port: int, method: str, path: str, body: str | None, headers: dict) -> Response:
-    with closing(HTTPConnection("127.0.0.1", port, timeout=REQUEST_TIMEOUT_S)) as connection:
-        connection.request(method, path, body, headers)
-        response = connection.getresponse()
-        return Response(response.status, response.headers, response.read().decode())
+    def _request(
+        self, port: int, method: str, path: str, body: str | None, headers: dict
+    ) -> Response:
+        connection = HTTPConnection("127.0.0.1", port, REQUEST_TIMEOUT_S, (self.source, 0))
+        with closing(connection):
+            connection.request(method, path, body, headers)
+            response = connection.getresponse()
+            return Response(response.status, response.headers, response.read().decode())

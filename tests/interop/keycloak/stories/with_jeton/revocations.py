@@ -202,6 +202,23 @@ def revoke_an_address_at_the_consent_page(site):
         yield expect(f"{address}: signed in", realm.shop.recognizes(browser), gets_tokens)
 
 
+@story(quick=True)
+def revoke_the_address_of_a_single_sign_on(site):
+    realm = Realm(site)
+    browser, wiki, ada = realm.browser(), realm.wiki, f"--subject={realm.user_id()}"
+    at_home = realm.shop.log_in(browser)
+    browser.move_to("127.0.0.2")
+    logins = [wiki.log_in(browser), wiki.log_in(browser, scope=OFFLINE)]
+    browser.move_to("127.0.0.3")
+    later = realm.api.log_in(browser, scope=OFFLINE)
+    revoke(site, ada, "--ip=127.0.0.2")
+    yield expect("its logins", [wiki.refresh(it).outcome for it in logins], [REFUSED] * 2)
+    yield expect("the earlier login", realm.shop.refresh(at_home).outcome, OK)
+    yield expect("the later login", realm.api.refresh(later).outcome, OK)
+    revoke(site, ada, "--ip=127.0.0.1")
+    yield expect("after the session's address", realm.api.refresh(later).outcome, REFUSED)
+
+
 @story()
 def revoke_while_offline_tokens_are_issued(site):
     realm = Realm(site)

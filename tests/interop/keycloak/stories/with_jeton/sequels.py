@@ -70,6 +70,26 @@ def device_code_of_an_ended_login(site):
 
 
 @story()
+def consent_after_a_logout_of_several_sessions(site):
+    """An offline session keeps the sid active in Jeton, but must not keep a consent page valid."""
+    realm = Realm(site)
+
+    def sign_out_other_devices():
+        token = realm.shop.log_in()["access_token"]
+        site.send("DELETE", f"{realm.url}/account/sessions", bearer=token).succeeded()
+
+    for way, log_out in {"user": sign_out_other_devices, "admin": realm.sign_out}.items():
+        app, pages = realm.add_app(f"asking-{way}", consentRequired=True), {}
+        for browser in (realm.browser(), realm.browser()):
+            realm.shop.log_in(browser)
+            realm.wiki.log_in(browser, scope=OFFLINE)
+            pages[browser] = app.authorize(browser)
+        log_out()
+        codes = [browser.consent(page).has_code for browser, page in pages.items()]
+        yield expect(f"{way}: codes", codes, [False] * 2)
+
+
+@story()
 def failed_import_ends_no_session(site):
     realm = Realm(site)
     logins = [realm.shop.log_in(), realm.shop.log_in(scope=OFFLINE)]

@@ -126,6 +126,18 @@ final class AuthenticationTab implements AuthenticationSessionModel {
           tab.user = userId;
           tab.origin = origin;
         });
+    if (isPerson) {
+      setClientNote(UserSessionData.Client.ADDRESS_NOTE, remoteAddress());
+    }
+  }
+
+  /** Returns the IP address of the current request, or null if there is no request. */
+  private String remoteAddress() {
+    try {
+      return LoginMirrors.validAddress(session.getContext().getConnection().getRemoteHost());
+    } catch (RuntimeException backgroundJobHasNoRequest) {
+      return null;
+    }
   }
 
   @Override

@@ -19,7 +19,6 @@ import java.util.function.Supplier;
 import org.keycloak.common.util.SecretGenerator;
 import org.keycloak.models.ClientModel;
 import org.keycloak.models.RealmModel;
-import org.keycloak.models.UserSessionModel.State;
 
 /**
  * Maintains the Jeton session and families that represent a Keycloak login, called its {@link
@@ -160,7 +159,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
                     clientData.getValue().mirror == null
                         && !after.clients.containsKey(clientData.getKey()));
     List<Step<?>> steps = new ArrayList<>();
-    if (lacksFamily || after.state != null && after.state != State.LOGGED_IN) {
+    if (lacksFamily || after.isLoggedOut()) {
       String kind = Logins.kind(before.offline).name();
       steps.add(Step.deleteRecord(store.records().key(kind, before.id)));
       endUnusedMirrors(before, null, steps);
@@ -201,7 +200,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
     creation =
         Step.createSession(
             new NewSession(login.mirror.id, login.user)
-                .attributes(attributes(login))
+                .attributes(attributes(login, login.ipAddress))
                 .lifetime(login.mirror.lifetime())
                 .idle(login.mirror.idle())
                 .authenticatedAt(login.origin));
@@ -258,8 +257,8 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
     NewFamily family =
         new NewFamily(login.user, mirror.client)
             .id(mirror.id)
-            .attributes(attributes(login))
-            .ip(validAddress(login.ipAddress))
+            .attributes(attributes(login, clientData.ipAddress(login)))
+            .ip(validAddress(clientData.ipAddress(login)))
             .payload(BackchannelLogouts.payload(clientData))
             .lifetime(mirror.lifetime())
             .idle(mirror.idle())
@@ -319,7 +318,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
         });
   }
 
-  private static Map<String, String> attributes(UserSessionData login) {
+  private static Map<String, String> attributes(UserSessionData login, String address) {
     return Map.of(
         REALM,
         login.realm,
@@ -328,14 +327,14 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
         OFFLINE,
         "" + login.offline,
         "ip",
-        validAddress(login.ipAddress));
+        validAddress(address));
   }
 
   /**
    * Returns an IP address, or an empty string if it is too long or has unprintable characters.
    * Behind a proxy, the address comes from an HTTP header, and can be any text.
    */
-  private static String validAddress(String address) {
+  static String validAddress(String address) {
     String text = Objects.toString(address, "");
     return text.length() <= IP_BYTES_MAX && text.matches("\\p{Graph}*") ? text : "";
   }

@@ -141,6 +141,22 @@ final class Logins {
           isLastLoginWithSid || offline ? "logout" : "only its offline session continues";
       login.mirrors().setEndReason(reason, isLastLoginWithSid);
       login.document().remove();
+      if (!offline && !isLastLoginWithSid) {
+        endLoginsInProgress(realm, login.document().lastValue());
+      }
+    }
+  }
+
+  /**
+   * Ends the logins in progress of a browser that was logged out, such as one on the consent page.
+   * They normally end with the sid, but an offline session keeps the sid active.
+   */
+  private void endLoginsInProgress(RealmModel realm, UserSessionData login) {
+    // Keycloak also removes an online session without a logout, when it becomes an offline session.
+    if (login.isLoggedOut()
+        && session.authenticationSessions().getRootAuthenticationSession(realm, login.id)
+            instanceof RootAuthenticationSession browser) {
+      browser.removeLoginsOf(login.user);
     }
   }
 

@@ -128,7 +128,7 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
    * authenticated.
    */
   private boolean isRevoked(TabData tab, ClientModel client) {
-    if (tab.user == null || CommonClientSessionModel.Action.LOGGING_OUT.name().equals(tab.action)) {
+    if (tab.user == null || isLogout(tab)) {
       return false;
     }
     AccessClaims user = AccessClaims.of(tab.user, ClientNames.of(client)).withPosition(tab.origin);
@@ -182,6 +182,18 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
   private void removeTab(String id) {
     document.change(data -> data.tabIds.remove(id));
     store.documentFor(TabData.KIND, realm, key(id)).remove();
+  }
+
+  /** Removes the tabs that have authenticated this user, except those that are logging her out. */
+  void removeLoginsOf(String user) {
+    tabs().stream()
+        .map(Document::lastValue)
+        .filter(tab -> user.equals(tab.user) && !isLogout(tab))
+        .forEach(tab -> removeTab(tab.id));
+  }
+
+  private static boolean isLogout(TabData tab) {
+    return CommonClientSessionModel.Action.LOGGING_OUT.name().equals(tab.action);
   }
 
   void removeTabs() {

@@ -89,6 +89,12 @@ final class UserSessionData extends Entity {
      */
     private static final int CHAINS_MAX = 100;
 
+    /**
+     * The note with the IP address from which the user logged in at this OAuth client. Keycloak
+     * copies the note from the login in progress, and on to an offline session.
+     */
+    static final String ADDRESS_NOTE = "jeton_address";
+
     public String redirectUri;
     public String action;
     public String protocol;
@@ -144,6 +150,11 @@ final class UserSessionData extends Entity {
       return origin == 0 ? login.origin : origin;
     }
 
+    /** Returns the address of this login, which can differ from that of its user session. */
+    String ipAddress(UserSessionData login) {
+      return notes.getOrDefault(ADDRESS_NOTE, login.ipAddress);
+    }
+
     int started(UserSessionData login) {
       String started = notes.get(STARTED_AT_NOTE);
       return started == null ? login.started : Integer.parseInt(started);
@@ -184,6 +195,11 @@ final class UserSessionData extends Entity {
    */
   long safeRestartTime() {
     return (long) endedTokensAt + RESTART_DELAY_S;
+  }
+
+  /** Returns whether Keycloak has begun or completed the session's logout. */
+  boolean isLoggedOut() {
+    return state != null && state != UserSessionModel.State.LOGGED_IN;
   }
 
   /** Returns whether this is an offline session whose last client was detached. */
