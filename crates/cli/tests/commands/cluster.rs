@@ -113,7 +113,9 @@ async fn cluster_check_and_cluster_status_report_nodes_that_are_down() {
         let killed_member = members.iter().find(|member| member["node_id"] == id).unwrap();
         assert_eq!((killed_member["reachable"].as_bool(), exit), (Some(false), 0), "{status}");
         assert!(killed_member["silent_ms"].as_u64() >= Some(3_000), "{status}");
-        assert!(members.iter().all(|member| member["lag_entries"].is_u64()), "{status}");
+        // A leader that was elected after the kill doesn't know the killed member's lag.
+        let mut running = members.iter().filter(|member| member["node_id"] != id);
+        assert!(running.all(|member| member["lag_entries"].is_u64()), "{status}");
         let mut reachable = members.iter().filter(|member| member["reachable"] == true);
         assert!(
             reachable.all(|member| member["up_ms"].is_u64() && member["version"] == release),

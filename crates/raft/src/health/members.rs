@@ -94,8 +94,8 @@ impl HealthMonitor {
             };
             let mut observation = MemberObservation { node, lag_entries, ..Default::default() };
 
-            // The last report of an unreachable member is outdated. So is a report that a new leader
-            // has kept from an earlier term.
+            // The last report of an unreachable member is outdated. So is a report that a new
+            // leader has kept from an earlier term.
             let is_from_earlier_term =
                 leadership.is_leader() && !recent_reporters.contains_key(&node);
             if member.reachable == Some(true)
