@@ -90,6 +90,7 @@ async fn cluster_check_and_cluster_status_report_nodes_that_are_down() {
     let victim = (leader + 1) % 3;
     let follower = (leader + 2) % 3;
     let id = cluster.status(victim).await.unwrap().node_id;
+    let (before_kill, _) = json("cluster status", &endpoints[victim]).await;
     cluster.kill(victim).await.unwrap();
 
     // The leader informs its followers that the killed member is unreachable. So checking only one
@@ -114,6 +115,9 @@ async fn cluster_check_and_cluster_status_report_nodes_that_are_down() {
         assert_eq!((killed_member["reachable"].as_bool(), exit), (Some(false), 0), "{status}");
         assert!(killed_member["silent_ms"].as_u64() >= Some(3_000), "{status}");
         // A leader that was elected after the kill doesn't know the killed member's lag.
+        if status["term"] == before_kill["term"] {
+            assert!(killed_member["lag_entries"].is_u64(), "{status}");
+        }
         let mut running = members.iter().filter(|member| member["node_id"] != id);
         assert!(running.all(|member| member["lag_entries"].is_u64()), "{status}");
         let mut reachable = members.iter().filter(|member| member["reachable"] == true);
