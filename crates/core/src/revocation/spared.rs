@@ -2,7 +2,7 @@
 //!
 //! Only families and sessions that are active at the position of the revocation are spared. Each is
 //! stored with the position of its creation, so a later login that reuses the id is not spared. A
-//! session's exception includes its [continuations](session::continuation).
+//! session and its [continuations](session::continuation) are one login, and are spared together.
 //!
 //! A newer cutoff with the same names replaces the older cutoff, including its exceptions. That
 //! can't revive a login which the older cutoff revoked: the login is no longer active, so it never
@@ -134,7 +134,9 @@ impl SparedLogins {
         // Continuations get only the room that the caller's own exceptions leave.
         let sessions_max = limits::EXCEPTIONS_MAX.saturating_sub(except.families.len());
         for session_id in &except.sessions {
-            for spared in continued_login(rows, matching, earlier_cutoff.as_ref(), session_id)? {
+            let first = session::continuation::find_first(rows, session_id)?;
+            let first = first.as_ref().unwrap_or(session_id);
+            for spared in continued_login(rows, matching, earlier_cutoff.as_ref(), first)? {
                 if exempt_logins.sessions.len() < sessions_max
                     && !exempt_logins.has_session(&spared.0)
                 {

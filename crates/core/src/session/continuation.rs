@@ -19,6 +19,16 @@ const FIRST_ID_ATTRIBUTE: &str = "sid";
 /// The maximum number of rows that are read for one session, including ended continuations.
 const CANDIDATES_MAX: usize = 64;
 
+/// Returns the id of the session that `id` continues. Returns `None` if `id` is no continuation, or
+/// if it has ended.
+pub(crate) fn find_first(rows: TenantRows<'_>, id: &SessionId) -> RowsResult<Option<SessionId>> {
+    let prefix = id.as_str().get(..id.as_str().len().saturating_sub(SUFFIX_BYTES));
+    let first = prefix.and_then(|prefix| SessionId::new(prefix.strip_suffix('~')?).ok());
+    let Some(first) = first else { return Ok(None) };
+    let continuations = find_active(rows, &first)?;
+    Ok(continuations.iter().any(|(continuation, _)| continuation == id).then_some(first))
+}
+
 /// Returns the continuations of the session `first` that have not ended.
 pub(crate) fn find_active(
     rows: TenantRows<'_>,
