@@ -38,6 +38,8 @@ pub struct Machine {
     disk: RefCell<MemDisk>,
     /// Whether all background jobs that need the disk wait.
     pub is_disk_hung: Cell<bool>,
+    /// The time that each fsync of the log takes in addition to its random delay.
+    pub extra_fsync_time: Cell<Duration>,
     /// The setting `leader_priority`.
     pub leader_priority: Cell<u32>,
     clock: Arc<SimulatedClock>,
@@ -146,6 +148,7 @@ impl Machine {
             number,
             disk: RefCell::default(),
             is_disk_hung: Cell::new(false),
+            extra_fsync_time: Cell::default(),
             leader_priority: Cell::new(1),
             clock: Arc::new(SimulatedClock { drift_percent, ..SimulatedClock::default() }),
             level: Cell::new(level),

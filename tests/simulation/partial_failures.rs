@@ -35,7 +35,7 @@ pub async fn run(callers: &Callers, machines: &[Rc<Machine>], scenario: &Scenari
     sleep(if scenario.is_harmless() { PLACEMENT_TIME } else { WARM_UP_TIME }).await;
     wait_until_healthy(callers).await?;
 
-    let mut faults = PartialFaultInjector::new(callers, machines, limits);
+    let mut faults = PartialFaultInjector::new(callers, machines, scenario);
     faults.inject(scenario.first_fault).await?;
     if let Some(fault) = scenario.second_fault {
         let observation = probe.observe(&faults.topology, scenario.duration);

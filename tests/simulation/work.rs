@@ -67,9 +67,14 @@ fn schedule(name: &str, work: BackgroundTask) {
         choose(|rng| rng.random_range(0..=delay_max_ms))
     };
 
+    let mut delay = Duration::from_millis(delay_ms);
+    if let Some(machine) = current_machine().filter(|_| name == "jeton-log") {
+        delay += machine.extra_fsync_time.get();
+    }
+
     let needs_disk = !JOBS_IN_MEMORY.contains(&name);
     runtime.spawn(async move {
-        tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+        tokio::time::sleep(delay).await;
         while needs_disk && is_disk_hung() {
             tokio::time::sleep(HUNG_DISK_POLL_INTERVAL).await;
         }

@@ -105,6 +105,8 @@ faults! {
     UnnoticedStall,
     /// Injected bug: a node takes part in elections although a member knows it as an old copy.
     OutdatedVote,
+    /// Injected bug: a disk that is too slow for an election counts as healthy.
+    UnnoticedSlowDisk,
 }
 
 /// The number of the enabled fault, or `u8::MAX` if there is none.

@@ -135,6 +135,15 @@ impl Timers {
         self.heartbeat / 2
     }
 
+    /// The longest fsync with which an election succeeds. The candidate's fsync, a round trip and
+    /// a voter's fsync follow each other, and must end before the election times out.
+    pub(crate) fn fsync_max(&self) -> Duration {
+        if PlantedFault::UnnoticedSlowDisk.is_planted() {
+            return self.election_max * 2;
+        }
+        self.election_min / 3
+    }
+
     /// Returns how long a follower waits for a heartbeat before it starts an election, without
     /// waiting for openraft's longer election timeout. Only [`Self::REGIONS`] has such a timeout,
     /// which is three heartbeat intervals. For all other settings, returns `None`, and openraft's

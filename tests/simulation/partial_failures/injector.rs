@@ -14,9 +14,9 @@ use jeton_harness::availability::{TimeLimits, Topology};
 use jeton_storage::disk::{Disk as _, MemDisk};
 use rand::seq::IteratorRandom as _;
 use rand::{Rng as _, RngCore as _};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use super::scenario::{FaultKind, PartialFault, Target};
+use super::scenario::{FaultKind, PartialFault, Scenario, Target};
 use super::{RECOVERY_TIMEOUT, wait_until};
 use crate::callers::{CALL_TIMEOUT, Callers, TENANT, connect};
 use crate::control::FaultRequest;
@@ -46,6 +46,7 @@ pub struct PartialFaultInjector<'c> {
     callers: &'c Callers,
     machines: &'c [Rc<Machine>],
     limits: TimeLimits,
+    election_timeout: Duration,
     pub topology: Topology,
     nodes_to_restart: BTreeSet<usize>,
     /// The node that has an older disk, and must be replaced.
@@ -58,10 +59,16 @@ struct OutdatedMember {
 }
 
 impl<'c> PartialFaultInjector<'c> {
-    pub fn new(callers: &'c Callers, machines: &'c [Rc<Machine>], limits: TimeLimits) -> Self {
-        let topology = Topology::new(machines.len());
-        let nodes_to_restart = BTreeSet::new();
-        Self { callers, machines, limits, topology, nodes_to_restart, outdated_member: None }
+    pub fn new(callers: &'c Callers, machines: &'c [Rc<Machine>], scenario: &Scenario) -> Self {
+        Self {
+            callers,
+            machines,
+            limits: scenario.time_limits(),
+            election_timeout: scenario.cluster.timing.timers().election_min,
+            topology: Topology::new(machines.len()),
+            nodes_to_restart: BTreeSet::new(),
+            outdated_member: None,
+        }
     }
 
     pub async fn inject(&mut self, fault: PartialFault) -> Result<()> {
@@ -83,6 +90,7 @@ impl<'c> PartialFaultInjector<'c> {
                 self.nodes_to_restart.insert(node);
                 self.mark_broken(node);
             }
+            FaultKind::SlowPeerDisks(percent) => self.slow_down_peer_disks(node, percent).await?,
             FaultKind::LargePacketsFrom => {
                 self.peers(node).for_each(|peer| lose_large_packets(node, peer));
                 self.mark_broken(node);
@@ -133,6 +141,27 @@ impl<'c> PartialFaultInjector<'c> {
         self.request(FaultRequest::Stop(node)).await;
         self.nodes_to_restart.insert(node);
         self.mark_broken(node);
+    }
+
+    /// Slows down the followers' disks for a while. If the check then says OK, they must be able to
+    /// elect another leader.
+    async fn slow_down_peer_disks(&self, leader: usize, percent: u32) -> Result<()> {
+        let set_fsync_time = |time| {
+            self.peers(leader).for_each(|peer| self.machine(peer).extra_fsync_time.set(time));
+        };
+        set_fsync_time(self.election_timeout * percent / 100);
+        sleep(self.limits.notice).await;
+
+        let status = self.status(leader).await.context("the leader doesn't respond")?;
+        println!("{:>7} the check reports {:?}", now().as_millis(), status.problems);
+        if status.is_healthy() {
+            self.request(FaultRequest::Stop(leader)).await;
+            let write = timeout(self.limits.write_gap, self.write_records(1)).await;
+            write.context("the check said OK, but slow disks prevent an election")??;
+            self.request(FaultRequest::Start(leader)).await;
+        }
+        set_fsync_time(Duration::ZERO);
+        Ok(())
     }
 
     fn block_peer_port(&mut self, node: usize) {

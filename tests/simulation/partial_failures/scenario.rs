@@ -24,6 +24,8 @@ pub enum FaultKind {
     HungDisk,
     /// Each fsync of the node returns an error.
     FailingDisk,
+    /// Each fsync of all other nodes takes this percentage of the shortest election timeout.
+    SlowPeerDisks(u32),
     /// The large packets that the node sends to its peers are lost.
     LargePacketsFrom,
     /// The large packets that its peers send to the node are lost.
@@ -157,6 +159,8 @@ impl Scenario {
             12 => Self::single(FaultKind::InterruptedTransfer, Target::Follower),
             13 => Self::single(FaultKind::BlockedPort, Target::Leader),
             14 => Self::single(FaultKind::OlderDiskInElection, Target::Follower),
+            15 => Self::single(FaultKind::SlowPeerDisks(80), Target::Leader),
+            16 => Self::single(FaultKind::SlowPeerDisks(30), Target::Leader),
             _ => Self {
                 duration: Duration::from_secs(600),
                 ..Self::single(FaultKind::PacketLoss, Target::Leader)

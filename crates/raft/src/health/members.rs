@@ -111,8 +111,7 @@ impl HealthMonitor {
         }
         self.symptoms.lock().record(last_index.unwrap_or(0), &observations, Instant::now());
 
-        // A vote must reach the disk before its election times out.
-        let latency_max = self.replica.config().timers.election_max;
+        let latency_max = self.replica.config().timers.fsync_max();
         let appends = &self.replica.stage_latencies().log;
         self.slow_disk.lock().sample(appends, latency_max, Instant::now());
     }

@@ -48,9 +48,10 @@ impl SlowDiskDetector {
 
     pub(super) fn alarm(&self) -> Option<Alarm> {
         let latency_ms = self.reported_latency?.as_millis();
-        let description = format!("its disk takes {latency_ms} ms for a write to the log");
-        let advice = "check that disk and its load; if this node leads, move leadership (jeton \
-                      cluster transfer-leader)";
+        let description =
+            format!("its disk takes {latency_ms} ms for a write, which is too slow for elections");
+        let advice = "check that disk and its load; if it can't be faster, lengthen the timers on \
+                      all nodes (timing = \"regions\", or a higher election_min_ms)";
         Some(Alarm::new(AlarmKind::DiskSlow, description, advice))
     }
 }

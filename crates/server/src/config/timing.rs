@@ -21,7 +21,9 @@ pub enum Timing {
 }
 
 impl Timing {
-    pub(super) fn timers(self) -> Timers {
+    /// Returns the timers of this preset.
+    #[must_use]
+    pub fn timers(self) -> Timers {
         match self {
             Self::Local => Timers::LOCAL,
             Self::Regions => Timers::REGIONS,
