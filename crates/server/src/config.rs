@@ -416,7 +416,7 @@ settings! {
     /// (256 MiB), at least 1048576.
     base_bytes_min: u64 = 256 * MIB;
 
-    /// Length of a log segment, in bytes. Default 67108864 (64 MiB), 1048576 to 1073741824.
+    /// Bytes to which log segments grow. Default 67108864 (64 MiB), 1048576 to 1073741824.
     log_segment_bytes: u64 = 64 * MIB;
 
     /// How often the leader makes all nodes record a digest of their state, in milliseconds.

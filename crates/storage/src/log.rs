@@ -4,7 +4,8 @@
 //! Callers put their writes into a queue, and their entries also into a cache. The *flusher* thread
 //! takes a batch from the queue, writes and fsyncs it, and then runs the callers' callbacks. Reads
 //! use the cache for recent entries, and the segment files for older entries. The next segment is
-//! preallocated in the background, and is called *blank* until it gets its first record.
+//! preallocated in the background, and is called *blank* until it gets its first record. A new
+//! log starts with small segments, and later ones are larger: see [`LogOptions`].
 //!
 //! The log uses group commit: while one fsync runs, new writes queue up and form the next batch,
 //! without any timer. Callers can read their own writes at once; a callback reports when they are
@@ -50,7 +51,7 @@
 //!
 //! Each record contains the offset below which everything had been synced (`synced to`). Recovery
 //! treats unreadable bytes as a torn batch only if no later record reports them as synced. Each
-//! batch thus confirms the fsync of the batch before it. If no further batch follows, the log
+//! batch thus confirms the fsync of the batch before it. If no further batch is waiting, the log
 //! writes a small *sync marker* record for this purpose, without an fsync.
 //!
 //! **Remaining risk:** power fails before the kernel has written the marker, *and* the very last
@@ -72,6 +73,7 @@ mod record;
 mod recovery;
 mod segment;
 mod segment_allocator;
+mod segment_reader;
 mod verification;
 mod writer;
 
@@ -82,6 +84,7 @@ use std::sync::atomic::AtomicU64;
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
+use jeton_core::limits::ENTRY_BYTES_MAX;
 use parking_lot::Mutex;
 
 use crate::disk::Disk;
@@ -92,6 +95,11 @@ pub use recovery::{LogReport, TornBatch};
 use segment::SegmentFile;
 use writer::WriteOperation;
 
+/// The default size of a log's first two segments.
+const FIRST_SEGMENT_BYTES: usize = 6 << 20;
+// Every release assumes that the next segment has room for any entry.
+const _: () = assert!(FIRST_SEGMENT_BYTES > ENTRY_BYTES_MAX + segment::ENCRYPTED_RESERVED_BYTES);
+
 /// Receives the result of a write, on the flusher thread. It must be quick, and must not wait for
 /// the log.
 pub type WriteCallback = Box<dyn FnOnce(Result<(), LogError>) + Send>;
@@ -99,10 +107,13 @@ pub type WriteCallback = Box<dyn FnOnce(Result<(), LogError>) + Send>;
 /// Options for the log's disk and memory usage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogOptions {
-    /// Size of a segment file. Purges free disk space in whole segments, and an entry must be
-    /// slightly smaller than a segment. Default 64 MiB; from 4 KiB to 1 GiB. Existing segments keep
-    /// their size.
+    /// The size to which segment files grow. Purges free disk space in whole segments. Default
+    /// 64 MiB; from 4 KiB to 1 GiB. Existing segments keep their size.
     pub segment_bytes: u64,
+    /// The size of the first two segments, unless `segment_bytes` is smaller. Each further segment
+    /// is twice as large as the one before. An entry must be slightly smaller than the first
+    /// segment. Default 6 MiB; at least 4 KiB.
+    pub first_segment_bytes: u64,
     /// Cache size for recent entries, in addition to unsynced entries. Default 16 MiB.
     pub cache_bytes: usize,
     /// A group commit stops collecting writes at this size. Default 4 MiB.
@@ -116,10 +127,20 @@ impl Default for LogOptions {
     fn default() -> Self {
         Self {
             segment_bytes: 64 << 20,
+            first_segment_bytes: FIRST_SEGMENT_BYTES as u64,
             cache_bytes: 16 << 20,
             batch_bytes_max: 4 << 20,
             inline: false,
         }
+    }
+}
+
+impl LogOptions {
+    /// Returns the size with which the segment `sequence` is created. The first segment is number 1.
+    fn new_segment_bytes(&self, sequence: u64) -> u64 {
+        let doublings = u32::try_from(sequence.saturating_sub(2)).unwrap_or(u32::MAX);
+        let factor = 2_u64.saturating_pow(doublings);
+        self.first_segment_bytes.saturating_mul(factor).min(self.segment_bytes)
     }
 }
 
@@ -201,8 +222,10 @@ impl RaftLog {
     ) -> Result<(Self, LogReport), LogError> {
         let min = 4 << 10;
         let max = 1 << 30;
-        if !(min..=max).contains(&options.segment_bytes) {
-            return Err(LogError::SegmentBytes { got: options.segment_bytes, min, max });
+        for bytes in [options.segment_bytes, options.first_segment_bytes] {
+            if !(min..=max).contains(&bytes) {
+                return Err(LogError::SegmentBytes { got: bytes, min, max });
+            }
         }
 
         let (shared, report) = Shared::open(disk, dir, options)?;
@@ -322,6 +345,12 @@ impl RaftLog {
     #[must_use]
     pub fn bytes_since(&self, index: u64) -> u64 {
         self.inner.shared.index.lock().bytes_since(index)
+    }
+
+    /// Returns the size of the oldest segment, which is the least disk space that a purge can free.
+    #[must_use]
+    pub fn oldest_segment_bytes(&self) -> u64 {
+        self.inner.shared.index.lock().oldest_segment_bytes()
     }
 
     /// Returns the first log index to keep if the log must shrink to `bytes`. Counts whole

@@ -6,6 +6,7 @@ mod crash;
 mod damage;
 mod encrypted;
 mod faults;
+mod growth;
 mod kill;
 mod model;
 mod verification;

@@ -227,7 +227,7 @@ impl Compaction {
         let log_bytes_max =
             base_bytes.min(REPLAYED_LOG_BYTES).max(base_bytes / REPLAYED_LOG_DIVISOR);
         let threshold = if log.is_disk_full() {
-            config.segment_bytes
+            log.oldest_segment_bytes()
         } else {
             config.base_bytes_min.max(log_bytes_max)
         };

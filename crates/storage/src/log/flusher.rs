@@ -11,7 +11,6 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
-use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
@@ -30,13 +29,9 @@ use super::{LogOptions, LogState, LogStats, WriteCallback, read_run, record};
 use crate::background;
 use crate::disk::Disk;
 
-/// When the disk is full, the segment size divided by this number is reserved for records other
-/// than log entries, such as votes and purges.
+/// When the disk is full, the live segment's size divided by this number is reserved for records
+/// other than log entries, such as votes and purges.
 const METADATA_RESERVE_DIVISOR: u64 = 16;
-/// How long the log must be idle before it writes a sync marker. That record proves to recovery
-/// that the last batch was fsynced. A busy log needs no markers, because each batch records how
-/// much of the segment was fsynced before it.
-const SYNC_MARKER_DELAY: Duration = Duration::from_millis(5);
 
 /// The parts of the log that its callers share with the flusher thread.
 pub struct Shared {
@@ -95,8 +90,8 @@ impl Shared {
         dir: &Path,
         options: LogOptions,
     ) -> Result<(Arc<Self>, LogReport), LogError> {
-        let recovered_log = recovery::recover(disk.as_ref(), dir, options.segment_bytes)?;
-        let segment_bytes = options.segment_bytes;
+        let first_segment_bytes = options.new_segment_bytes(1);
+        let recovered_log = recovery::recover(disk.as_ref(), dir, first_segment_bytes)?;
         let is_encrypted = disk.encryption().is_some();
         let reserved_bytes = if is_encrypted { ENCRYPTED_RESERVED_BYTES } else { RESERVED_BYTES };
         let is_simulated = !options.inline && background::is_simulated();
@@ -105,7 +100,7 @@ impl Shared {
         // allocator will create that segment again.
         let blank_segment = recovered_log.blank.filter(|(_, file)| !file.outdated);
         let segment_allocator =
-            SegmentAllocator::new(disk, dir.into(), segment_bytes, options.inline, blank_segment);
+            SegmentAllocator::new(disk, dir.into(), options.clone(), blank_segment);
         let segment_allocator = Arc::new(segment_allocator);
         segment_allocator.remove(recovered_log.obsolete);
 
@@ -131,7 +126,7 @@ impl Shared {
         let shared = Self {
             dir: dir.to_owned(),
             options,
-            entry_bytes_max: segment_bytes as usize - reserved_bytes,
+            entry_bytes_max: first_segment_bytes as usize - reserved_bytes,
             is_simulated,
             queue_state: Mutex::new(queue_state),
             write_queued: Condvar::new(),
@@ -272,7 +267,7 @@ impl Shared {
         }
 
         let queue_state = self.queue_state.lock();
-        let reserved_bytes = self.options.segment_bytes / METADATA_RESERVE_DIVISOR;
+        let reserved_bytes = self.index.lock().live_segment_bytes() / METADATA_RESERVE_DIVISOR;
         (queue_state.unsynced_bytes + bytes) as u64 + reserved_bytes
             <= queue_state.stats.remaining_bytes
     }
@@ -376,28 +371,23 @@ impl Shared {
     fn run(&self) {
         let _guard = FailWritesOnExit(self);
         self.write_sync_marker();
-        let mut has_sync_marker = true;
-        while self.wait_for_writes(has_sync_marker) {
+        while self.wait_for_writes() {
             self.flush();
-            has_sync_marker = false;
+            // The callbacks have run, so no caller waits for this write. A busy log needs no
+            // markers, because each batch confirms the fsync of the batch before it.
+            if self.queue_state.lock().queue.is_empty() {
+                self.write_sync_marker();
+            }
         }
         self.finish();
     }
 
-    /// Waits until a write is queued. Returns `false` if the log closes instead. If the last batch
-    /// has no sync marker yet and no write arrives soon, writes that marker.
-    fn wait_for_writes(&self, mut has_sync_marker: bool) -> bool {
+    /// Waits until a write is queued. Returns `false` if the log closes instead.
+    fn wait_for_writes(&self) -> bool {
         let mut queue_state = self.queue_state.lock();
         while queue_state.queue.is_empty() && !queue_state.is_closing {
             queue_state.is_flusher_idle = true;
-            if has_sync_marker {
-                self.write_queued.wait(&mut queue_state);
-            } else if self.write_queued.wait_for(&mut queue_state, SYNC_MARKER_DELAY).timed_out() {
-                drop(queue_state);
-                self.write_sync_marker();
-                has_sync_marker = true;
-                queue_state = self.queue_state.lock();
-            }
+            self.write_queued.wait(&mut queue_state);
         }
 
         queue_state.is_flusher_idle = false;

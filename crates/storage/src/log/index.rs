@@ -183,6 +183,16 @@ impl Index {
         first..first + self.segments.len() as u64
     }
 
+    /// Returns the size of the oldest segment's file.
+    pub fn oldest_segment_bytes(&self) -> u64 {
+        self.segments.front().map_or(0, |segment| segment.file.bytes as u64)
+    }
+
+    /// Returns the size of the file that is being written.
+    pub fn live_segment_bytes(&self) -> u64 {
+        self.segments.back().map_or(0, |segment| segment.file.bytes as u64)
+    }
+
     pub fn segment_count(&self) -> usize {
         self.segments.len()
     }

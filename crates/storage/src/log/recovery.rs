@@ -27,6 +27,7 @@ use super::index::Index;
 use super::log_state::LogMetadata;
 use super::record::{self, LogRecordKind};
 use super::segment::{self, FIRST_RECORD_OFFSET, SegmentFile};
+use super::segment_reader::SegmentReader;
 use super::writer::ActiveSegment;
 use crate::disk::Disk;
 
@@ -79,7 +80,7 @@ pub fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, LogError> {
     Ok(names.iter().any(|name| segment::parse_sequence(name).is_some()))
 }
 
-/// Opens the log in `dir`, or creates an empty one.
+/// Opens the log in `dir`, or creates an empty one with a segment of `segment_bytes`.
 pub fn recover(disk: &dyn Disk, dir: &Path, segment_bytes: u64) -> Result<RecoveredLog, LogError> {
     disk.create_dir_all(dir).map_err(LogError::io("create", dir))?;
     let names = disk.list(dir).map_err(LogError::io("list", dir))?;
@@ -100,8 +101,10 @@ pub fn recover(disk: &dyn Disk, dir: &Path, segment_bytes: u64) -> Result<Recove
 
     let mut replay = SegmentReplay { dir: dir.to_owned(), ..SegmentReplay::default() };
     for sequence in sequences {
-        let (file, content) = segment::open(disk, &segment::path(dir, sequence), sequence)?;
-        replay.replay_segment(sequence, file, &content)?;
+        let path = segment::path(dir, sequence);
+        let file = segment::open(disk, &path, sequence)?;
+        let mut reader = SegmentReader::new(&*file, &path, file.bytes);
+        replay.replay_segment(sequence, file.clone(), &mut reader)?;
     }
     replay.finish()
 }
@@ -148,7 +151,7 @@ impl SegmentReplay {
         &mut self,
         sequence: u64,
         file: SegmentFile,
-        content: &[u8],
+        reader: &mut SegmentReader<'_>,
     ) -> Result<(), LogError> {
         if let Some(last) = self.last_sequence
             && sequence != last + 1
@@ -157,7 +160,7 @@ impl SegmentReplay {
         }
 
         // After the end of the log, only preallocated segments without any records may exist.
-        let is_blank = used_len(content) == FIRST_RECORD_OFFSET;
+        let is_blank = reader.is_blank()?;
         if let Some(tail) = &self.tail {
             if !is_blank {
                 let path = segment::path(&self.dir, tail.sequence);
@@ -176,12 +179,12 @@ impl SegmentReplay {
         }
 
         self.index.add_segment(sequence, file.clone(), self.metadata.next);
-        let end = self.replay_records(sequence, &file, content)?;
+        let end = self.replay_records(sequence, &file, reader)?;
         self.last_sequence = Some(sequence);
         if let SegmentEnd::At(offset) = end {
-            self.torn_batch = self.classify_tail(sequence, content, offset)?;
+            self.torn_batch = self.classify_tail(sequence, reader, offset)?;
             let crc = self.last_crc.unwrap_or(0);
-            self.tail = Some(ActiveSegment { sequence, file, bytes: content.len(), offset, crc });
+            self.tail = Some(ActiveSegment { sequence, file, offset, crc });
         }
         Ok(())
     }
@@ -191,14 +194,11 @@ impl SegmentReplay {
         &mut self,
         sequence: u64,
         file: &SegmentFile,
-        content: &[u8],
+        reader: &mut SegmentReader<'_>,
     ) -> Result<SegmentEnd, LogError> {
         let path = segment::path(&self.dir, sequence);
         let mut offset = FIRST_RECORD_OFFSET;
-        loop {
-            let rest = content.get(offset..).unwrap_or(&[]);
-            let Some(header) = record::decode_header(rest) else { break };
-
+        while let Some(header) = reader.header(offset)? {
             // If a record's header has a valid checksum but doesn't belong at this offset, the log
             // is corrupt. A torn write can't produce such a header.
             let corruption_error = |reason: String| Err(LogError::damaged(&path, offset, reason));
@@ -213,7 +213,7 @@ impl SegmentReplay {
                 return corruption_error("the record does not follow the one before it".into());
             }
 
-            let Some(payload) = header.payload(rest) else { break };
+            let Some(payload) = reader.payload(offset, &header)? else { break };
             let content = match header.kind {
                 // Recovery needs only an entry's offset. Entries are decrypted when they are read.
                 LogRecordKind::Entry => Some(Bytes::new()),
@@ -302,11 +302,11 @@ impl SegmentReplay {
     fn classify_tail(
         &self,
         sequence: u64,
-        content: &[u8],
+        reader: &mut SegmentReader<'_>,
         records_end: usize,
     ) -> Result<Option<TornBatch>, LogError> {
-        let used_bytes = used_len(content);
-        if used_bytes <= records_end {
+        let used_bytes = reader.find_trailing_zeros(records_end)?;
+        if used_bytes == records_end {
             return Ok(None);
         }
 
@@ -314,7 +314,7 @@ impl SegmentReplay {
         // to 8 bytes.
         let path = segment::path(&self.dir, sequence);
         for offset in (records_end..used_bytes).step_by(8) {
-            let Some(header) = record::decode_header(&content[offset..]) else { continue };
+            let Some(header) = reader.header(offset)? else { continue };
             // The synced part can't extend past this record's own offset, so a header that claims
             // more is ignored.
             let synced_to = header.synced_to as usize;
@@ -402,20 +402,6 @@ impl SegmentReplay {
     fn missing_segment_error(&self, sequence: u64, reason: &'static str) -> LogError {
         LogError::Missing { file: segment::path(&self.dir, sequence), reason }
     }
-}
-
-/// Returns the length of a segment without its trailing zeros.
-fn used_len(content: &[u8]) -> usize {
-    const ZEROS: [u8; 4096] = [0; 4096];
-    let mut end = content.len();
-    // Skip whole pages of zeros first, which is faster, because a segment is often mostly zeros.
-    while end >= FIRST_RECORD_OFFSET + ZEROS.len() && content[end - ZEROS.len()..end] == ZEROS {
-        end -= ZEROS.len();
-    }
-    while end > FIRST_RECORD_OFFSET && content[end - 1] == 0 {
-        end -= 1;
-    }
-    end
 }
 
 #[cfg(test)]

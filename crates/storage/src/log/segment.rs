@@ -57,6 +57,8 @@ const ENCRYPTED_FORMAT: u32 = 2;
 pub struct SegmentFile {
     file: Arc<dyn DiskFile>,
     cipher: Option<Arc<FileCipher>>,
+    /// The size of the file, which never changes.
+    pub bytes: usize,
     /// Whether this segment is encrypted differently from new segments, for example with an old
     /// key.
     pub outdated: bool,
@@ -164,7 +166,8 @@ pub fn create(
         // removal fails too, the next attempt overwrites the file.
         let _ = disk.remove(&tmp);
     }
-    Ok(SegmentFile { file: result?, cipher: cipher.map(Arc::new), outdated: false })
+    let cipher = cipher.map(Arc::new);
+    Ok(SegmentFile { file: result?, cipher, bytes: bytes as usize, outdated: false })
 }
 
 /// Returns the disk without its encryption wrapper, because segments encrypt their own records.
@@ -172,23 +175,17 @@ pub fn raw_disk(disk: &dyn Disk) -> &dyn Disk {
     disk.encryption().map_or(disk, |encrypted| encrypted.inner())
 }
 
-/// Opens a segment and reads the whole file. Fails if its header is corrupt or its length is wrong.
-pub fn open(
-    disk: &dyn Disk,
-    path: &Path,
-    sequence: u64,
-) -> Result<(SegmentFile, Vec<u8>), LogError> {
+/// Opens a segment. Fails if its header is corrupt, its length is wrong, or its key is missing.
+pub fn open(disk: &dyn Disk, path: &Path, sequence: u64) -> Result<SegmentFile, LogError> {
     let file = raw_disk(disk).open(path).map_err(LogError::io("open", path))?;
-    let content = file.read_all().map_err(LogError::io("read", path))?;
-    check_header(path, &content, content.len() as u64, sequence)?;
+    let (id, bytes) = read_header(file.as_ref(), path, sequence)?;
 
-    let id = parse_file_id(&content);
     let keyring = disk.encryption().map(|encrypted| encrypted.keyring());
     let cipher = find_cipher(id.as_ref(), keyring)
         .map_err(|error| LogError::damaged(path, 0, error.to_string()))?;
 
     let outdated = keyring.is_some_and(|keyring| keyring.is_outdated(id.as_ref()));
-    Ok((SegmentFile { file, cipher: cipher.map(Arc::new), outdated }, content))
+    Ok(SegmentFile { file, cipher: cipher.map(Arc::new), bytes, outdated })
 }
 
 /// Returns the cipher of the segment with this `id`, or `None` for a plaintext segment, which has
@@ -216,18 +213,20 @@ fn encode_header(sequence: u64, bytes: u64, id: Option<&FileId>) -> [u8; FIRST_R
     header
 }
 
-/// Validates a segment's header: its checksum, magic and format, its sequence number, and the file
-/// length that it records.
-pub fn check_header(
-    file: &Path,
-    content: &[u8],
-    actual_bytes: u64,
+/// Reads a segment's header, and validates its checksum, magic, format, sequence number and file
+/// length. Returns the id of an encrypted segment, and the length.
+pub fn read_header(
+    file: &dyn DiskFile,
+    path: &Path,
     expected_sequence: u64,
-) -> Result<(), LogError> {
-    let corruption_error = |reason: &str| LogError::damaged(file, 0, reason);
-    let Some(header) = content.first_chunk::<FIRST_RECORD_OFFSET>() else {
+) -> Result<(Option<FileId>, usize), LogError> {
+    let corruption_error = |reason: &str| LogError::damaged(path, 0, reason);
+    let actual_bytes = file.len().map_err(LogError::io("measure", path))?;
+    if actual_bytes < FIRST_RECORD_OFFSET as u64 {
         return Err(corruption_error("the file is shorter than a segment's header"));
-    };
+    }
+    let mut header = [0; FIRST_RECORD_OFFSET];
+    file.read_exact_at(&mut header, 0).map_err(LogError::io("read", path))?;
 
     let format = (&header[8..12]).get_u32_le();
     let sequence = (&header[16..24]).get_u64_le();
@@ -242,7 +241,7 @@ pub fn check_header(
     }
 
     if ![FORMAT, ENCRYPTED_FORMAT].contains(&format) {
-        let file = file.into();
+        let file = path.into();
         let newest_known_format = ENCRYPTED_FORMAT;
         return Err(LogError::NewerFormat { file, found: format, known: newest_known_format });
     }
@@ -254,5 +253,5 @@ pub fn check_header(
         let reason = format!("its header names {file_bytes} bytes, it has {actual_bytes}");
         return Err(corruption_error(&reason));
     }
-    Ok(())
+    Ok((parse_file_id(&header), actual_bytes as usize))
 }

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
+use super::LogOptions;
 use super::error::LogError;
 use super::segment::{self, SegmentFile};
 use crate::background;
@@ -29,10 +30,7 @@ const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub struct SegmentAllocator {
     pub disk: Arc<dyn Disk>,
     dir: PathBuf,
-    segment_bytes: u64,
-    /// Whether segments are created and removed on the calling thread instead of a background
-    /// thread.
-    inline: bool,
+    options: LogOptions,
     /// Whether the log runs in a simulation, where a request for a segment schedules
     /// [`Self::run_once`] instead of waking a thread.
     is_simulated: bool,
@@ -66,16 +64,14 @@ impl SegmentAllocator {
     pub fn new(
         disk: Arc<dyn Disk>,
         dir: PathBuf,
-        segment_bytes: u64,
-        inline: bool,
+        options: LogOptions,
         blank: Option<(u64, SegmentFile)>,
     ) -> Self {
         Self {
             disk,
             dir,
-            segment_bytes,
-            inline,
-            is_simulated: !inline && background::is_simulated(),
+            is_simulated: !options.inline && background::is_simulated(),
+            options,
             reserved_bytes: OnceLock::new(),
             on_disk_full_change: OnceLock::new(),
             is_disk_full: AtomicBool::new(false),
@@ -147,7 +143,7 @@ impl SegmentAllocator {
 
     /// Returns whether a background thread creates and removes the segments.
     fn has_thread(&self) -> bool {
-        !self.inline && !self.is_simulated
+        !self.options.inline && !self.is_simulated
     }
 
     fn wake(self: &Arc<Self>) {
@@ -179,7 +175,7 @@ impl SegmentAllocator {
 
     /// Whether [`SegmentAllocator::take`] returns without waiting for another thread.
     pub fn is_ready(&self) -> bool {
-        self.inline || self.state.lock().preallocated_segment.is_some()
+        self.options.inline || self.state.lock().preallocated_segment.is_some()
     }
 
     /// Returns the requested segment, waiting until it is ready. Call [`Self::prepare`] with the
@@ -345,17 +341,20 @@ impl SegmentAllocator {
         }
     }
 
+    /// Requires room for a segment of the full size, even if the next one is smaller. So the free
+    /// space below which a disk counts as full doesn't depend on the log's age.
     fn check_free_space(&self) -> Result<(), LogError> {
         let reserved_bytes =
             self.reserved_bytes.get().map_or(0, |bytes| bytes.load(Ordering::Acquire));
-        let needed_bytes = self.segment_bytes.saturating_add(reserved_bytes);
+        let needed_bytes = self.options.segment_bytes.saturating_add(reserved_bytes);
         disk::check_free_space(self.disk.as_ref(), &self.dir, needed_bytes)
             .map_err(LogError::io("make the next segment in", &self.dir))
     }
 
     fn create(&self, sequence: u64) -> Result<SegmentFile, LogError> {
         self.check_free_space()?;
-        segment::create(self.disk.as_ref(), &self.dir, sequence, self.segment_bytes)
+        let bytes = self.options.new_segment_bytes(sequence);
+        segment::create(self.disk.as_ref(), &self.dir, sequence, bytes)
     }
 
     fn map_full_error(&self, error: LogError) -> LogError {

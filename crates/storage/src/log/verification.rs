@@ -7,17 +7,14 @@
 //! A damaged blank segment is simply recreated. Damage to any other segment is only reported: the
 //! caller removes that segment by purging its entries.
 
-use std::io::{self, BufRead as _, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::record::{self, HEADER_BYTES, LogRecordKind};
+use super::record::{self, LogRecordKind};
 use super::segment::{self, FIRST_RECORD_OFFSET};
+use super::segment_reader::SegmentReader;
 use super::{LogError, RaftLog};
-use crate::background;
 use crate::disk::{Disk, DiskFile};
-
-const READ_BUFFER_BYTES: usize = 256 << 10;
 
 impl RaftLog {
     /// Checks that the segments in `dir` have consecutive numbers, as recovery requires. The log
@@ -104,62 +101,42 @@ impl RaftLog {
     fn verify_segment(&self, sequence: u64) -> Result<(), LogError> {
         let synced_offset = self.inner.shared.writer.lock().synced_offset(sequence);
         let path = segment::path(&self.inner.shared.dir, sequence);
-        let mut reader = self.open_segment(sequence)?;
+        let (file, file_bytes) = self.open_segment(sequence)?;
+        let mut reader = SegmentReader::new(file.as_ref(), &path, file_bytes);
         let mut offset = FIRST_RECORD_OFFSET;
-        let mut bytes = Vec::new();
 
         // A finished segment ends at its seal record, and the live one at its last fsync.
         while synced_offset.is_none_or(|end| offset < end) {
             let damage = || LogError::damaged(&path, offset, "a record's checksum does not match");
-            bytes.resize(HEADER_BYTES, 0);
-            reader.read_exact(&mut bytes).map_err(LogError::io("read", &path))?;
-            let header = record::decode_header(&bytes).ok_or_else(damage)?;
-
-            bytes.resize(record::size(header.payload_bytes), 0);
-            reader.read_exact(&mut bytes[HEADER_BYTES..]).map_err(LogError::io("read", &path))?;
-            header.payload(&bytes).ok_or_else(damage)?;
+            let header = reader.header(offset)?.ok_or_else(damage)?;
+            reader.payload(offset, &header)?.ok_or_else(damage)?;
             if header.kind == LogRecordKind::Seal {
                 break;
             }
-            offset += bytes.len();
+            offset += record::size(header.payload_bytes);
         }
 
-        // Recovery reads the whole file, so an unreadable sector in the unused part would also
-        // prevent a restart.
-        io::copy(&mut reader, &mut io::sink()).map_err(LogError::io("read", &path))?;
+        // An unreadable sector in the unused part can prevent a restart, too.
+        reader.find_trailing_zeros(offset)?;
         Ok(())
     }
 
     fn verify_blank_segment(&self, sequence: u64) -> Result<(), LogError> {
         let path = segment::path(&self.inner.shared.dir, sequence);
-        let mut reader = self.open_segment(sequence)?;
-        loop {
-            let bytes = reader.fill_buf().map_err(LogError::io("read", &path))?;
-            if bytes.is_empty() {
-                return Ok(());
-            }
-            if bytes.iter().any(|byte| *byte != 0) {
-                return Err(LogError::damaged(&path, FIRST_RECORD_OFFSET, "it is not blank"));
-            }
-            let bytes_read = bytes.len();
-            reader.consume(bytes_read);
+        let (file, file_bytes) = self.open_segment(sequence)?;
+        let mut reader = SegmentReader::new(file.as_ref(), &path, file_bytes);
+        if !reader.is_blank()? {
+            return Err(LogError::damaged(&path, FIRST_RECORD_OFFSET, "it is not blank"));
         }
+        Ok(())
     }
 
-    /// Opens a segment by its name, checks its header, and returns a reader of its records.
-    fn open_segment(&self, sequence: u64) -> Result<BufReader<SequentialReader>, LogError> {
+    /// Opens a segment by its name, and checks its header. Returns the file and its size.
+    fn open_segment(&self, sequence: u64) -> Result<(Arc<dyn DiskFile>, usize), LogError> {
         let path = segment::path(&self.inner.shared.dir, sequence);
         let file = self.raw_disk().open(&path).map_err(LogError::io("open", &path))?;
-        let file_bytes = file.len().map_err(LogError::io("measure", &path))?;
-        if file_bytes < FIRST_RECORD_OFFSET as u64 {
-            return Err(LogError::damaged(&path, 0, "the file is shorter than a segment's header"));
-        }
-        let mut header = [0; FIRST_RECORD_OFFSET];
-        file.read_exact_at(&mut header, 0).map_err(LogError::io("read", &path))?;
-        segment::check_header(&path, &header, file_bytes, sequence)?;
-
-        let reader = SequentialReader { file, offset: FIRST_RECORD_OFFSET as u64 };
-        Ok(BufReader::with_capacity(READ_BUFFER_BYTES, reader))
+        let (_, file_bytes) = segment::read_header(file.as_ref(), &path, sequence)?;
+        Ok((file, file_bytes))
     }
 
     /// An I/O error doesn't count, because it says nothing about the file's content.
@@ -179,20 +156,5 @@ impl RaftLog {
 
     fn raw_disk(&self) -> &dyn Disk {
         segment::raw_disk(self.inner.shared.allocator.disk.as_ref())
-    }
-}
-
-/// Reads a file from `offset` on, and lets other threads run between the reads.
-struct SequentialReader {
-    file: Arc<dyn DiskFile>,
-    offset: u64,
-}
-
-impl Read for SequentialReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        background::maybe_yield();
-        let bytes_read = self.file.read_at(buffer, self.offset)?;
-        self.offset += bytes_read as u64;
-        Ok(bytes_read)
     }
 }

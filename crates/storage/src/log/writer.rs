@@ -46,8 +46,6 @@ pub enum WriteOperation {
 pub struct ActiveSegment {
     pub sequence: u64,
     pub file: SegmentFile,
-    /// Size of the segment file.
-    pub bytes: usize,
     /// Offset of the next record. Everything before it is written.
     pub offset: usize,
     /// Header crc of the last record.
@@ -191,7 +189,7 @@ impl Writer {
     pub fn write_sync_marker(&mut self) -> Result<(), LogError> {
         // Write no sync marker if none is needed, or if the segment lacks space for both the marker
         // and the `Seal` record that must end the segment.
-        if self.has_sync_marker || self.end_offset() + 2 * record::HEADER_BYTES > self.tail.bytes {
+        if self.has_sync_marker || self.remaining_bytes() < record::HEADER_BYTES as u64 {
             return Ok(());
         }
 
@@ -202,7 +200,7 @@ impl Writer {
 
     /// Returns how many bytes are left for entries in the segment that is being written.
     pub fn remaining_bytes(&self) -> u64 {
-        self.tail.bytes.saturating_sub(self.end_offset() + record::HEADER_BYTES) as u64
+        self.tail.file.bytes.saturating_sub(self.end_offset() + record::HEADER_BYTES) as u64
     }
 
     /// Returns the offset at which the records end, including the buffered ones.
@@ -221,7 +219,7 @@ impl Writer {
         // Always leave space for the final `Seal` record.
         let needed_bytes =
             record::size(self.tail.file.stored_bytes(payload)) + record::HEADER_BYTES;
-        if self.end_offset() + needed_bytes > self.tail.bytes {
+        if self.end_offset() + needed_bytes > self.tail.file.bytes {
             self.rotate()?;
         }
         Ok(self.buffer_record(kind, index, payload))
@@ -253,7 +251,7 @@ impl Writer {
         // If the write extends into a new page of the page cache, pad it with zeros to the end of
         // that page. For a partial write, the kernel would first have to read the page from disk if
         // it is not cached.
-        let padded_end = end.next_multiple_of(PAGE_BYTES).min(self.tail.bytes);
+        let padded_end = end.next_multiple_of(PAGE_BYTES).min(self.tail.file.bytes);
         let current_page_end = self.tail.offset.next_multiple_of(PAGE_BYTES);
         if padded_end > end.max(current_page_end) {
             self.buffer.resize(padded_end - self.tail.offset, 0);
@@ -310,8 +308,6 @@ impl Writer {
     fn rotate(&mut self) -> Result<(), LogError> {
         let sequence = self.tail.sequence + 1;
         let file = self.segment_allocator.take(sequence)?;
-        let path = segment::path(&self.dir, sequence);
-        let bytes = file.len().map_err(LogError::io("measure", &path))?;
 
         self.buffer_record(LogRecordKind::Seal, self.metadata.next, &[]);
         self.index.lock().set_end(self.end_offset() as u32);
@@ -319,13 +315,7 @@ impl Writer {
 
         self.index.lock().add_segment(sequence, file.clone(), self.metadata.next);
         let crc = self.tail.crc;
-        self.tail = ActiveSegment {
-            sequence,
-            file,
-            bytes: bytes as usize,
-            offset: FIRST_RECORD_OFFSET,
-            crc,
-        };
+        self.tail = ActiveSegment { sequence, file, offset: FIRST_RECORD_OFFSET, crc };
         self.synced_to = FIRST_RECORD_OFFSET;
         self.segment_allocator.prepare(sequence + 1);
         self.begin_segment();

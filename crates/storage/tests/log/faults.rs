@@ -12,7 +12,7 @@ use super::{
 };
 
 /// Polls until `condition` holds. Panics after about two minutes.
-fn wait_until(description: &str, condition: impl Fn() -> bool) {
+pub fn wait_until(description: &str, condition: impl Fn() -> bool) {
     // Nothing is ever sent on this channel, so `recv_timeout` acts as a sleep.
     let (_sender, idle_receiver) = mpsc::channel::<()>();
     for _ in 0..60_000 {
