@@ -68,11 +68,12 @@ const SCHEDULED_FAULTS: [PlantedFault; 5] = [
 ];
 /// The deliberate bugs (planted faults) that a simulation with the first seed in [`SEEDS`] doesn't
 /// detect. Each bug is paired with a seed that is likely to detect it, which the test tries first.
-const LIKELY_SEEDS: [(PlantedFault, u64); 8] = [
+const LIKELY_SEEDS: [(PlantedFault, u64); 9] = [
     (PlantedFault::DivergentReplica, 11),
     (PlantedFault::ForgottenReply, 1),
     (PlantedFault::IdleWinner, 1),
     (PlantedFault::IgnoredPromise, 1),
+    (PlantedFault::MissedShortcut, 1),
     (PlantedFault::ShortWait, 1_000_020),
     (PlantedFault::UncountedVotes, 38),
     (PlantedFault::UnsyncedPromise, 1),

@@ -107,6 +107,9 @@ faults! {
     OutdatedVote,
     /// Injected bug: a disk that is too slow for an election counts as healthy.
     UnnoticedSlowDisk,
+    /// Injected bug: a distant follower sometimes waits for the leader's reply to a command that it
+    /// has already applied.
+    MissedShortcut,
 }
 
 /// The number of the enabled fault, or `u8::MAX` if there is none.

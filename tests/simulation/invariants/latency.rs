@@ -5,13 +5,15 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use futures::future::try_join_all;
 use jeton_client::{NewRecord, digest};
+use rand::Rng as _;
 use tokio::time::sleep;
 
 use crate::callers::{CALL_TIMEOUT, Callers};
 use crate::control::FaultRequest;
 use crate::regions::RegionRoundTrips;
-use crate::world::now;
+use crate::world::{choose, now};
 
 /// The timeout for the leadership to move to the centre. The cluster waits 30 s before it moves the
 /// leadership, or 60 s if the leadership has moved recently.
@@ -23,8 +25,10 @@ const LATENCY_MARGIN: Duration = Duration::from_millis(35);
 /// The maximum failover time: three missed heartbeats, an election, and the new leader's first
 /// entry.
 const FAILOVER_MAX: Duration = Duration::from_millis(3_500);
-/// The number of calls whose median latency is checked.
-const SAMPLE_COUNT: usize = 5;
+/// The number of concurrent users at each node, each of whom writes and then reads.
+const USERS_PER_NODE: usize = 16;
+/// The users arrive at random times within this period.
+const ARRIVAL_PERIOD: Duration = Duration::from_millis(400);
 
 pub async fn verify(callers: &Callers) -> Result<()> {
     // Skip this check if the simulated cluster has only one region. Also skip it if the simulation
@@ -40,31 +44,12 @@ pub async fn verify(callers: &Callers) -> Result<()> {
     }
     sleep(Duration::from_secs(2)).await;
 
-    // On every node, the median read and the median write must take one round trip.
     let (leader, before) = callers.leader_status().await?;
-    for node in callers.initial_voters() {
-        let tenant = callers.tenant_on(node)?;
-        let mut writes = Vec::new();
-        let mut reads = Vec::new();
-        for _ in 0..SAMPLE_COUNT {
-            let started_at = now();
-            tenant.put_record(NewRecord::new("timed", digest("timed")), CALL_TIMEOUT).await?;
-            let written_at = now();
-            tenant.position(CALL_TIMEOUT).await?;
-            writes.push(written_at - started_at);
-            reads.push(now() - written_at);
-        }
-
-        let limit =
-            regions.round_trip(node, leader).max(regions.shortest_round_trip()) + LATENCY_MARGIN;
-        for (calls, mut times) in [("writes", writes), ("reads", reads)] {
-            times.sort_unstable();
-            ensure!(
-                times[SAMPLE_COUNT / 2] <= limit,
-                "{calls} at node {node} take {times:?}, over {limit:?}"
-            );
-        }
-    }
+    let nodes = callers.initial_voters().into_iter().map(|node| {
+        let round_trip = regions.round_trip(node, leader).max(regions.shortest_round_trip());
+        verify_calls_at(callers, node, round_trip + LATENCY_MARGIN)
+    });
+    try_join_all(nodes).await?;
 
     let (_, after) = callers.leader_status().await?;
     ensure!(after.term == before.term, "an election took place without any fault");
@@ -85,4 +70,27 @@ pub async fn verify(callers: &Callers) -> Result<()> {
     );
 
     super::overlapping_elections::verify(callers, leader).await
+}
+
+/// Checks that even the slowest of many concurrent calls at `node` takes at most `limit`.
+async fn verify_calls_at(callers: &Callers, node: usize, limit: Duration) -> Result<()> {
+    let tenant = callers.tenant_on(node)?;
+    let write = || tenant.put_record(NewRecord::new("timed", digest("timed")), CALL_TIMEOUT);
+    // The first calls may have to open connections.
+    write().await?;
+    tenant.position(CALL_TIMEOUT).await?;
+
+    let users = (0..USERS_PER_NODE).map(async |_| {
+        sleep(choose(|rng| rng.random_range(Duration::ZERO..ARRIVAL_PERIOD))).await;
+        let started_at = now();
+        write().await?;
+        let written_at = now();
+        tenant.position(CALL_TIMEOUT).await?;
+
+        for (call, time) in [("write", written_at - started_at), ("read", now() - written_at)] {
+            ensure!(time <= limit, "a {call} at node {node} takes {time:?}, over {limit:?}");
+        }
+        Ok(())
+    });
+    try_join_all(users).await.map(drop)
 }

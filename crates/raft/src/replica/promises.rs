@@ -170,6 +170,7 @@ impl Replica {
                 changed = leader_change => if changed.is_err() { return },
                 () = subscription => {}
             }
+            self.progress().awaited_replies.stop_retaining();
         }
     }
 
@@ -192,6 +193,7 @@ impl Replica {
     async fn commit_promised(&self, mut promises: impl Stream<Item = LogId> + Unpin) -> Option<()> {
         let mut log = self.raft.watch_log_progress();
         let mut promised_log_id = promises.next().await?;
+        self.progress().awaited_replies.start_retaining();
         let mut committed_log_id = None;
         // The loop passes each new commit index to openraft in an empty append. It doesn't wait for
         // those appends, because openraft responds only after its next fsync.
