@@ -29,6 +29,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::replica::Replica;
+use crate::store::follower_waiters::APPEND_DELAY;
 use crate::types::errors::ReadError;
 use crate::types::leadership::ConfirmedIndex;
 use read_index::VoteCounter;
@@ -241,7 +242,17 @@ impl ReadCoordinator {
         // Term 0 means "unknown", so the wait ends only when the index is applied. That will happen
         // even after a leader change, because an acknowledged entry is never replaced.
         let index = ConfirmedIndex { index, term: 0, stamp: UnixMs(0) };
-        self.wait_applied(index, deadline).await?;
+        let notify_leader = async {
+            // The leader may be delaying its append. A request for a read index ends that delay.
+            tokio::time::sleep(APPEND_DELAY).await;
+            let _ = self.new_round(VoteCounter::Reader, deadline).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            applied = self.wait_applied(index, deadline) => applied?,
+            () = notify_leader => {}
+        }
 
         let last_round = *self.last_applied_round.lock();
         let estimated_time =

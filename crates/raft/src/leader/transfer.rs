@@ -100,6 +100,8 @@ impl LeaderTransfer {
 
         let trigger_result = self.replica.raft().trigger().transfer_leader(node).await;
         trigger_result.map_err(MembershipError::refused)?;
+        // Writes pause until the successor has the whole log.
+        self.replica.progress().follower_waiters.record_waiter();
         let transfer_deadline = deadline.min(Instant::now() + TRANSFER_TIMEOUT);
         let wait_result =
             timeout_at(transfer_deadline, leadership.wait_for(|current| current.follows(node)))

@@ -31,7 +31,8 @@ impl Membership {
     /// Periodically completes unfinished membership changes while this node is the leader. Also
     /// clears this node's own promotion request once it has become a voter.
     pub(crate) async fn run_resuming(&self) {
-        loop {
+        let mut changes = self.replica.watch_leadership();
+        while changes.wait_for(|current| current.is_leader() || self.wants_vote()).await.is_ok() {
             sleep(RESUME_CHECK_INTERVAL).await;
             let leadership = self.replica.leadership();
             if self.wants_vote() && self.is_committed_voter() {

@@ -2,7 +2,7 @@
 //! the RPCs for forming or joining a cluster.
 
 mod acknowledgements;
-pub(crate) mod commit_notice;
+mod append_timer;
 pub(crate) mod connect;
 mod fetch_base;
 pub(crate) mod forward;

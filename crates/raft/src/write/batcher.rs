@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use jeton_core::budget::Work;
 
-use jeton_core::command::Entry as CoreEntry;
+use jeton_core::command::{Entry as CoreEntry, Operation};
 use jeton_core::ids::UnixMs;
 use jeton_core::level::Level;
 use jeton_core::outages;
@@ -41,6 +41,7 @@ use super::WriteCoordinator;
 use super::command_queue::{BATCHES_MIN, PendingCommand, QueueBacklog};
 use super::forwarding::LeaderLink;
 use super::pacing::WorkCharge;
+use crate::store::follower_waiters::APPEND_DELAY;
 use crate::types::errors::ProposeError;
 use crate::types::leadership::{Leadership, Role};
 use crate::types::node_health::NodeHealth;
@@ -59,6 +60,8 @@ const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const SHED_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Backoff after the leader or openraft has rejected a batch.
 const REJECTION_BACKOFF: Duration = Duration::from_millis(5);
+/// A batch that is in flight for this long may need a follower whose appends are being delayed.
+const OVERDUE_BATCH_AGE: Duration = APPEND_DELAY.saturating_mul(2);
 
 /// Batches that were proposed and have not completed yet.
 #[derive(Default)]
@@ -72,6 +75,7 @@ struct Batch {
     pending: Mutex<Vec<Option<PendingCommand>>>,
     work_charges: Vec<WorkCharge>,
     earliest_deadline: Instant,
+    proposed_at: Instant,
 }
 
 impl Batch {
@@ -91,10 +95,17 @@ impl OpenBatches {
         self.batches_by_id.lock().is_empty()
     }
 
+    /// Returns when the oldest batch in flight becomes overdue.
+    fn overdue_at(&self) -> Option<Instant> {
+        self.batches_by_id.lock().values().map(|batch| batch.proposed_at + OVERDUE_BATCH_AGE).min()
+    }
+
     fn start(&self, pending: Vec<PendingCommand>) -> (u64, Arc<Batch>) {
         let earliest_deadline = pending.iter().map(|command| command.deadline).min();
+        let proposed_at = Instant::now();
         let batch = Arc::new(Batch {
-            earliest_deadline: earliest_deadline.unwrap_or_else(Instant::now),
+            earliest_deadline: earliest_deadline.unwrap_or(proposed_at),
+            proposed_at,
             work_charges: pending.iter().map(WorkCharge::new).collect(),
             pending: Mutex::new(pending.into_iter().map(Some).collect()),
         });
@@ -123,7 +134,6 @@ impl OpenBatches {
 /// Delivers a batch's outcome to its callers exactly once, even if openraft drops the callback.
 struct BatchCompletion {
     writes: Arc<WriteCoordinator>,
-    proposed_at: Instant,
     batch_id: u64,
     batch: Arc<Batch>,
     is_completed: bool,
@@ -134,7 +144,7 @@ impl BatchCompletion {
         self.is_completed = true;
         match result {
             Ok(response) => {
-                self.writes.replica.stage_latencies().commit.add(self.proposed_at.elapsed());
+                self.writes.replica.stage_latencies().commit.add(self.batch.proposed_at.elapsed());
                 self.reply(response.data);
             }
             Err(ClientWriteError::ForwardToLeader(_)) => {
@@ -260,9 +270,15 @@ impl WriteCoordinator {
                 continue;
             }
 
+            let mut next_check = self.next_wakeup(&batcher);
+            match self.open_batches.overdue_at() {
+                Some(at) if at > Instant::now() => next_check = next_check.min(at),
+                Some(_) => self.replica.progress().follower_waiters.end_routine(),
+                None => {}
+            }
+
             // An idle batcher has no deadlines to check, and needs a timer only for its next empty
             // entry.
-            let next_check = self.next_wakeup(&batcher);
             let wake_at =
                 if self.is_idle(&batcher) { batcher.next_idle_entry_at } else { Some(next_check) };
             tokio::select! {
@@ -290,6 +306,7 @@ impl WriteCoordinator {
                 if batcher.leader_term != Some(leadership.term) {
                     self.replica.timestamp_source().set_leader_since(Some(Instant::now()));
                     self.replica.forget_digests();
+                    self.replica.progress().follower_waiters.end_routine();
                     batcher.leader_term = Some(leadership.term);
                 }
                 self.propose_queued(batcher).await;
@@ -446,6 +463,15 @@ impl WriteCoordinator {
             commands: batch.iter().map(|pending| Arc::clone(&pending.command)).collect(),
         });
 
+        let follower_waiters = &self.replica.progress().follower_waiters;
+        // Local checks read the rows of a follower without notifying the leader.
+        let has_local_checks = self.replica.progress().checks.borrow().setting.is_on;
+        if has_local_checks || !batch.iter().all(is_routine) {
+            follower_waiters.end_routine();
+        } else if self.open_batches.is_empty() {
+            follower_waiters.begin_routine();
+        }
+
         self.proposed_batches.fetch_add(1, Ordering::Relaxed);
         self.proposed_commands.fetch_add(batch.len() as u64, Ordering::Relaxed);
         self.queue.in_flight.fetch_add(1, Ordering::AcqRel);
@@ -459,13 +485,8 @@ impl WriteCoordinator {
             proposal.appended = Some(Arc::new(move |entry| batch.report_locations(entry)));
         }
 
-        let completion = BatchCompletion {
-            writes: Arc::clone(self),
-            proposed_at: now,
-            batch_id,
-            batch,
-            is_completed: false,
-        };
+        let completion =
+            BatchCompletion { writes: Arc::clone(self), batch_id, batch, is_completed: false };
         let callback = Callback(Box::new(move |result| completion.complete(result)));
         // An error means that openraft has stopped. Dropping the callback has already failed the
         // batch's commands.
@@ -497,4 +518,22 @@ impl WriteCoordinator {
     pub(crate) fn start_endless_batch(&self) {
         self.open_batches.start(Vec::new());
     }
+}
+
+/// Whether the followers can learn of a command late: see [`crate::store::follower_waiters`]. If
+/// such a command ends a login, its events make the leader notify the followers at once.
+fn is_routine(pending: &PendingCommand) -> bool {
+    matches!(
+        pending.command.operation,
+        Operation::CreateFamily(_)
+            | Operation::Rotate(_)
+            | Operation::Touch(_)
+            | Operation::CreateSession(_)
+            | Operation::TouchSession(_)
+            | Operation::PutRecord(_)
+            | Operation::LookUpRecord(_)
+            | Operation::Consume(_)
+            | Operation::SeenOnce(_)
+            | Operation::DigestAt
+    )
 }

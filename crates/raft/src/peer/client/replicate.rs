@@ -8,7 +8,10 @@
 //! The stream ends after the first response that is not a success, and at the first error. openraft
 //! then starts another session from the last acknowledged entry.
 //!
-//! Requests may be delayed: see [`super::commit_notice`] and [`super::throttle`].
+//! openraft announces each new commit index with a *commit notice*: an append without entries. The
+//! next append with entries carries that index, too, so the notice is delayed in case one follows.
+//! A broken stream loses its notice, which is harmless because heartbeats also carry the index.
+//! Appends with entries may be delayed as well: see [`super::throttle`].
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,9 +22,10 @@ use futures::channel::mpsc;
 use openraft::errors::RPCError;
 use openraft::raft::AppendEntriesRequest;
 use prost::Message;
+use tokio::time::Instant;
 use tonic::Streaming;
 
-use super::commit_notice::DelayedNotice;
+use super::append_timer::AppendTimer;
 use super::connect::PeerCallError;
 use super::throttle::{AppendIndexes, AppendThrottle};
 use crate::peer::convert::{append_result_from_pb, append_to_pb};
@@ -46,9 +50,10 @@ pub(crate) struct AppendPipeline<S> {
     is_finished: bool,
     /// The number of requests that await a response.
     in_flight: usize,
-    delayed_commit_notice: DelayedNotice,
+    /// The newest unsent commit notice, and the time since which one is being delayed.
+    commit_notice: Option<(pb::AppendRequest, Instant)>,
     throttle: AppendThrottle,
-    waiters: Arc<FollowerWaiters>,
+    timer: AppendTimer,
 }
 
 impl<S> AppendPipeline<S> {
@@ -69,9 +74,9 @@ impl<S> AppendPipeline<S> {
             responses,
             is_finished: false,
             in_flight: 1,
-            delayed_commit_notice: DelayedNotice::default(),
+            commit_notice: None,
             throttle,
-            waiters,
+            timer: AppendTimer::new(waiters),
         }
     }
 }
@@ -80,7 +85,8 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> AppendPipeline<
     /// Passes requests to the transport until the transport is full or openraft has none ready.
     fn send_requests(&mut self, cx: &mut Context<'_>) -> Result<(), PeerCallError> {
         while let (Some(input), Some(requests)) = (&mut self.input, &mut self.requests) {
-            if self.throttle.is_delayed(&self.waiters, cx) {
+            let is_nearby = self.throttle.is_follower_nearby();
+            if self.throttle.is_delayed(|since| self.timer.is_due(since, is_nearby, cx)) {
                 return Ok(());
             }
 
@@ -98,13 +104,15 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> AppendPipeline<
                 // An append without entries only announces the commit index, so it can be delayed.
                 Poll::Ready(Some(request)) if request.entries.is_empty() => {
                     self.throttle.record_append(append_indexes(&request), 0);
-                    self.delayed_commit_notice.delay(append_to_pb(&request));
+                    let since =
+                        self.commit_notice.take().map_or_else(Instant::now, |(_, since)| since);
+                    self.commit_notice = Some((append_to_pb(&request), since));
                     continue;
                 }
                 Poll::Ready(Some(request)) => {
                     // This append carries the commit index, so drop any delayed empty append that
                     // would only announce that index.
-                    self.delayed_commit_notice.take();
+                    self.commit_notice = None;
                     let message = append_to_pb(&request);
                     self.throttle.record_append(append_indexes(&request), message.encoded_len());
                     message
@@ -113,12 +121,14 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> AppendPipeline<
                 // delayed, send it now.
                 Poll::Ready(None) => {
                     self.input = None;
-                    let Some(notice) = self.delayed_commit_notice.take() else { break };
+                    let Some((notice, _)) = self.commit_notice.take() else { break };
                     notice
                 }
                 Poll::Pending => {
-                    let Some(notice) = self.delayed_commit_notice.take_if_due(&self.waiters, cx)
-                    else {
+                    let due_notice = self
+                        .commit_notice
+                        .take_if(|(_, since)| self.timer.is_due(*since, is_nearby, cx));
+                    let Some((notice, _)) = due_notice else {
                         return Ok(());
                     };
                     notice
@@ -127,6 +137,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> AppendPipeline<
 
             check_size(&self.address, &request)?;
             self.in_flight += 1;
+            self.timer.record_append();
             if requests.start_send(request).is_err() {
                 self.requests = None;
             }

@@ -6,17 +6,15 @@
 //! batches the accumulated entries. Throttling ends when an entry fails to commit during a delay.
 //!
 //! Throttling affects only performance, never safety. If one of the faster followers stalls, writes
-//! wait for two throttling delays.
+//! wait for twice [`APPEND_DELAY`], because an overdue commit ends any longer delay.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::Context;
 use std::time::Duration;
 
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::Instant;
 
-use crate::store::follower_waiters::{APPEND_DELAY, FollowerWaiters};
+use crate::store::follower_waiters::APPEND_DELAY;
 
 /// After this many consecutive delayed appends, the leader stops delaying appends to the follower,
 /// in case that follower has become faster than the other followers.
@@ -54,7 +52,8 @@ pub(super) struct AppendThrottle {
     /// How many more appends to this follower may be delayed for batching. It is 0 while appends
     /// are sent without delay.
     delays_left: u32,
-    delay: Option<Pin<Box<Sleep>>>,
+    /// When the current delay began.
+    delayed_since: Option<Instant>,
 }
 
 impl AppendThrottle {
@@ -95,7 +94,7 @@ impl AppendThrottle {
 
         if self.delays_left > 0 {
             self.throttled_index.fetch_max(last_index, Ordering::Relaxed);
-            self.delay = Some(Box::pin(sleep(APPEND_DELAY)));
+            self.delayed_since = Some(Instant::now());
         } else if committed_before_sent {
             // These entries were committed before they were sent to this follower, so their commit
             // doesn't show that the follower is slow. Count them as acknowledged, or the next
@@ -114,48 +113,42 @@ impl AppendThrottle {
         }
     }
 
-    /// Returns whether the replication stream must wait before it sends its next append. If so, the
-    /// task is woken when the delay ends, or earlier if a request begins to wait for followers to
-    /// apply entries.
-    pub(super) fn is_delayed(&mut self, waiters: &FollowerWaiters, cx: &mut Context<'_>) -> bool {
-        let Some(timer) = &mut self.delay else { return false };
-        if waiters.has_waiters(cx.waker()) || timer.as_mut().poll(cx).is_ready() {
-            self.delay = None;
-            return false;
-        }
-        true
+    /// Whether the follower has lately responded as fast as one in the leader's data centre.
+    pub(super) fn is_follower_nearby(&self) -> bool {
+        self.is_follower_nearby
+    }
+
+    /// Returns whether the replication stream must wait before it sends its next append. `is_due`
+    /// receives the start of the current delay, and returns whether that delay is over.
+    pub(super) fn is_delayed(&mut self, is_due: impl FnOnce(Instant) -> bool) -> bool {
+        self.delayed_since.take_if(|since| is_due(*since));
+        self.delayed_since.is_some()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::task::Waker;
+    use tokio::time::sleep;
 
     use super::*;
 
     /// Returns a throttle whose follower has acknowledged entry 1 after `latency`.
     async fn throttle_with_latency(shared: &ThrottledIndex, latency: Duration) -> AppendThrottle {
         let mut throttle = AppendThrottle::new(Arc::clone(shared));
-        assert!(!is_delayed_after(&mut throttle, [0, 1, 0]).await);
+        assert!(!is_delayed_after(&mut throttle, [0, 1, 0]));
         sleep(latency).await;
         throttle.record_ack(1);
         throttle
     }
 
     /// Records an append with these indexes, and returns whether the next append is delayed.
-    async fn is_delayed_after(
+    fn is_delayed_after(
         stream: &mut AppendThrottle,
         [previous_index, last_index, commit_index]: [u64; 3],
     ) -> bool {
         stream.record_append(AppendIndexes { previous_index, last_index, commit_index }, 100);
-
-        let waiters = FollowerWaiters::default();
-        let mut cx = Context::from_waker(Waker::noop());
-        let delayed = stream.is_delayed(&waiters, &mut cx);
-        if delayed {
-            sleep(APPEND_DELAY).await;
-            assert!(!stream.is_delayed(&waiters, &mut cx));
-        }
+        let delayed = stream.is_delayed(|_| false);
+        assert!(!stream.is_delayed(|_| true));
         delayed
     }
 
@@ -165,45 +158,23 @@ mod tests {
         let mut slow_follower = throttle_with_latency(&throttled_index, APPEND_DELAY).await;
         let mut fast_follower = throttle_with_latency(&throttled_index, APPEND_DELAY).await;
 
-        assert!(!is_delayed_after(&mut slow_follower, [1, 2, 1]).await);
-        assert!(is_delayed_after(&mut slow_follower, [2, 2, 2]).await);
-        assert!(is_delayed_after(&mut slow_follower, [2, 7, 6]).await);
+        assert!(!is_delayed_after(&mut slow_follower, [1, 2, 1]));
+        assert!(is_delayed_after(&mut slow_follower, [2, 2, 2]));
+        assert!(is_delayed_after(&mut slow_follower, [2, 7, 6]));
         assert!(
-            !is_delayed_after(&mut fast_follower, [7, 7, 7]).await,
+            !is_delayed_after(&mut fast_follower, [7, 7, 7]),
             "the commit of entry 7 may have needed the throttled follower"
         );
-        assert!(
-            !is_delayed_after(&mut slow_follower, [7, 8, 7]).await,
-            "the fast follower has stalled"
-        );
-        assert!(is_delayed_after(&mut fast_follower, [8, 8, 8]).await);
+        assert!(!is_delayed_after(&mut slow_follower, [7, 8, 7]), "the fast follower has stalled");
+        assert!(is_delayed_after(&mut fast_follower, [8, 8, 8]));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn appends_are_not_delayed_for_distant_lagging_or_awaited_followers() {
+    async fn appends_are_not_delayed_for_distant_or_lagging_followers() {
         let throttled_index = ThrottledIndex::default();
-        assert!(
-            !is_delayed_after(
-                &mut throttle_with_latency(&throttled_index, NEARBY_ROUND_TRIP_MAX).await,
-                [2, 2, 2]
-            )
-            .await
-        );
-        assert!(
-            !is_delayed_after(
-                &mut throttle_with_latency(&throttled_index, APPEND_DELAY).await,
-                [1, 200, 9_000]
-            )
-            .await
-        );
-
-        let mut throttle = throttle_with_latency(&throttled_index, APPEND_DELAY).await;
-        let waiters = FollowerWaiters::default();
-        throttle
-            .record_append(AppendIndexes { previous_index: 2, last_index: 2, commit_index: 2 }, 0);
-        let mut cx = Context::from_waker(Waker::noop());
-        assert!(throttle.is_delayed(&waiters, &mut cx));
-        waiters.record_waiter();
-        assert!(!throttle.is_delayed(&waiters, &mut cx));
+        let mut distant = throttle_with_latency(&throttled_index, NEARBY_ROUND_TRIP_MAX).await;
+        assert!(!is_delayed_after(&mut distant, [2, 2, 2]));
+        let mut lagging = throttle_with_latency(&throttled_index, APPEND_DELAY).await;
+        assert!(!is_delayed_after(&mut lagging, [1, 200, 9_000]));
     }
 }
