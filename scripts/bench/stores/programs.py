@@ -23,6 +23,7 @@ PACKAGES = {
         "libhiredis-dev": "/usr/include/hiredis/hiredis.h",
     },
 }
+PACKAGES["redis-synced"] = PACKAGES["redis"]
 # The services that these packages start on installation.
 SERVICES = ("etcd", "postgresql", "redis-server")
 
@@ -67,7 +68,7 @@ def build(peers: list[str], into: Path) -> None:
         paths = {"GOPATH": "/usr/share/gocode", "GOCACHE": str(into / "go-cache")}
         env = os.environ | paths | {"GO111MODULE": "off", "GOFLAGS": "", "CGO_ENABLED": "0"}
         compile_one(["go", "build", "-o", into / "etcd-load", SOURCES / "etcd.go"], env)
-    if "redis" in peers:
+    if "redis" in peers or "redis-synced" in peers:
         flags = ["-std=c11", "-D_GNU_SOURCE", "-O2", "-Wall", "-Wextra", "-Wconversion", "-Werror"]
         source = SOURCES / "redis.c"
         compile_one(
@@ -82,7 +83,7 @@ def compile_one(command: list[str | Path], env: dict[str, str]) -> None:
 
 def version(peer: str) -> str:
     """Returns the version that the peer's binary reports."""
-    program = {"etcd": "etcd", "postgresql": "pgbench", "redis": "redis-server"}[peer]
+    program = {"etcd": "etcd", "postgresql": "pgbench"}.get(peer, "redis-server")
     ask = [program, "--version"]
     answer = subprocess.run(ask, check=False, capture_output=True, text=True)
     return answer.stdout.partition("\n")[0]

@@ -1,7 +1,8 @@
-"""A Redis primary with two replicas, with Debian's defaults but without persistence."""
+"""A Redis primary with two replicas, without persistence or with an fsync for each write."""
 
 import re
 from pathlib import Path
+from typing import ClassVar
 
 from lib.ports import free_ports
 from lib.sandbox import Process
@@ -32,14 +33,15 @@ class Redis(Peer):
     worth_of_read = "in memory of the primary: may be lost later, or old after a failover"
 
     writes_per_s_max = 100_000
+    persistence: ClassVar[tuple[str, ...]] = ("--appendonly", "no")
 
     def start(self, callers: int) -> None:
         self.ports = free_ports(3)
         for number, port in enumerate(self.ports):
             directory = self.box.path / f"n{number}"
             directory.mkdir()
-            # Disable snapshots, the append-only file, and the delay before a replica's sync.
-            words = ["--save", "", "--appendonly", "no", "--repl-diskless-sync-delay", "0"]
+            # Disable snapshots, and the delay before a replica's sync.
+            words = ["--save", "", *self.persistence, "--repl-diskless-sync-delay", "0"]
             words += ["--port", str(port), "--bind", "127.0.0.1", "--dir", str(directory)]
             if number > 0:
                 words += ["--replicaof", f"127.0.0.1 {self.ports[0]}"]
@@ -77,3 +79,11 @@ class Redis(Peer):
     def count(self) -> tuple[int, int]:
         keys, rotations = map(int, self.evaluate(COUNT).split())
         return keys, rotations
+
+
+class SyncedRedis(Redis):
+    name = "redis-synced"
+    worth = "appendfsync always on all nodes, and WAIT 1: may still be lost in a failover"
+    worth_of_read = "on the primary's disk: may be old after a failover"
+
+    persistence = ("--appendonly", "yes", "--appendfsync", "always")

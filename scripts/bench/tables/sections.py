@@ -11,7 +11,13 @@ from typing import Any
 
 from .session import JETON, Session, megabytes, ms, number, spread, table
 
-STORES = {"jeton": "Jeton", "etcd": "etcd", "postgresql": "PostgreSQL", "redis": "Redis"}
+STORES = {
+    "jeton": "Jeton",
+    "etcd": "etcd",
+    "postgresql": "PostgreSQL",
+    "redis": "Redis",
+    "redis-synced": "Redis with fsync",
+}
 
 
 def machine(_: Session) -> str:
