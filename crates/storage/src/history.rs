@@ -21,11 +21,12 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_core::ids::{DurationMs, UnixMs};
 
-use crate::disk::{Disk as _, RealDisk};
+use crate::disk::{Disk as _, DiskFile, RealDisk};
 use compaction::CompactionCopy;
 use database::Database;
 
@@ -37,6 +38,10 @@ const MAINTENANCE_INTERVAL: DurationMs = DurationMs::from_secs(60);
 const REWRITE_BATCH_PREFIXES: usize = 64;
 /// A database counts as failed if a call takes longer than this.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The size from which today's database runs sled's timer. That timer fsyncs even if nothing was
+/// written, so a smaller database is synced after each write instead. A larger one needs the
+/// timer's garbage collection, without which it would take up to three times the space.
+const WRITE_HEAVY_BYTES_MIN: u64 = 4 << 20;
 /// The key of the metadata entry in each day's database. The entry's value consists of:
 ///
 /// 1. the time since which the database has lost no events,
@@ -111,7 +116,32 @@ impl HistoryStore {
         replaced: Vec<Vec<u8>>,
     ) -> io::Result<()> {
         let today = self.open_today(now)?;
-        self.write(today, entries, replaced).inspect_err(|_| self.back_off(now))
+        let result = self.write(today, entries, replaced).and_then(|()| self.finish_write(today));
+        result.inspect_err(|_| self.back_off(now))
+    }
+
+    /// Syncs today's database after a write, unless sled's timer does that. If the database has
+    /// become large, closes it, so that the next call opens it with the timer.
+    fn finish_write(&mut self, today: DayId) -> io::Result<()> {
+        if self.open_databases.get(&today).is_some_and(|db| db.is_write_heavy) {
+            return Ok(());
+        }
+        self.sync(today)?;
+        if self.is_write_heavy(today) {
+            self.close(today);
+        }
+        Ok(())
+    }
+
+    /// Makes all writes to a day's database durable.
+    fn sync(&mut self, day_id: DayId) -> io::Result<()> {
+        self.with_database(day_id, |db| db.flush())?;
+        // sled's flush syncs neither the file's length nor the disk's cache.
+        self.open_file(day_id)?.sync()
+    }
+
+    fn is_write_heavy(&self, day_id: DayId) -> bool {
+        self.today == Some(day_id) && self.file_bytes(day_id) >= WRITE_HEAVY_BYTES_MIN
     }
 
     /// Writes to a day's database. If that database is being compacted, also writes to the copy
@@ -183,7 +213,6 @@ impl HistoryStore {
             self.today = None;
         }
         self.close_old();
-        RealDisk.create_dir_all(&self.dir)?;
 
         // Pruning may remove the database that is being compacted, even if pruning then fails. So
         // discard that database's partial copy before returning any error.
@@ -218,6 +247,7 @@ impl HistoryStore {
             }
             Ok(())
         })?;
+        self.finish_write(today)?;
         self.has_gap = false;
         Ok(today)
     }
@@ -257,13 +287,12 @@ impl HistoryStore {
         let mut bytes_to_free = (self.bytes_to_free)();
         while bytes_to_free > 0 && retained.first().is_some_and(|oldest| day_number(*oldest) < day)
         {
-            let oldest_day_path = self.path(retained.remove(0));
-            let bytes =
-                RealDisk.open_to_read(&oldest_day_path.join("db")).and_then(|file| file.len());
-            RealDisk.remove_dir_all(&oldest_day_path)?;
+            let oldest_day = retained.remove(0);
+            let bytes = self.file_bytes(oldest_day);
+            RealDisk.remove_dir_all(&self.path(oldest_day))?;
             // Subtract the removed database's size instead of querying the free space again,
             // because some file systems report freed space much later.
-            bytes_to_free = bytes_to_free.saturating_sub(bytes.unwrap_or(0));
+            bytes_to_free = bytes_to_free.saturating_sub(bytes);
         }
 
         if bytes_to_free > 0 {
@@ -365,7 +394,7 @@ impl HistoryStore {
             }
         }
 
-        self.with_database(day_id, |db| db.flush().map(drop))
+        self.sync(day_id)
     }
 
     /// Removes the databases of all days.
@@ -440,6 +469,16 @@ impl HistoryStore {
         self.dir.join(format!("{day}-{attempt}"))
     }
 
+    /// Opens the file in which sled stores a day's entries.
+    fn open_file(&self, day_id: DayId) -> io::Result<Arc<dyn DiskFile>> {
+        RealDisk.open_to_read(&self.path(day_id).join("db"))
+    }
+
+    /// Returns the size of a day's database, or 0 if that is unknown.
+    fn file_bytes(&self, day_id: DayId) -> u64 {
+        self.open_file(day_id).and_then(|file| file.len()).unwrap_or(0)
+    }
+
     /// Runs `call` on a day's database. Removes the database if it is corrupt, or if the call
     /// panics or times out.
     fn with_database<T: Send + 'static>(
@@ -451,16 +490,14 @@ impl HistoryStore {
             return Err(io::Error::other("this day's database has already failed"));
         }
 
-        let path = self.path(day_id);
-        let is_today = self.today == Some(day_id);
-        let timeout = self.timeout;
-        let db = self
-            .open_databases
-            .entry(day_id)
-            .or_insert_with(|| Database::new(path, is_today, timeout));
-        let result = db.call(timeout, call);
+        let mut db = self.open_databases.remove(&day_id).unwrap_or_else(|| {
+            Database::new(self.path(day_id), self.is_write_heavy(day_id), self.timeout)
+        });
+        let result = db.call(self.timeout, call);
         if db.has_failed {
             self.discard_failed(day_id);
+        } else {
+            self.open_databases.insert(day_id, db);
         }
         result
     }

@@ -136,7 +136,7 @@ impl Default for LogOptions {
 }
 
 impl LogOptions {
-    /// Returns the size with which the segment `sequence` is created. The first segment is number 1.
+    /// Returns the size with which the segment `sequence` is created. Numbers start at 1.
     fn new_segment_bytes(&self, sequence: u64) -> u64 {
         let doublings = u32::try_from(sequence.saturating_sub(2)).unwrap_or(u32::MAX);
         let factor = 2_u64.saturating_pow(doublings);

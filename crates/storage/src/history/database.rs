@@ -12,12 +12,11 @@ use std::time::Duration;
 use crate::background;
 use crate::disk::{Disk as _, RealDisk};
 
-/// The cache size of today's database, which receives the writes. sled actually uses several times
-/// this much memory.
+/// The cache size of a write-heavy database. sled actually uses several times this much memory.
 const WRITE_HEAVY_CACHE_BYTES: u64 = 2 << 20;
-/// The cache size for the database of a past day, while that database is being read.
+/// The cache size of any other database.
 const READ_MOSTLY_CACHE_BYTES: u64 = 1 << 20;
-/// sled's flush interval for today's database, which receives the writes.
+/// The interval of sled's timer, which syncs a write-heavy database and collects its garbage.
 const FLUSH_INTERVAL_MS: u64 = 500;
 /// Maximum attempts to open a database that is still locked because it is being closed.
 const OPEN_ATTEMPTS_MAX: u32 = 100;
@@ -26,8 +25,8 @@ const OPEN_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// A sled database that is opened lazily by the first call.
 pub(super) struct Database {
     path: PathBuf,
-    /// Whether the database gets frequent writes.
-    is_write_heavy: bool,
+    /// Whether the database gets frequent writes, and therefore runs sled's timer.
+    pub(super) is_write_heavy: bool,
     timeout: Duration,
     /// `None` while the database is closed.
     db: Option<sled::Db>,
@@ -144,8 +143,6 @@ fn is_corruption(error: &sled::Error) -> bool {
 }
 
 fn open_at(path: &Path, is_write_heavy: bool) -> sled::Result<sled::Db> {
-    // Disable periodic flushes for databases that are only read. Otherwise sled would fsync their
-    // files even though nothing has changed.
     if is_write_heavy {
         open_sled(path, WRITE_HEAVY_CACHE_BYTES, Some(FLUSH_INTERVAL_MS))
     } else {

@@ -53,6 +53,40 @@ fn files_are_readable_only_by_their_owner() {
 }
 
 #[test]
+fn small_database_has_its_entries_on_disk_when_put_returns() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut history = open_history(&dir, 2);
+    put(&mut history, NOON, b"a", b"alice").expect("put succeeds");
+
+    // A copy of the open database is what a killed process leaves.
+    let copy = tempfile::tempdir().expect("a directory");
+    fs::create_dir(copy.path().join("20000-0")).expect("the day is created");
+    for name in ["20000-0/conf", "20000-0/db"] {
+        fs::copy(dir.path().join(name), copy.path().join(name)).expect("the file is copied");
+    }
+    let recovered = find_values(&mut open_history(&copy, 2), b"a");
+    assert_eq!(recovered, (vec![b"alice".to_vec()], Some(NOON)));
+}
+
+#[test]
+fn only_a_large_database_runs_sleds_timer_and_starting_it_loses_nothing() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut history = open_history(&dir, 2);
+    let has_timer =
+        |history: &HistoryStore| history.open_databases.values().any(|db| db.is_write_heavy);
+    put(&mut history, NOON, b"b", b"bob").expect("put succeeds");
+    assert!(!has_timer(&history));
+
+    for batch in 0..20_u8 {
+        let entries = (0..250).map(|index| (vec![b'a', batch, index], vec![index; 1000])).collect();
+        history.put(NOON, entries, Vec::new()).expect("put succeeds");
+    }
+    let (values, since) = find_values(&mut history, b"a");
+    assert_eq!((values.len(), since), (5000, Some(NOON)));
+    assert!(has_timer(&history));
+}
+
+#[test]
 fn history_databases_are_removed_after_their_retention_period() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut history = open_history(&dir, 2);
