@@ -524,6 +524,12 @@ impl Node {
         leadership.is_leader().then_some(leadership.term)
     }
 
+    /// Waits until [`Node::leader_term`] differs from `term`.
+    pub async fn wait_for_leader_term_change(&self, term: Option<u64>) {
+        let mut changes = self.inner.components.replica.watch_leadership();
+        while self.leader_term() == term && changes.changed().await.is_ok() {}
+    }
+
     /// Returns whether this node is so far from the leader or from a majority that its calls need a
     /// round trip to another data centre.
     #[must_use]

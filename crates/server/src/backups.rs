@@ -47,8 +47,10 @@ use steps::StepRunner;
 
 pub(crate) use settings::BackupSettings;
 
-/// How often a node checks whether it is the leader, and whether a backup round is due.
-const SCHEDULE_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause before each further round of backups, and before a new leader's first one.
+const ROUND_PAUSE: Duration = Duration::from_millis(250);
+/// Backoff while the name of a new backup is taken.
+const NAME_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How often the leader normally checks the stored backups, and creates or deletes backups as
 /// needed. One such pass is called a round.
 const ROUND_INTERVAL: Duration = Duration::from_secs(60);
@@ -123,14 +125,14 @@ impl Backups {
 
     /// Runs backup rounds whenever this node is the leader. Never returns.
     pub(crate) async fn run(mut self, services: Arc<Services>) {
-        let mut next_round_at = Instant::now();
         loop {
-            let status = services.node.status();
-            if status.leader != Some(status.node) {
-                // Only the leader reports backup problems. A new leader runs a round at once.
+            let term = services.node.leader_term();
+            let term_change = services.node.wait_for_leader_term_change(term);
+            if term.is_none() {
+                // Only the leader reports backup problems.
                 self.metrics.backup_alarms.lock().clear();
-                next_round_at = Instant::now();
-            } else if Instant::now() >= next_round_at {
+                term_change.await;
+            } else {
                 // `object_store` panics on some malformed addresses and credentials.
                 let result = AssertUnwindSafe(self.run_round(&services.node)).catch_unwind().await;
                 let result =
@@ -140,11 +142,12 @@ impl Backups {
                 let newest_age_ms =
                     result.as_ref().map_or(0, |name| SystemClock.wall().since(name.started_at).0);
                 let due_in = Duration::from_millis(self.interval.0.saturating_sub(newest_age_ms));
-                next_round_at = Instant::now() + due_in.min(self.round_delay);
+                let delay = due_in.min(self.round_delay);
                 self.report_round(result.err());
+                let _ = tokio::time::timeout(delay, term_change).await;
             }
 
-            sleep(SCHEDULE_POLL_INTERVAL).await;
+            sleep(ROUND_PAUSE).await;
         }
     }
 
@@ -223,7 +226,7 @@ impl Backups {
         // the clock to advance.
         let mut name = BackupName::new(node.cluster(), SystemClock.wall());
         while self.inventory.check_result(name).is_some() {
-            sleep(SCHEDULE_POLL_INTERVAL).await;
+            sleep(NAME_RETRY_DELAY).await;
             name = BackupName::new(node.cluster(), SystemClock.wall());
         }
 

@@ -166,7 +166,8 @@ struct QueueState {
     final_status: Option<Status>,
     /// Whether the caller no longer reads responses, so that they are dropped.
     abandoned: bool,
-    /// When to scan for overdue operations next, however busy the queue is.
+    /// When to scan for overdue operations next, however busy the queue is. `None` while the queue
+    /// is idle, so that it needs no timer.
     next_scan_at: Option<Instant>,
 }
 
@@ -209,11 +210,10 @@ impl QueueState {
     /// Removes and returns the operations whose deadline passed more than [`DEADLINE_GRACE`] ago.
     /// Does nothing until the next periodic scan for such operations is due.
     fn take_overdue(&mut self, now: Instant) -> Vec<PendingOperation> {
-        let scan_at = *self.next_scan_at.get_or_insert(now + OVERDUE_SCAN_INTERVAL);
-        if now < scan_at {
+        if self.next_scan_at.is_none_or(|scan_at| now < scan_at) {
             return Vec::new();
         }
-        self.next_scan_at = Some(now + OVERDUE_SCAN_INTERVAL);
+        self.next_scan_at = self.expects_more_results().then(|| now + OVERDUE_SCAN_INTERVAL);
 
         let mut overdue = Vec::new();
         for index in 0..self.entries.len() {
@@ -243,12 +243,9 @@ impl QueueState {
     }
 
     /// Returns when the next delayed result or the next scan for overdue operations is due.
-    fn next_wakeup(&self, now: Instant) -> Instant {
-        let next_scan_at = self.next_scan_at.unwrap_or(now + OVERDUE_SCAN_INTERVAL);
-        match self.delayed_results.front() {
-            Some(delayed) => delayed.due_at.min(next_scan_at),
-            None => next_scan_at,
-        }
+    fn next_wakeup(&self) -> Option<Instant> {
+        let next_result_at = self.delayed_results.front().map(|delayed| delayed.due_at);
+        next_result_at.into_iter().chain(self.next_scan_at).min()
     }
 }
 
@@ -307,6 +304,11 @@ impl ResponseQueue {
             outstanding.add(1);
         }
         inner.used_capacity += weight(pending.kind);
+        if inner.next_scan_at.is_none() {
+            // Wake `next`, so that it starts its timer.
+            inner.next_scan_at = Some(pending.received_at + OVERDUE_SCAN_INTERVAL);
+            self.response_ready.notify_one();
+        }
 
         let index = match inner.free_indexes.pop() {
             Some(index) => index as usize,
@@ -488,13 +490,13 @@ impl ResponseQueue {
                 if inner.closed && !inner.expects_more_results() {
                     return None;
                 }
-                inner.next_wakeup(now)
+                inner.next_wakeup()
             };
 
-            tokio::select! {
-                biased;
-                () = self.response_ready.notified() => {}
-                () = tokio::time::sleep_until(wakeup_at) => {}
+            let notification = self.response_ready.notified();
+            match wakeup_at {
+                Some(wakeup_at) => _ = tokio::time::timeout_at(wakeup_at, notification).await,
+                None => notification.await,
             }
         }
     }
@@ -578,6 +580,28 @@ mod tests {
         let ready_batch = queue.next().await.expect("both replies are ready");
         assert_eq!(ready_batch.replies.iter().map(|(p, _)| p.tag).collect::<Vec<_>>(), [2, 1]);
         assert!(queue.next().await.is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_queue_has_no_timer_but_its_next_operation_still_times_out() {
+        let queue = ResponseQueue::new(
+            8,
+            QueueMetrics::default(),
+            UnreadResponses::unbounded(),
+            Requester::default(),
+        );
+        let hour = Duration::from_secs(3600);
+
+        for tag in 0..2 {
+            let reader = Arc::clone(&queue);
+            let mut next_batch = tokio::spawn(async move { reader.next().await });
+            assert!(timeout(hour, &mut next_batch).await.is_err());
+            assert_eq!(queue.inner.lock().next_wakeup(), None);
+
+            queue.register_operation(pending_operation(tag));
+            let batch = timeout(hour, next_batch).await.unwrap().unwrap().unwrap();
+            assert_eq!(batch.timed_out_operations[0].tag, tag);
+        }
     }
 
     #[tokio::test]

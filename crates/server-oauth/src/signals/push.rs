@@ -255,7 +255,7 @@ impl PushDelivery {
         let mut workers: HashMap<StreamKey, Worker> = HashMap::new();
         loop {
             let node = &this.transmitter.services.node;
-            if node.status().leader != Some(node.id()) {
+            if node.leader_term().is_none() {
                 workers.clear();
                 this.transmitter.retry_schedules.prune(&[], node);
             } else if let Ok(streams) = this.push_streams() {
