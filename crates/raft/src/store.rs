@@ -8,10 +8,13 @@ pub(crate) mod follower_waiters;
 pub(crate) mod levels;
 pub(crate) mod local_check_state;
 pub(crate) mod log_store;
+mod prefetcher;
 pub(crate) mod progress;
 pub(crate) mod skipped_commands;
+mod slow_entries;
 pub(crate) mod snapshot;
 pub(crate) mod state_machine;
+pub(crate) mod step_limits;
 pub(crate) mod stores;
 #[cfg(test)]
 mod tests;

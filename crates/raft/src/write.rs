@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use jeton_core::command::{Command, Operation};
 use jeton_core::ids::TenantId;
-use jeton_core::read::{DecodedTenants, RotationDryRun};
-use jeton_core::reply::{Refusal, Reply};
+use jeton_core::read::DecodedTenants;
+use jeton_core::reply::Reply;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -113,7 +113,7 @@ impl WriteCoordinator {
     /// for an internal command.
     pub(crate) fn submit(
         &self,
-        command: Command,
+        mut command: Command,
         received: Option<Instant>,
         deadline: Instant,
         tag: u64,
@@ -124,6 +124,7 @@ impl WriteCoordinator {
             return;
         }
         let Some(sink) = self.check_older_cluster(&command, tag, sink) else { return };
+        self.replica.progress().step_limits.enforce(&mut command.operation);
 
         let mut pending = PendingCommand::new(Arc::new(command), deadline, tag, sink, None);
         pending.received_at = received;
@@ -139,32 +140,10 @@ impl WriteCoordinator {
             return;
         }
 
-        // Evaluate a rotation against this node's state. That state may be stale, so the result
-        // only decides whether the rotation is queued for the log, or evaluated again in a
-        // linearizable read. The exception is a refusal by the rate limit, which is returned at
-        // once: a stale state can underestimate a rate, but never overestimate it.
-        let now = self.replica.timestamp_source().estimate_cluster_time().unwrap_or_default();
-        match self.check_rotation(&pending.command, now) {
-            // The command is not a rotation.
-            Ok(None) => self.enqueue(pending),
-            Ok(Some(RotationDryRun::Settled(reply)))
-                if matches!(reply.outcome, Err(Refusal::RateLimited { .. })) =>
-            {
-                self.reply(pending, Ok(reply));
-            }
-            Ok(Some(dry_run)) => {
-                // If this process has just stalled, a delayed rotation could be mistaken for reuse.
-                // So evaluate it in a linearizable read before proposing it. See the module
-                // `rotations`.
-                pending.stall_delay = self.replica.stall_detector().poll();
-                // `Settled` means that the rotation has a reply without changing the state.
-                if matches!(dry_run, RotationDryRun::Settled(_)) || pending.stall_delay.0 > 0 {
-                    self.queue_for_read([pending])
-                } else {
-                    self.enqueue(pending)
-                }
-            }
-            Err(error) => self.fail_read(pending, &error),
+        if matches!(pending.command.operation, Operation::Rotate(_)) {
+            self.route_rotation(pending);
+        } else {
+            self.enqueue(pending);
         }
     }
 

@@ -10,6 +10,8 @@ use std::rc::Rc;
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
+use tokio::runtime::{Handle, RuntimeFlavor};
+
 /// The `nice` value of background threads. On a busy processor, such a thread gets about a third of
 /// the CPU time of a normal thread.
 #[cfg(target_os = "linux")]
@@ -79,6 +81,14 @@ fn start_on(thread: Builder, name: &str, work: impl FnOnce() + Send + 'static) -
 pub fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     debug_assert!(!is_simulated(), "a simulation can't run the worker thread {name}");
     Builder::new().name(name.to_owned()).spawn(work)
+}
+
+/// Runs `work`, which may wait for the disk. If the current thread is a worker of the async
+/// runtime, another thread first takes over that role, so that only the calling task waits.
+pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
+    let has_workers = Handle::try_current()
+        .is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if has_workers { tokio::task::block_in_place(work) } else { work() }
 }
 
 /// Lowers the current thread's priority, if the system supports per-thread priorities. Long tasks

@@ -5,8 +5,9 @@
 //! The *writer* is the thread that applies a log entry; there is only one at a time. It collects
 //! the entry's writes in a transaction, [`Changes`]. Committing the transaction updates both the
 //! overlay and an in-memory table of rows. Readers use that table through a [`StateView`], which
-//! holds a read lock. The table loads missing frames from the base file on demand. The base file is
-//! also the source of backups, and of the snapshots that followers receive.
+//! holds a read lock until it needs the disk. The table loads missing frames from the base file on
+//! demand. The base file is also the source of backups, and of the snapshots that followers
+//! receive.
 //!
 //! The files contain the state at some index *i*: a base, and the redo files that continue it.
 //! Everything after *i* is only in the Raft log, which is replayed at start. So writes never wait
@@ -73,6 +74,7 @@ mod change_size;
 mod changes;
 mod checkpoint;
 mod checkpointer;
+mod committed_rows;
 mod directory;
 mod error;
 mod files;
@@ -87,6 +89,7 @@ mod lost_state;
 mod marker;
 mod overlay;
 mod packed;
+mod prefetch;
 mod rebuild;
 mod recovery;
 mod redo;
@@ -96,7 +99,9 @@ mod rows;
 mod sled_engine;
 mod sled_rows;
 mod sorted;
+mod undo_log;
 mod view;
+mod waits;
 mod written_keys;
 
 use std::path::{Path, PathBuf};
@@ -117,6 +122,7 @@ pub use marker::{MarkerError, StateMarker};
 pub use recovery::{OpenReport, RecoveryAnomaly};
 pub use repair::UnrepairedDamage;
 pub use view::StateView;
+pub use waits::Waits;
 pub use written_keys::{TouchedKeys, WriteFilter};
 
 use crate::disk::Disk;
@@ -347,10 +353,13 @@ impl State {
     /// # Panics
     /// If another entry is being applied: only one writer is allowed.
     pub fn begin(&self) -> Result<Changes, StateError> {
-        self.run_inline_checkpoint()?;
-        self.inner.backpressure_gate.wait_below(self.inner.options.overlay_bytes_max)?;
+        Waits::reset();
+        waits::wait_for_checkpoint(|| {
+            self.run_inline_checkpoint()?;
+            self.inner.backpressure_gate.wait_below(self.inner.options.overlay_bytes_max)
+        })?;
         let may_block = true;
-        Ok(self.start_writing(may_block))
+        Ok(self.start_writing(&self.layers(), may_block))
     }
 
     /// Starts applying a log entry on a thread that must not block. Returns `None` if the writer
@@ -365,24 +374,32 @@ impl State {
         if !self.inner.backpressure_gate.is_open(self.inner.options.overlay_bytes_max) {
             return None;
         }
+        Waits::reset();
+        let layers = self.inner.layers.try_read()?;
         let may_block = false;
-        Some(self.start_writing(may_block))
+        Some(self.start_writing(&layers, may_block))
     }
 
     /// Registers the single writer, and returns its buffer. Its reads may wait for locks and for
     /// the disk only if `may_block` is set.
-    fn start_writing(&self, may_block: bool) -> Changes {
+    fn start_writing(&self, layers: &MemoryLayers, may_block: bool) -> Changes {
         let was_writing = self.inner.is_applying_entry.swap(true, Ordering::AcqRel);
         assert!(!was_writing, "one writer at a time changes the state");
-        Changes::new(self.clone(), may_block)
+        Changes::new(self.clone(), layers.committed().clone(), may_block)
     }
 
-    /// Returns a read view of the state after the last committed entry. No entry can be committed
-    /// while the view exists, so drop it soon. Taking a second view on the same thread can
-    /// deadlock.
+    /// Returns a read view of the state after the last committed entry. The view delays the next
+    /// commit, so drop it soon. Taking a second view on the same thread can deadlock.
     #[must_use]
     pub fn view(&self) -> StateView<'_> {
-        StateView { layers: self.layers() }
+        StateView::new(self.layers())
+    }
+
+    /// Returns the approximate net number of rows that were added to the expiry index since the
+    /// state was opened or replaced by a snapshot.
+    #[must_use]
+    pub fn expiry_growth(&self) -> i64 {
+        self.layers().expiry_growth()
     }
 
     /// Returns the log index and digest of the in-memory state, or `None` before the first entry.
@@ -433,7 +450,7 @@ impl State {
     }
 
     fn layers(&self) -> RwLockReadGuard<'_, MemoryLayers> {
-        self.inner.layers.read()
+        waits::read_lock(&self.inner.layers)
     }
 
     /// Unregisters the writer. [`Changes`] calls this when it is dropped, with or without a commit.

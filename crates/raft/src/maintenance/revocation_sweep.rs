@@ -17,6 +17,7 @@ use jeton_core::read::{self, DueSweep};
 use super::steps::{self, StepOutcome};
 use super::sweeps::has_spent_budget;
 use crate::replica::Replica;
+use crate::store::step_limits::StepKind;
 use crate::write::WriteCoordinator;
 
 /// The delay after a sweep step is the step's work time multiplied by this factor, if clients are
@@ -39,7 +40,8 @@ enum PauseReason {
 pub(crate) async fn run(replica: &Replica, writes: &WriteCoordinator) {
     let mut tenant_cursor = None;
     let mut checked_index = None;
-    loop {
+    let mut leadership = replica.watch_leadership();
+    while leadership.wait_for(|current| current.is_leader()).await.is_ok() {
         let applied_index = replica.applied_index();
         let is_serving_leader = replica.is_serving_leader();
         // No new predicate can exist unless an entry has been applied since the last check.
@@ -94,6 +96,7 @@ async fn sweep_step(
     };
 
     let rows_max = replica.config().revocation_step_rows;
+    let rows_max = replica.progress().step_limits.limit(StepKind::Revocation, rows_max);
     let sweep = SweepRevocation { tenant, revocation, rows_max };
     let reply = match writes.propose_internal(Operation::SweepRevocation(sweep)).await {
         Ok(reply) => reply,

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::steps::{self, StepOutcome};
 use crate::replica::Replica;
 use crate::replica::distances::REMOTE_ROUND_TRIP_MIN;
+use crate::store::step_limits::StepKind;
 use crate::write::WriteCoordinator;
 
 /// After a sweep that removed nothing, the next sweep waits for this many sweep intervals, unless a
@@ -28,9 +29,6 @@ const STEP_ROWS_MIN: u32 = 16;
 /// The cluster counts as idle when no client has written for this long. Sweep steps then double in
 /// size.
 const IDLE_THRESHOLD: Duration = Duration::from_millis(20);
-/// If a sweep step takes longer than this, the next step examines half as many rows, even if no
-/// client is writing. A slow step may mean that the rows are being read from disk.
-const STEP_TIME_MAX: Duration = Duration::from_millis(40);
 /// The interval at which a long-running sweep adjusts its minimum number of rows per step. If the
 /// index of expiring rows has shrunk since the last adjustment, the sweep is keeping up, and the
 /// minimum is halved. Otherwise the minimum is doubled.
@@ -86,7 +84,7 @@ pub(crate) async fn run(replica: &Replica, writes: &WriteCoordinator) {
 
 /// Runs one sweep, step by step. Returns the delay before the next sweep.
 async fn sweep_expired_rows(replica: &Replica, writes: &WriteCoordinator) -> Duration {
-    let read_expiry_growth = || replica.state().view().expiry_growth();
+    let read_expiry_growth = || replica.state().expiry_growth();
     let mut size = SweepStepSize::new(proposed_commands(writes), read_expiry_growth());
     let next_step = || {
         let is_quorum_near = replica.round_trip_times().call_latency() < REMOTE_ROUND_TRIP_MIN;
@@ -123,14 +121,13 @@ struct StepPlan {
 }
 
 /// Chooses the number of rows for each sweep step: few while clients write, and more while the
-/// cluster is idle.
+/// cluster is idle. The [time limit](crate::store::step_limits) may lower that number.
 struct SweepStepSize {
     /// The time at which `rows_min` was last adjusted.
     reviewed_at: Instant,
     /// The growth of the expiry index (entries added minus entries removed) up to `reviewed_at`.
     growth_at_review: i64,
     rows_min: u32,
-    last_step: Instant,
     /// Time of the last client write, if it was recent.
     last_client_write: Option<Instant>,
     /// The row limit of the last step.
@@ -147,7 +144,6 @@ impl SweepStepSize {
             reviewed_at: now,
             growth_at_review: growth,
             rows_min: rows,
-            last_step: now,
             last_client_write: None,
             rows,
             proposed_command_count,
@@ -172,7 +168,6 @@ impl SweepStepSize {
         let rows_min = u64::from(self.rows_min);
         let now = Instant::now();
         let client_commands = commands.saturating_sub(self.proposed_command_count);
-        let elapsed = now - std::mem::replace(&mut self.last_step, now);
         self.last_client_write = if client_commands > 0 {
             Some(now)
         } else {
@@ -181,7 +176,6 @@ impl SweepStepSize {
 
         let rows = match self.last_client_write {
             Some(_) => rows_min + client_commands,
-            None if elapsed > STEP_TIME_MAX => rows_min.max((self.rows / 2).into()),
             None => u64::from(2 * self.rows),
         };
         self.rows = rows.min(limits::SWEEP_ROWS_MAX.into()) as u32;
@@ -206,6 +200,7 @@ async fn sweep_step(
         return StepOutcome::Done(period);
     }
 
+    let rows_max = replica.progress().step_limits.limit(StepKind::Expiry, rows_max);
     let result = writes.propose_internal(Operation::Sweep(Sweep { rows_max })).await;
     let Ok(reply) = result else { return StepOutcome::Done(period) };
     match reply.outcome {
@@ -243,10 +238,6 @@ mod tests {
             [0, 0, 0, 1, 0, 20, 5_000].map(&mut next_row_limit),
             [32, 64, 128, 17, 16, 36, 1_000]
         );
-
-        // After a step that took too long, the next step examines half as many rows.
-        sleep(STEP_TIME_MAX * 2).await;
-        assert_eq!([0, 0].map(&mut next_row_limit), [500, 1_000]);
     }
 
     #[tokio::test(start_paused = true)]

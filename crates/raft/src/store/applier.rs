@@ -4,11 +4,12 @@
 //! (*inline*), which saves waking that thread. If such an entry would block or raises events, the
 //! Raft task discards its changes, and the apply thread starts it over.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use jeton_core::budget::Work;
@@ -22,15 +23,18 @@ use jeton_core::reply::{
     ApplyObserver, Event, KeyNotice, LeaseNotice, LoginEvent, Reply, StateDigest,
 };
 use jeton_core::text::error_chain;
-use jeton_storage::state::{Changes, RowsError, State, StateError, StateMarker};
+use jeton_storage::state::{Changes, RowsError, State, StateError, StateMarker, Waits};
 use openraft::storage::EntryResponder;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::apply_watch::ApplyWatchdog;
+use super::prefetcher::Prefetcher;
 use super::progress::ApplyProgress;
+use super::slow_entries::{ApplyCost, SlowEntries};
 use super::snapshot::SnapshotFile;
 use super::state_machine::{EventSink, MarkerMetadata, log_id_to_parts};
+use super::step_limits::is_step;
 use crate::time::work::timed_work;
 use crate::types::encoding::encode_membership;
 use crate::types::{AppliedReplies, Entry, LogId, Payload, Proposal, StoredMembership, TypeConfig};
@@ -80,6 +84,10 @@ pub(crate) struct Applier {
     inline_backoff: u32,
     /// Logs commands that may stop the node. `None` in offline tools and simulations.
     watchdog: Option<Arc<ApplyWatchdog>>,
+    /// Logs why entries were slow. `None` in offline tools.
+    slow_entries: Option<Arc<SlowEntries>>,
+    /// The offset of the command that is being applied, within its entry.
+    current_offset: Arc<AtomicUsize>,
 }
 
 /// Applies entries outside of consensus, as a node would, but reports no events.
@@ -116,6 +124,8 @@ impl Applier {
             needs_reload: false,
             inline_backoff: 0,
             watchdog: None,
+            slow_entries: None,
+            current_offset: Arc::default(),
         };
         applier.reload_from_state()?;
         Ok(applier)
@@ -133,6 +143,10 @@ impl Applier {
             0
         };
         Self { inline_backoff, watchdog, ..self }
+    }
+
+    pub(super) fn with_slow_entries(self, slow_entries: Arc<SlowEntries>) -> Self {
+        Self { slow_entries: Some(slow_entries), ..self }
     }
 
     pub(crate) fn run_job(&mut self, job: ApplyJob) {
@@ -236,8 +250,8 @@ impl Applier {
     }
 
     fn apply(&mut self, mut entry: Entry, wants_replies: bool) -> io::Result<AppliedReplies> {
-        let mut changes = self.state.begin().map_err(io::Error::other)?;
         let mut output = EntryOutput::new(self.events.clone(), wants_replies);
+        let mut changes = self.state.begin().map_err(io::Error::other)?;
         if let (Some(watchdog), Payload::Normal(proposal)) = (&self.watchdog, &mut entry.payload) {
             watchdog.begin_entry(entry.log_id, decode_cached(proposal)?);
             output.watchdog = Some(Arc::clone(watchdog));
@@ -257,8 +271,8 @@ impl Applier {
 
     /// Applies a chunk's leading short entries inline on the Raft task, which is faster than waking
     /// the apply thread. An entry qualifies if it takes microseconds, and blocks neither on the
-    /// disk nor on a lock held during disk reads. If an entry turns out to be slow, it is aborted,
-    /// and the apply thread starts it over.
+    /// disk nor on a reader's lock. If an entry turns out to be slow, it is aborted, and the apply
+    /// thread starts it over.
     pub(crate) fn apply_short(&mut self, chunk: &mut EntryChunk) -> io::Result<()> {
         while let Some((entry, responder)) = chunk.front_mut() {
             let Some(applied) = self.try_apply_inline(entry, responder.is_some())? else { break };
@@ -307,7 +321,6 @@ impl Applier {
     ) -> io::Result<StateMarker> {
         let id = entry.log_id;
         output.is_already_reported = Some(id) <= self.last_log_id_at_startup;
-        output.start = self.progress.timeline.is_some().then(Instant::now);
 
         match &mut entry.payload {
             Payload::Blank => {}
@@ -358,7 +371,7 @@ impl Applier {
             output.awaited_entry = Some(Arc::clone(&batch));
         }
 
-        let apply = || self.machine.apply(changes, LogIndex(id.index()), &batch, output);
+        let apply = || self.run_machine(changes, LogIndex(id.index()), &batch, output);
         match catch_unwind(AssertUnwindSafe(apply)) {
             Ok(Ok(())) => {}
             // The Raft task tried to apply the entry itself, and had to abort to avoid
@@ -381,6 +394,39 @@ impl Applier {
         let mut operations = batch.commands.iter().map(|command| &command.operation);
         output.sets_local_checks =
             operations.any(|operation| matches!(operation, Operation::SetLocalChecks(_)));
+        Ok(())
+    }
+
+    /// Applies a batch with prefetching, and measures the steps of sweeps in it.
+    fn run_machine(
+        &mut self,
+        changes: &mut Changes,
+        index: LogIndex,
+        batch: &CoreEntry,
+        output: &mut EntryOutput,
+    ) -> Result<(), ApplyError> {
+        let has_steps = batch.commands.iter().any(|command| is_step(&command.operation));
+        output.command_starts = has_steps.then(Vec::new);
+        self.current_offset.store(0, Ordering::Relaxed);
+        output.current_offset = Some(Arc::clone(&self.current_offset));
+
+        let mut rows = Prefetcher {
+            changes,
+            state: &self.state,
+            index,
+            entry: batch,
+            watchdog: self.watchdog.as_deref(),
+            current_offset: &self.current_offset,
+            next_offset: Cell::new(0),
+        };
+        self.machine.apply(&mut rows, index, batch, output)?;
+
+        if let Some(mut times) = output.command_starts.take() {
+            times.push(Instant::now());
+            for (command, period) in batch.commands.iter().zip(times.windows(2)) {
+                self.progress.step_limits.record(&command.operation, period[1] - period[0]);
+            }
+        }
         Ok(())
     }
 
@@ -475,7 +521,14 @@ impl Applier {
         if let Some(entry) = &output.awaited_entry {
             self.progress.awaited_replies.deliver(id, entry, &replies);
         }
-        let elapsed = output.first_command_start.map(|start| start.elapsed()).unwrap_or_default();
+
+        let now = Instant::now();
+        if let (Some(slow_entries), Some(start)) = (&self.slow_entries, output.start) {
+            let command_count = output.command_count;
+            let cost = ApplyCost { command_count, elapsed: now - start, waits: Waits::current() };
+            slow_entries.record_apply(id.index(), &cost);
+        }
+        let elapsed = output.first_command_start.map(|start| now - start).unwrap_or_default();
         AppliedReplies { replies, costly: costly_command_work, elapsed }
     }
 
@@ -566,6 +619,10 @@ struct EntryOutput {
     /// When the state machine began to apply the current command. Only measured if a caller waits
     /// for the entry's replies.
     command_start: Option<Instant>,
+    /// When each command began. Only measured if the entry has a step of a sweep.
+    command_starts: Option<Vec<Instant>>,
+    /// Passes the current command's offset to the [`Prefetcher`].
+    current_offset: Option<Arc<AtomicUsize>>,
     command_count: usize,
     digest: Option<(Position, StateDigest)>,
     lease_notices: Vec<LeaseNotice>,
@@ -590,7 +647,7 @@ struct EntryOutput {
 
 impl EntryOutput {
     fn new(events: Option<Arc<dyn EventSink>>, wants_replies: bool) -> Self {
-        Self { events, wants_replies, ..Self::default() }
+        Self { events, wants_replies, start: Some(Instant::now()), ..Self::default() }
     }
 }
 
@@ -602,6 +659,12 @@ impl ApplyObserver for EntryOutput {
     fn begin_command(&mut self, offset: usize) {
         if let Some(watchdog) = &self.watchdog {
             watchdog.begin_command(offset);
+        }
+        if let Some(current_offset) = &self.current_offset {
+            current_offset.store(offset, Ordering::Relaxed);
+        }
+        if let Some(command_starts) = &mut self.command_starts {
+            command_starts.push(Instant::now());
         }
         self.command_start = self.wants_replies.then(Instant::now);
         self.first_command_start = self.first_command_start.or(self.command_start);

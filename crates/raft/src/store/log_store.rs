@@ -33,6 +33,7 @@ use tokio::time::Instant;
 
 use super::applier::EntryChunk;
 use super::skipped_commands::SkippedCommands;
+use super::slow_entries::SlowEntries;
 use super::timeline::EntryTimeline;
 use crate::types::durations::DurationHistogram;
 use crate::types::encoding::{
@@ -62,6 +63,7 @@ pub struct LogStore {
     pub(crate) append_counts: Arc<AppendCounts>,
     /// The latency of appends, including the fsync.
     pub(crate) append_latencies: Arc<DurationHistogram>,
+    pub(super) slow_entries: Arc<SlowEntries>,
     /// The write times of entries, if tracing is enabled.
     pub(crate) timeline: Option<Arc<EntryTimeline>>,
     /// The commands that an operator has configured this node not to apply, or `None` if there are
@@ -104,7 +106,15 @@ impl LogStore {
         let shared = Arc::new(Mutex::new(shared));
         let append_latencies = Arc::default();
         let append_counts = Arc::default();
-        Ok(Self { log, shared, append_counts, append_latencies, timeline: None, skipped: None })
+        Ok(Self {
+            log,
+            shared,
+            append_counts,
+            append_latencies,
+            slow_entries: Arc::default(),
+            timeline: None,
+            skipped: None,
+        })
     }
 
     /// Reads the entries in `from..to`, or fewer if they exceed `bytes_max`.
@@ -430,13 +440,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // Report the append to openraft only once it is fsynced.
         let start = Instant::now();
         let durations = Arc::clone(&self.append_latencies);
+        let slow_entries = Arc::clone(&self.slow_entries);
         let timeline = self.timeline.clone();
         let indexes = first_index..first_index + records.len() as u64;
         let counts = Arc::clone(&self.append_counts);
         counts.started.fetch_add(1, Ordering::Relaxed);
         let on_fsynced = Box::new(move |result: Result<(), jeton_storage::log::LogError>| {
             counts.finished.fetch_add(1, Ordering::Relaxed);
-            durations.add(start.elapsed());
+            let elapsed = start.elapsed();
+            durations.add(elapsed);
+            slow_entries.record_sync(indexes.clone(), elapsed);
             if let Some(timeline) = timeline {
                 let write_period = Some((start, Instant::now()));
                 timeline.record(indexes, |times| times.written = write_period);

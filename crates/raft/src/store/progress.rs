@@ -13,6 +13,7 @@ use super::awaited_replies::AwaitedReplies;
 use super::follower_waiters::FollowerWaiters;
 use super::levels::Levels;
 use super::local_check_state::LocalCheckState;
+use super::step_limits::StepLimits;
 use super::timeline::EntryTimeline;
 use crate::types::StoredMembership;
 use crate::types::leadership::ConfirmedIndex;
@@ -58,6 +59,8 @@ pub(crate) struct ApplyProgress {
     pub(crate) follower_waiters: Arc<FollowerWaiters>,
     /// The replies that callers of this node wait for, while another node leads.
     pub(crate) awaited_replies: AwaitedReplies,
+    /// The sizes of sweep steps, as their measured times allow.
+    pub(crate) step_limits: StepLimits,
     /// The write and apply times of entries, if tracing is enabled.
     pub(crate) timeline: Option<Arc<EntryTimeline>>,
 }

@@ -289,6 +289,7 @@ impl StateMachine {
         sync_log: SyncLog,
         applier: Applier,
     ) -> io::Result<Self> {
+        let applier = applier.with_slow_entries(Arc::clone(&log.slow_entries));
         Ok(Self { apply_worker: ApplyWorker::start(applier)?, state, log, sync_log })
     }
 

@@ -18,8 +18,10 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use jeton_core::command::{Command, Operation};
 use jeton_core::ids::{DurationMs, UnixMs};
+use jeton_core::machine::StateMeta;
 use jeton_core::read::{self, RotationDryRun};
-use jeton_core::tables::TablesError;
+use jeton_core::reply::Refusal;
+use jeton_core::tables::{ReadTables, TablesError};
 use tokio::time::Instant;
 
 use super::WriteCoordinator;
@@ -32,6 +34,39 @@ use crate::types::errors::ProposeError;
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl WriteCoordinator {
+    /// Queues a new rotation for the log or for a confirmed read. Never reads the disk.
+    ///
+    /// This node's state may be stale, so it only decides the route. The exception is a refusal by
+    /// the rate limit, which is returned at once: a stale state can underestimate a rate, but never
+    /// overestimate it.
+    pub(super) fn route_rotation(&self, mut pending: PendingCommand) {
+        let now = self.replica.timestamp_source().estimate_cluster_time().unwrap_or_default();
+        let dry_run = self.replica.with_view(|view, meta| {
+            view.try_in_memory(|rows| self.evaluate_rotation(rows, meta, &pending.command, now))
+        });
+        let may_be_read = match dry_run.flatten() {
+            Ok(Some(RotationDryRun::Settled(reply)))
+                if matches!(reply.outcome, Err(Refusal::RateLimited { .. })) =>
+            {
+                return self.reply(pending, Ok(reply));
+            }
+            // `Settled` means that the rotation has a reply without changing the state.
+            Ok(Some(dry_run)) => matches!(dry_run, RotationDryRun::Settled(_)),
+            // The rows are not in memory, so this is hardly a replay. The log decides by the same
+            // rules as a read, but only a read works on a full disk.
+            Ok(None) => self.disk_space.full_disk_node().is_some(),
+            Err(error) => return self.fail_read(pending, &error),
+        };
+
+        // If this process has just stalled, a delayed rotation could be mistaken for reuse.
+        pending.stall_delay = self.replica.stall_detector().poll();
+        if may_be_read || pending.stall_delay.0 > 0 {
+            self.queue_for_read([pending]);
+        } else {
+            self.enqueue(pending);
+        }
+    }
+
     /// Queues rotations to be evaluated against this node's state, once the node has applied a
     /// newly confirmed read index.
     pub(super) fn queue_for_read(&self, rotations: impl IntoIterator<Item = PendingCommand>) {
@@ -117,8 +152,8 @@ impl WriteCoordinator {
         let timestamp = confirmed.stamp_at(now);
         let stall_delay = std::mem::take(&mut pending.stall_delay);
         match self.check_rotation(&pending.command, timestamp) {
-            Ok(Some(RotationDryRun::Settled(reply))) => self.reply(pending, Ok(reply)),
-            Ok(Some(RotationDryRun::Reuse)) if stall_delay.0 > 0 => {
+            Ok(RotationDryRun::Settled(reply)) => self.reply(pending, Ok(reply)),
+            Ok(RotationDryRun::Reuse) if stall_delay.0 > 0 => {
                 self.decide_reuse(pending, stall_delay, timestamp);
             }
             // The rotation took this path because of a stall, so it now gets the usual checks for
@@ -141,7 +176,7 @@ impl WriteCoordinator {
         let mut aged_command = Command::clone(&pending.command);
         aged_command.add_age(stall_delay);
         match self.check_rotation(&aged_command, now) {
-            Ok(Some(RotationDryRun::Reuse)) => self.enqueue(pending),
+            Ok(RotationDryRun::Reuse) => self.enqueue(pending),
             Ok(_) => {
                 let retry_after = SOCKET_DRAIN_WINDOW;
                 self.reply(pending, Err(ProposeError::NotProposed { retry_after }));
@@ -150,24 +185,31 @@ impl WriteCoordinator {
         }
     }
 
-    /// Evaluates a rotation against this node's state without changing it. Returns `None` if the
-    /// command is not a rotation.
-    pub(super) fn check_rotation(
+    /// Evaluates a rotation against this node's state without changing it.
+    fn check_rotation(
         &self,
         command: &Command,
         now: UnixMs,
-    ) -> Result<Option<RotationDryRun>, TablesError> {
+    ) -> Result<RotationDryRun, TablesError> {
+        self.replica.with_view(|view, meta| self.evaluate_rotation(view, meta, command, now))?
+    }
+
+    fn evaluate_rotation(
+        &self,
+        rows: &dyn ReadTables,
+        meta: &StateMeta,
+        command: &Command,
+        now: UnixMs,
+    ) -> Result<RotationDryRun, TablesError> {
         let (Operation::Rotate(rotate), Some(tenant), Some(request)) =
             (&command.operation, &command.tenant, &command.request)
         else {
-            return Ok(None);
+            // The state machine refuses an incomplete command.
+            return Ok(RotationDryRun::NeedsEntry);
         };
 
-        self.replica.with_view(|view, meta| {
-            let cached_tenant = self.tenants.lock().get(view, tenant)?;
-            let tenant = cached_tenant.as_ref();
-            read::try_rotation(view, meta, now.max(meta.clock), tenant, request, rotate).map(Some)
-        })?
+        let tenant = self.tenants.lock().get(rows, tenant)?;
+        read::try_rotation(rows, meta, now.max(meta.clock), tenant.as_ref(), request, rotate)
     }
 
     /// Marks this node as failed because its state can't be read, and fails the command.

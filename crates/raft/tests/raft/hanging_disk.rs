@@ -1,8 +1,9 @@
-//! An in-memory disk whose fsyncs a test can hold back.
+//! An in-memory disk whose fsyncs and reads a test can hold back.
 
+use std::fmt;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use jeton_storage::disk::{Disk, DiskFile, Lock, MemDisk};
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
@@ -13,17 +14,27 @@ pub struct HangingDisk {
     disk: MemDisk,
     /// Locked for writing while the disk hangs.
     gate: Arc<RwLock<()>>,
+    read_hook: Arc<OnceLock<ReadHook>>,
 }
 
 #[derive(Debug)]
 struct HangingFile {
     file: Arc<dyn DiskFile>,
     gate: Arc<RwLock<()>>,
+    read_hook: Arc<OnceLock<ReadHook>>,
+}
+
+struct ReadHook(Box<dyn Fn() + Send + Sync>);
+
+impl fmt::Debug for ReadHook {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ReadHook")
+    }
 }
 
 impl HangingDisk {
     pub fn new() -> Self {
-        Self { disk: MemDisk::new(), gate: Arc::default() }
+        Self { disk: MemDisk::new(), gate: Arc::default(), read_hook: Arc::default() }
     }
 
     /// Blocks every fsync of a file until the returned guard is dropped.
@@ -31,8 +42,17 @@ impl HangingDisk {
         Arc::clone(&self.gate).write_owned().await
     }
 
+    /// From now on, calls `hook` before each read, on the thread that reads.
+    pub fn before_each_read(&self, hook: impl Fn() + Send + Sync + 'static) {
+        self.read_hook.set(ReadHook(Box::new(hook))).unwrap();
+    }
+
     fn wrap(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
-        Arc::new(HangingFile { file, gate: Arc::clone(&self.gate) })
+        Arc::new(HangingFile {
+            file,
+            gate: Arc::clone(&self.gate),
+            read_hook: Arc::clone(&self.read_hook),
+        })
     }
 }
 
@@ -89,6 +109,9 @@ impl DiskFile for HangingFile {
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        if let Some(ReadHook(hook)) = self.read_hook.get() {
+            hook();
+        }
         self.file.read_at(buffer, offset)
     }
 

@@ -4,6 +4,7 @@
 
 mod harness;
 
+mod cold_rows;
 mod damage;
 mod failover;
 mod forwarding;

@@ -22,13 +22,8 @@ use tokio::time::{Instant, sleep};
 
 /// The minimum interval between two updates of the numbers of active logins.
 const COUNT_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// The number of rows that login counting reads from the state at a time. No command can be applied
-/// during such a read.
+/// The number of rows that login counting reads from the state at a time.
 const PAGE_ROWS: usize = 16;
-/// The maximum size of the list of recently written row keys that is processed while the state is
-/// locked for reading. A larger list is processed afterwards, so that it doesn't block the applying
-/// of commands.
-const INLINE_KEYS_BYTES_MAX: usize = 16 << 10;
 /// The delay after each `count_step`, as a multiple of that step's duration.
 const STEP_DELAY_FACTOR: u32 = 4;
 /// The maximum interval between two updates of the numbers of active logins.
@@ -167,9 +162,13 @@ fn count_step(
     while !budget.is_spent() {
         budget.spend(Work::ORDINARY);
         // `caught_up_position` is the state's log position if the counter has evaluated every
-        // write. `deferred_keys` lists written keys that are too many to process under the lock.
-        let (caught_up_position, deferred_keys) = node.view(|rows, meta| {
+        // write.
+        let caught_up_position = node.view(|rows, meta| {
             let keys = rows.touched(LoginCounter::write_hint);
+            // Commands must not wait for this thread: it has a low priority, and may have to grow
+            // or drop a table of all logins.
+            rows.unlock();
+
             // If the list of changed rows is incomplete, discard the counter, and count all rows
             // again.
             if !keys.complete {
@@ -185,13 +184,10 @@ fn count_step(
                 }
             };
 
-            if keys.bytes() > INLINE_KEYS_BYTES_MAX {
-                return Ok((None, Some(keys)));
-            }
             keys.iter().for_each(|(key, hint)| current_counter.record_write(key, hint));
             let has_caught_up =
                 current_counter.catch_up(&MeteredTables::new(rows, &budget), now, PAGE_ROWS)?;
-            Ok((has_caught_up.then_some(meta.position), None))
+            Ok(has_caught_up.then_some(meta.position))
         })?;
 
         let Some(current_counter) = counter else { continue };
@@ -199,12 +195,6 @@ fn count_step(
             let active = Arc::new(current_counter.count(now, position));
             let ownerless = current_counter.count_ownerless(now);
             return Ok(Some(CountResult { active, ownerless }));
-        }
-
-        if let Some(keys) = deferred_keys {
-            for (key, hint) in keys.iter() {
-                current_counter.record_write(key, hint);
-            }
         }
     }
     Ok(None)

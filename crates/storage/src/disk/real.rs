@@ -13,6 +13,7 @@ use std::time::Duration;
 use rustix::io::Errno;
 
 use super::{Disk, DiskFile, Lock};
+use crate::background;
 
 /// Permissions of files that only their owner may use.
 const PRIVATE_FILE_MODE: u32 = 0o600;
@@ -219,7 +220,7 @@ impl DiskFile for RealFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut retries = 0;
         loop {
-            match self.0.read_at(buffer, offset) {
+            match background::blocking(|| self.0.read_at(buffer, offset)) {
                 Err(error) if super::is_device_error(&error) && retries < READ_RETRIES_MAX => {
                     retries += 1;
                 }

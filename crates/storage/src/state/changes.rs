@@ -3,18 +3,22 @@
 //! To *commit* means here to make the writes visible to readers, which is a separate step from
 //! Raft's commit. It writes no file: a later checkpoint does.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use bytes::Bytes;
 use jeton_core::tables::{ReadTables, Tables, TablesError};
 
 use super::State;
+use super::committed_rows::CommittedRows;
 use super::error::RowsError;
-use super::layers::{MemoryLayers, WriteSet};
+use super::layers::WriteSet;
 use super::marker::StateMarker;
+use super::prefetch::PrefetchedRows;
 use super::rows::ReadMode;
 use super::view::tables_error;
+use super::waits::{Waits, write_lock};
+use crate::background;
 
 /// Static storage for every one-byte value, so that such values need no allocation.
 static SINGLE_BYTE_VALUES: [u8; 256] = {
@@ -35,11 +39,18 @@ const NONBLOCKING_ROWS_MAX: usize = 1_000;
 /// in-memory rows to finish.
 const COMMIT_LOCK_TIMEOUT: Duration = Duration::from_micros(100);
 
+/// Prefetching pays off once an entry has had this many slow reads, and has waited this long.
+const PREFETCH_SLOW_READS_MIN: u64 = 3;
+const PREFETCH_WAIT_MIN: Duration = Duration::from_millis(2);
+
 /// A transaction that applies one log entry to the state. Its reads see its own writes. Other
 /// readers see the writes only after [`Changes::commit`]; dropping it without a commit discards
 /// them.
 pub struct Changes {
     state: State,
+    /// Needs no lock, because only this transaction can commit.
+    committed: CommittedRows,
+    prefetched: RefCell<PrefetchedRows>,
     writes: WriteSet,
     /// How many more rows this log entry may read if it must not block, or `None` if it may block.
     /// Set to 0 after a read that would have blocked.
@@ -47,9 +58,15 @@ pub struct Changes {
 }
 
 impl Changes {
-    pub(super) fn new(state: State, may_block: bool) -> Self {
+    pub(super) fn new(state: State, committed: CommittedRows, may_block: bool) -> Self {
         let rows_left = if may_block { None } else { Some(Cell::new(NONBLOCKING_ROWS_MAX)) };
-        Self { state, writes: WriteSet::new(), rows_left }
+        Self {
+            state,
+            committed,
+            prefetched: RefCell::default(),
+            writes: WriteSet::new(),
+            rows_left,
+        }
     }
 
     /// Returns whether a read failed because it would have blocked or exceeded the row budget. If
@@ -60,26 +77,41 @@ impl Changes {
         self.rows_left.as_ref().is_some_and(|left| left.get() == 0)
     }
 
+    /// Returns whether this entry has waited so long for the disk that [`Changes::prefetch`] is
+    /// likely to save time.
+    #[inline]
+    #[must_use]
+    pub fn should_prefetch(&self) -> bool {
+        let waits = Waits::current();
+        waits.slow_read_count >= PREFETCH_SLOW_READS_MIN
+            && waits.frames >= PREFETCH_WAIT_MIN
+            && !background::is_simulated()
+    }
+
+    /// Reads the rows that `dry_run` needs in parallel, and keeps them for this transaction.
+    ///
+    /// `dry_run` is called several times, on the state before this entry. Rows that are not in
+    /// memory yet seem absent to it, and its writes are discarded.
+    pub fn prefetch(&self, dry_run: &dyn Fn(&mut dyn Tables)) {
+        self.prefetched.borrow_mut().fetch(&self.committed, dry_run);
+    }
+
     /// Calls `read` to read at most `rows_max` rows. If the log entry must not block, `read` may
     /// only use rows in memory, and the result of `count_rows` is deducted from `rows_left`.
     fn read<T>(
         &self,
         rows_max: usize,
-        read: impl FnOnce(&MemoryLayers, usize, ReadMode) -> Result<T, RowsError>,
+        read: impl FnOnce(usize, ReadMode) -> Result<T, RowsError>,
         count_rows: impl FnOnce(&T) -> usize,
     ) -> Result<T, TablesError> {
         let Some(rows_left) = &self.rows_left else {
-            return read(&self.state.layers(), rows_max, ReadMode::Disk).map_err(tables_error);
+            return read(rows_max, ReadMode::Disk).map_err(tables_error);
         };
 
         // `take` leaves 0 in `rows_left`. If the read fails, the 0 remains, which makes
         // `would_block` return `true`.
         let budget = rows_left.take();
-        let result = match self.state.inner.layers.try_read() {
-            Some(layers) => read(&layers, rows_max.min(budget), ReadMode::Memory),
-            None => Err(RowsError::WouldBlock),
-        };
-        let rows = result.map_err(tables_error)?;
+        let rows = read(rows_max.min(budget), ReadMode::Memory).map_err(tables_error)?;
 
         // Looking up an absent row costs as much as reading one.
         rows_left.set(budget.saturating_sub(count_rows(&rows).max(1)));
@@ -93,7 +125,7 @@ impl Changes {
     /// applied twice.
     pub fn commit(mut self, marker: StateMarker) {
         let writes = std::mem::take(&mut self.writes);
-        self.state.merge(self.state.inner.layers.write(), writes, marker);
+        self.state.merge(write_lock(&self.state.inner.layers), writes, marker);
     }
 
     /// Publishes the entry's writes like [`Changes::commit`], unless readers hold the lock for too
@@ -120,9 +152,10 @@ impl Drop for Changes {
 
 impl ReadTables for Changes {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TablesError> {
-        match self.writes.get(key) {
-            Some(write) => Ok(write.clone()),
-            None => self.read(1, |layers, _, read_mode| layers.get(key, read_mode), |_| 1),
+        let prefetched = self.prefetched.borrow();
+        match self.writes.get(key).or_else(|| prefetched.get(key)) {
+            Some(value) => Ok(value.clone()),
+            None => self.read(1, |_, read_mode| self.committed.get(key, read_mode), |_| 1),
         }
     }
 
@@ -133,8 +166,8 @@ impl ReadTables for Changes {
         rows_max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, TablesError> {
         let pending_writes = Some(&self.writes);
-        let scan = |layers: &MemoryLayers, rows_max, read_mode| {
-            layers.scan(pending_writes, from, to, rows_max, read_mode)
+        let scan = |rows_max, read_mode| {
+            self.committed.scan(pending_writes, from, to, rows_max, read_mode)
         };
         self.read(rows_max, scan, Vec::len)
     }

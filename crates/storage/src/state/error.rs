@@ -18,6 +18,10 @@ pub enum RowsError {
     /// A non-blocking read found the rows locked or not in memory.
     #[error("the rows can't be read without waiting")]
     WouldBlock,
+    /// So many rows were overwritten while a view waited for the disk that their old values were
+    /// not kept.
+    #[error("the read has waited too long for the disk")]
+    ViewTooOld,
     /// sled panicked while it read the database in which an earlier release stored its rows.
     #[error("the row engine of an earlier release failed: {0}")]
     Engine(String),

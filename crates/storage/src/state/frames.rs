@@ -3,6 +3,7 @@
 //! A base is immutable. Every read verifies its frame's checksum. The whole file is also verified
 //! when it is opened, or [soon after](super::base_index).
 
+use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -17,7 +18,12 @@ use super::files::remove_best_effort;
 use super::frame::{Frame, FrameSummaryBuilder};
 use super::row_file::{Reader, check_frame, read_frame, rows_in_frame};
 use super::sorted::Span;
+use super::waits::read_disk;
 use crate::disk::{Disk, DiskFile};
+
+/// The number of frames that [`Frames::keep_payload`] keeps, and the size limit of each.
+const KEPT_PAYLOADS_MAX: usize = 64;
+const KEPT_PAYLOAD_BYTES_MAX: usize = 64 << 10;
 
 /// Provides access to the frames of one base file. It has no frames if no base file exists yet.
 #[derive(Default)]
@@ -34,6 +40,8 @@ pub(super) struct Frames {
     index_file: OnceLock<(Arc<dyn Disk>, PathBuf)>,
     /// Set once corruption is suspected. The base must not have an index file from then on.
     is_index_invalidated: AtomicBool,
+    /// The latest frames that were read but not added to the table, the newest first.
+    kept_payloads: Mutex<VecDeque<(Slot, Bytes)>>,
 }
 
 /// Returns the wrapping sum of the digests of all rows in `frames`.
@@ -167,7 +175,7 @@ impl Frames {
         decode: impl FnOnce(Bytes) -> Result<T, RowsError>,
     ) -> Result<T, RowsError> {
         let Some((file, _)) = &self.file else { return Err(RowsError::Damaged("no base")) };
-        let stored_frame = read_frame(file.as_ref(), frame.summary.location);
+        let stored_frame = read_disk(|| read_frame(file.as_ref(), frame.summary.location));
         stored_frame.and_then(decode).inspect_err(|_| self.invalidate_index())
     }
 
@@ -184,6 +192,23 @@ impl Frames {
             self.verification_cursor.lock().get_or_insert(slot);
         }
         result
+    }
+
+    /// Keeps a decompressed frame for a while, so that reads in key order decompress it only once.
+    pub(super) fn keep_payload(&self, slot: Slot, payload: &Bytes) {
+        let mut kept_payloads = self.kept_payloads.lock();
+        if payload.len() <= KEPT_PAYLOAD_BYTES_MAX
+            && kept_payloads.iter().all(|(kept_slot, _)| *kept_slot != slot)
+        {
+            kept_payloads.truncate(KEPT_PAYLOADS_MAX - 1);
+            kept_payloads.push_front((slot, payload.clone()));
+        }
+    }
+
+    pub(super) fn kept_payload(&self, slot: Slot) -> Option<Bytes> {
+        let kept_payloads = self.kept_payloads.lock();
+        let (_, payload) = kept_payloads.iter().find(|(kept_slot, _)| *kept_slot == slot)?;
+        Some(payload.clone())
     }
 
     /// Returns the key range of a frame. The frames' ranges cover the whole key space.

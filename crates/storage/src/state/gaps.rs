@@ -23,6 +23,8 @@ struct EmptyKeyRange {
 #[derive(Debug, Default)]
 pub(super) struct EmptyKeyRanges {
     empty_ranges: Vec<EmptyKeyRange>,
+    /// Counts the commits. A scan must not record a gap if there was a commit since it began.
+    pub(super) commit_count: u64,
 }
 
 impl EmptyKeyRanges {

@@ -9,24 +9,24 @@
 //! reads get them from a separate map, from which nothing is evicted.
 
 use std::collections::BTreeMap;
-use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use jeton_core::tables::{EXPIRY_KIND, PINNED_END};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
 use super::change_size::{ChangeSize, ChangeSizeTracker};
-use super::error::RowsError;
+use super::committed_rows::CommittedRows;
 use super::frames::Frames;
-use super::gaps::EmptyKeyRanges;
 use super::marker::StateMarker;
 use super::overlay::Overlay;
-use super::packed::{Row, WriteNumber};
+use super::packed::WriteNumber;
 use super::recovery::LoadedBase;
 use super::redo::{REPLAYED_WRITE, ReplayedChanges};
-use super::rows::{ReadMode, Rows};
+use super::rows::Rows;
 use super::sled_engine::Database;
+use super::undo_log::{RowsSnapshot, UndoLogs};
+use super::waits::write_lock;
 use super::written_keys::TouchedKeyCollector;
 
 /// The estimated memory that a pinned row takes in addition to its key and value.
@@ -45,18 +45,11 @@ pub(super) struct FrozenOverlay {
 /// The in-memory parts of the state. One lock protects all of them, so readers see each log entry
 /// atomically.
 pub(super) struct MemoryLayers {
-    /// The in-memory table, which loads missing rows from the snapshot (base) file.
-    rows: Arc<Rows>,
-    /// The database of the sled engine, if it serves reads. It has all writes up to
-    /// `last_checkpointed_write`.
-    sled: Option<Arc<Database>>,
+    committed: CommittedRows,
     /// Recent writes that are in the log, but not in any redo file yet.
     active_overlay: Overlay,
     frozen_overlay: Option<Arc<FrozenOverlay>>,
-    /// The sequence number of the last write that is stored in a redo file.
-    last_checkpointed_write: WriteNumber,
     size_tracker: ChangeSizeTracker,
-    pinned_rows: BTreeMap<Bytes, Bytes>,
     pinned_bytes: usize,
     /// The approximate net number of rows added to the expiry index (writes minus removals), since
     /// the state was opened or replaced by a snapshot.
@@ -64,8 +57,7 @@ pub(super) struct MemoryLayers {
     /// The state's log index and digest after the last applied log entry, or `None` if no entry has
     /// been applied.
     marker: Option<StateMarker>,
-    /// Key ranges that are known to contain no rows, so that scans can skip their tombstones.
-    empty_ranges: Mutex<EmptyKeyRanges>,
+    undo_logs: UndoLogs,
     /// The keys of recent writes, for a reader that tracks changes incrementally.
     key_collector: Mutex<TouchedKeyCollector>,
 }
@@ -91,17 +83,20 @@ impl MemoryLayers {
         size_tracker.record_checkpoint();
 
         Self {
-            rows: Arc::new(Rows::new(base, table, memory_bytes)),
-            sled: None,
             active_overlay: Overlay::starting_after(REPLAYED_WRITE),
             frozen_overlay: None,
-            last_checkpointed_write: REPLAYED_WRITE,
             size_tracker,
             pinned_bytes: pinned_rows.iter().map(|(key, value)| pinned_bytes(key, value)).sum(),
-            pinned_rows,
+            committed: CommittedRows {
+                rows: Arc::new(Rows::new(base, table, memory_bytes)),
+                pinned_rows: Arc::new(RwLock::new(pinned_rows)),
+                empty_ranges: Arc::default(),
+                sled: None,
+                last_checkpointed_write: REPLAYED_WRITE,
+            },
             expiry_growth: 0,
             marker,
-            empty_ranges: Mutex::default(),
+            undo_logs: UndoLogs::default(),
             key_collector: Mutex::default(),
         }
     }
@@ -115,24 +110,33 @@ impl MemoryLayers {
     }
 
     pub(super) fn rows(&self) -> &Arc<Rows> {
-        &self.rows
+        &self.committed.rows
+    }
+
+    pub(super) fn committed(&self) -> &CommittedRows {
+        &self.committed
+    }
+
+    /// Returns the current rows, in a form that stays unchanged when the layers are unlocked.
+    pub(super) fn snapshot(&self) -> RowsSnapshot {
+        self.undo_logs.open_snapshot(self.committed.clone())
     }
 
     /// Returns the sled database if it serves reads and has not failed.
     pub(super) fn sled(&self) -> Option<&Database> {
-        self.sled.as_deref().filter(|database| database.check().is_ok())
+        self.committed.sled()
     }
 
     pub(super) fn set_sled(&mut self, database: Option<Arc<Database>>) {
-        self.sled = database;
+        self.committed.sled = database;
     }
 
     pub(super) fn base(&self) -> Arc<Frames> {
-        self.rows.base()
+        self.rows().base()
     }
 
     pub(super) fn last_checkpointed_write(&self) -> WriteNumber {
-        self.last_checkpointed_write
+        self.committed.last_checkpointed_write
     }
 
     /// Returns the size of the rows that changed between the base file and the last checkpoint.
@@ -172,7 +176,11 @@ impl MemoryLayers {
 
     /// Applies the writes of a log entry to all layers, which makes them visible to readers.
     pub(super) fn merge(&mut self, writes: WriteSet, marker: StateMarker) {
-        let mut table = self.rows.table();
+        self.undo_logs.record(&self.committed, &writes);
+
+        let mut empty_ranges = self.committed.empty_ranges.lock();
+        empty_ranges.commit_count += 1;
+        let mut table = self.committed.rows.table();
         for (key, value) in &writes {
             let key = &key[..];
             let value = value.as_deref();
@@ -185,18 +193,19 @@ impl MemoryLayers {
                 self.expiry_growth += if value.is_some() { 1 } else { -1 };
             }
             if value.is_some() {
-                self.empty_ranges.get_mut().record_write(key);
+                empty_ranges.record_write(key);
             }
         }
 
         // Pinned keys sort first, so stop at the first other key.
         for (key, value) in writes.into_iter().take_while(|(key, _)| is_pinned(key)) {
-            if let Some(old) = self.pinned_rows.remove(&key[..]) {
+            let mut pinned_rows = write_lock(&self.committed.pinned_rows);
+            if let Some(old) = pinned_rows.remove(&key[..]) {
                 self.pinned_bytes -= pinned_bytes(&key, &old);
             }
             if let Some(value) = value {
                 self.pinned_bytes += pinned_bytes(&key, &value);
-                self.pinned_rows.insert(key.into(), value);
+                pinned_rows.insert(key.into(), value);
             }
         }
 
@@ -225,136 +234,11 @@ impl MemoryLayers {
     /// that frees the remaining memory.
     pub(super) fn release_frozen(&mut self, written: &mut Arc<FrozenOverlay>) {
         self.frozen_overlay = None;
-        self.last_checkpointed_write = written.overlay.last_write();
+        self.committed.last_checkpointed_write = written.overlay.last_write();
         self.size_tracker.record_checkpoint();
 
         if let Some(written) = Arc::get_mut(written) {
             self.active_overlay.recycle_chunks(&mut written.overlay);
         }
     }
-
-    pub(super) fn get(&self, key: &[u8], mode: ReadMode) -> Result<Option<Bytes>, RowsError> {
-        if is_pinned(key) {
-            return Ok(self.pinned_rows.get(key).cloned());
-        }
-        match self.sled() {
-            Some(sled) => sled.get(&self.rows, self.last_checkpointed_write, key, mode),
-            None => self.rows.get(key, mode),
-        }
-    }
-
-    /// Returns up to `rows_max` rows with `from <= key < to`. The writes in `uncommitted` take
-    /// precedence.
-    pub(super) fn scan(
-        &self,
-        uncommitted: Option<&WriteSet>,
-        from: &[u8],
-        to: &[u8],
-        rows_max: usize,
-        mode: ReadMode,
-    ) -> Result<Vec<(Bytes, Bytes)>, RowsError> {
-        if from >= to || rows_max == 0 {
-            return Ok(Vec::new());
-        }
-
-        let uncommitted_rows =
-            uncommitted.map(|uncommitted| uncommitted.range::<[u8], _>(key_range(from, to)));
-        let mut uncommitted_rows = uncommitted_rows.into_iter().flatten().peekable();
-        let mut results = Vec::new();
-        let copy_unless_removed = |(key, value): (&Vec<u8>, &Option<Bytes>)| {
-            value.clone().map(|value| (Bytes::copy_from_slice(key), value))
-        };
-
-        self.visit(from, to, mode, |key, value| {
-            // First add the uncommitted rows that sort before this committed row.
-            while let Some(write) =
-                uncommitted_rows.next_if(|(pending_key, _)| pending_key[..] < key[..])
-            {
-                results.extend(copy_unless_removed(write));
-                if results.len() == rows_max {
-                    return ControlFlow::Break(());
-                }
-            }
-
-            // Then add the committed row, unless an uncommitted write replaces or removes it.
-            match uncommitted_rows.next_if(|(pending_key, _)| **pending_key == key) {
-                Some(write) => results.extend(copy_unless_removed(write)),
-                None => results.push((key, value)),
-            }
-
-            if results.len() < rows_max {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
-        })?;
-
-        // Add the uncommitted rows that sort after the last committed row.
-        results.extend(
-            uncommitted_rows.filter_map(copy_unless_removed).take(rows_max - results.len()),
-        );
-        Ok(results)
-    }
-
-    /// Passes the rows of all committed entries with `from <= key < to` to `visitor`, in order.
-    fn visit(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        mode: ReadMode,
-        mut visitor: impl FnMut(Bytes, Bytes) -> ControlFlow<()>,
-    ) -> Result<(), RowsError> {
-        // Pinned rows sort first, and come from their own map.
-        for (key, value) in self.pinned_rows.range::<[u8], _>(key_range(from, to)) {
-            if visitor(key.clone(), value.clone()).is_break() {
-                return Ok(());
-            }
-        }
-
-        // `[PINNED_END]` is the smallest key that is not pinned. The rest of the scan starts no
-        // earlier than that key.
-        let from = from.max(&[PINNED_END]);
-        if from >= to {
-            return Ok(());
-        }
-
-        // Skip a range that is known to be empty.
-        let start = self.empty_ranges.lock().skip_empty_range(from, to);
-
-        // Count the tombstones before the first row, so that later scans can skip them.
-        let mut tombstone_count = 0;
-        let mut first_key = None;
-        let each_row = |row: Row<'_>| {
-            let Some(value) = row.value else {
-                if first_key.is_none() {
-                    tombstone_count += 1;
-                }
-                return ControlFlow::Continue(());
-            };
-
-            let key = Bytes::from(row.key());
-            if first_key.is_none() {
-                first_key = Some(key.clone());
-            }
-            visitor(key, Bytes::copy_from_slice(value))
-        };
-
-        match self.sled() {
-            Some(sled) => {
-                sled.visit(&self.rows, self.last_checkpointed_write, (&start, to), mode, each_row)
-            }
-            None => self.rows.visit((&start, to), mode, each_row),
-        }?;
-
-        self.empty_ranges.lock().record_gap(
-            from,
-            first_key.as_deref().unwrap_or(to),
-            tombstone_count,
-        );
-        Ok(())
-    }
-}
-
-fn key_range<'k>(from: &'k [u8], to: &'k [u8]) -> (Bound<&'k [u8]>, Bound<&'k [u8]>) {
-    (Bound::Included(from), Bound::Excluded(to))
 }

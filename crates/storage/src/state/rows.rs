@@ -28,6 +28,7 @@ use super::frames::Frames;
 use super::packed::{Row, WriteNumber};
 use super::row_file::{BaseRow, base_rows};
 use super::sorted::{SortedTable, TrimFilter};
+use super::waits::{read_lock, write_lock};
 
 /// Eviction skips at most this many recently used frames, and then evicts the next frame anyway.
 const EVICTION_SKIPS_MAX: usize = 64;
@@ -42,6 +43,8 @@ const SMALL_BASE_BYTES: usize = if cfg!(test) { 32 << 10 } else { 32 << 20 };
 /// Above this limit, reading such a row no longer caches its frame. Otherwise the sweep, which
 /// reads these rows in random order, would load all of them into memory.
 const COLD_BYTES_MAX: usize = 4 * SMALL_BASE_BYTES;
+/// The number of a new base file's frames that are marked as loaded under one lock.
+const MARKED_FRAMES_PER_LOCK: usize = 256;
 
 /// Whether a read may wait for the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,10 +53,20 @@ pub(super) enum ReadMode {
     Disk,
     /// The read fails with [`RowsError::WouldBlock`] if the rows are not in memory.
     Memory,
+    /// Like `Memory`, but the table also serves the rows that the sled engine would read from sled.
+    Table,
 }
 
-/// All rows of the state, in memory or in the base file. While reading, the caller must prevent
-/// concurrent writes, by holding the lock around `MemoryLayers`.
+/// The result of looking for a row in memory.
+#[derive(Clone)]
+pub(super) enum RowLookup {
+    /// The row's value, or `None` if the row doesn't exist.
+    Known(Option<Bytes>),
+    /// If the row exists, it is in this frame of a base file.
+    InFrame(Arc<Frames>, Slot),
+}
+
+/// All rows of the state, in memory or in the base file.
 pub(super) struct Rows(RwLock<Inner>);
 
 #[derive(Default)]
@@ -158,12 +171,21 @@ impl Rows {
 
     /// Locks the table for writing.
     pub(super) fn table(&self) -> impl std::ops::DerefMut<Target = SortedTable> {
-        RwLockWriteGuard::map(self.0.write(), |inner| &mut inner.table)
+        RwLockWriteGuard::map(write_lock(&self.0), |inner| &mut inner.table)
     }
 
     /// Locks the table for reading.
     pub(super) fn read_table(&self) -> impl std::ops::Deref<Target = SortedTable> {
         RwLockReadGuard::map(self.0.read(), |inner| &inner.table)
+    }
+
+    /// Locks the table for reading, provided that it still has all writes after `write`.
+    pub(super) fn table_since(
+        &self,
+        write: WriteNumber,
+    ) -> Option<impl std::ops::Deref<Target = SortedTable>> {
+        let inner = read_lock(&self.0);
+        (inner.last_base_write <= write).then(|| RwLockReadGuard::map(inner, |inner| &inner.table))
     }
 
     /// Sets the total memory limit, including the reserved part. Evicts nothing itself: the next
@@ -174,33 +196,65 @@ impl Rows {
 
     /// Takes the write lock. Returns `None` if `base` is no longer the current base.
     fn lock_if_current(&self, base: &Arc<Frames>) -> Option<RwLockWriteGuard<'_, Inner>> {
-        let inner = self.0.write();
+        let inner = write_lock(&self.0);
         if Arc::ptr_eq(&inner.base, base) { Some(inner) } else { None }
     }
 
+    /// Returns whether a new base file has replaced `base`. A read of `base` may then fail, because
+    /// its file is truncated when it is deleted.
+    fn is_replaced(&self, base: &Arc<Frames>) -> bool {
+        !Arc::ptr_eq(&self.0.read().base, base)
+    }
+
     pub(super) fn get(&self, key: &[u8], mode: ReadMode) -> Result<Option<Bytes>, RowsError> {
-        let inner = self.0.read();
+        match self.look_up(key) {
+            RowLookup::Known(value) => Ok(value),
+            RowLookup::InFrame(..) if mode != ReadMode::Disk => Err(RowsError::WouldBlock),
+            RowLookup::InFrame(base, frame_index) => match self.read_row(&base, frame_index, key) {
+                Err(_) if self.is_replaced(&base) => self.get(key, mode),
+                result => result,
+            },
+        }
+    }
+
+    #[inline]
+    pub(super) fn look_up(&self, key: &[u8]) -> RowLookup {
+        let inner = read_lock(&self.0);
         if let Some(row) = inner.table.get(key) {
-            return Ok(row.value.map(Bytes::copy_from_slice));
+            return RowLookup::Known(row.value.map(Bytes::copy_from_slice));
         }
 
         // The table lacks the key, so the row can only be in a frame that is not loaded. The
         // frame's key filter rules out most absent keys without a disk read.
-        let Some(frame_index) = inner.missing_frame(key) else { return Ok(None) };
-        if !inner.base.frames()[frame_index].summary.key_filter.may_contain(hash(key)) {
-            return Ok(None);
+        let frames = inner.base.frames();
+        match inner.missing_frame(key) {
+            Some(frame_index) if frames[frame_index].summary.key_filter.may_contain(hash(key)) => {
+                RowLookup::InFrame(Arc::clone(&inner.base), frame_index)
+            }
+            _ => RowLookup::Known(None),
         }
+    }
 
-        let can_cache_cold = inner.cold_bytes < COLD_BYTES_MAX;
-        let (base, payload) = unlock_and_read_frame(inner, frame_index, mode)?;
+    /// Reads the value that the row `key` has in a frame of `base`.
+    pub(super) fn read_row(
+        &self,
+        base: &Arc<Frames>,
+        frame_index: Slot,
+        key: &[u8],
+    ) -> Result<Option<Bytes>, RowsError> {
+        let payload =
+            base.kept_payload(frame_index).map_or_else(|| base.payload(frame_index), Ok)?;
         let rows = base_rows(&payload)?;
         let row_index = rows.binary_search_by_key(&key, |(key, _)| key).ok();
 
         // Cache the frame. A frame of rarely read (cold) rows is cached only if it contains the
         // key, and `COLD_BYTES_MAX` has not been reached. `drop` releases the lock that `load`
         // returns.
-        if (row_index.is_some() && can_cache_cold) || should_cache(&base, frame_index) {
-            drop(self.load(&base, frame_index, &rows));
+        let can_cache_cold = read_lock(&self.0).cold_bytes < COLD_BYTES_MAX;
+        if (row_index.is_some() && can_cache_cold) || should_cache(base, frame_index) {
+            drop(self.load(base, frame_index, &rows));
+        } else {
+            base.keep_payload(frame_index, &payload);
         }
         Ok(row_index.map(|index| Bytes::copy_from_slice(rows[index].1)))
     }
@@ -216,9 +270,16 @@ impl Rows {
         let mut from = from.to_vec();
         // Each iteration visits the key range of one frame, and loads the frame if necessary.
         while *from < *to {
-            let mut inner = self.0.read();
+            let mut inner = read_lock(&self.0);
             if let Some(frame_index) = inner.missing_frame(&from) {
-                let (base, payload) = unlock_and_read_frame(inner, frame_index, mode)?;
+                if mode != ReadMode::Disk {
+                    return Err(RowsError::WouldBlock);
+                }
+                let base = unlock(inner);
+                let payload = match base.payload(frame_index) {
+                    Err(_) if self.is_replaced(&base) => continue,
+                    result => result?,
+                };
                 let Some(write_guard) = self.load(&base, frame_index, &base_rows(&payload)?) else {
                     // The base file was replaced during the read. Retry with the new one.
                     continue;
@@ -333,7 +394,15 @@ impl Rows {
             if !base.frames()[frame_index].is_loaded() && should_cache(&base, frame_index) {
                 self.load_if_half_cached(frame_index)?;
             }
-            self.trim(&base, frame_index);
+
+            // Most frames have nothing to drop, and don't need the write lock.
+            let filter = TrimFilter {
+                up_to: last_base_write,
+                rows: !base.frames()[frame_index].is_loaded(),
+            };
+            if self.read_table().needs_trim(base.span(frame_index), filter) {
+                self.trim(&base, frame_index);
+            }
         }
         Ok(())
     }
@@ -342,19 +411,22 @@ impl Rows {
     /// rows are in memory, so they are marked as loaded without a disk read. A frame of rarely read
     /// rows is marked only if it was used recently.
     fn mark_cached_frames_loaded(&self, old_base: &Frames, base: &Frames) {
-        for frame_index in base.frames().iter_from(b"") {
-            if !old_base.is_loaded(base.span(frame_index)) {
-                continue;
-            }
+        let was_loaded = |frame_index: &Slot| old_base.is_loaded(base.span(*frame_index));
+        let cached_frames: Vec<_> = base.frames().iter_from(b"").filter(was_loaded).collect();
+
+        // With a lock for each frame, every read of the writer would wait for this thread's turn.
+        for frame_indexes in cached_frames.chunks(MARKED_FRAMES_PER_LOCK) {
             let mut inner = self.0.write();
-            // Only mark a frame as loaded if it is still `New`. Otherwise another thread may have
-            // loaded and evicted it since the base file was replaced, so its rows may no longer be
-            // in memory.
-            if base.frames()[frame_index].cache_state() == FrameCacheState::New
-                && (should_cache(base, frame_index)
-                    || inner.table.take_used_flag(base.span(frame_index)))
-            {
-                inner.mark_loaded(frame_index);
+            for &frame_index in frame_indexes {
+                // Only mark a frame as loaded if it is still `New`. Otherwise another thread may
+                // have loaded and evicted it since the base file was replaced, so its rows may no
+                // longer be in memory.
+                if base.frames()[frame_index].cache_state() == FrameCacheState::New
+                    && (should_cache(base, frame_index)
+                        || inner.table.take_used_flag(base.span(frame_index)))
+                {
+                    inner.mark_loaded(frame_index);
+                }
             }
             RwLockWriteGuard::unlock_fair(inner);
         }
@@ -368,26 +440,17 @@ impl Rows {
         if inner.has_capacity()
             && inner.table.range(inner.base.span(frame_index)).nth(half_row_count).is_some()
         {
-            let (base, payload) = unlock_and_read_frame(inner, frame_index, ReadMode::Disk)?;
+            let base = unlock(inner);
+            let payload = base.payload(frame_index)?;
             drop(self.load(&base, frame_index, &base_rows(&payload)?));
         }
         Ok(())
     }
 }
 
-/// Releases the lock, and reads the rows of a frame from the file.
-fn unlock_and_read_frame(
-    inner: RwLockReadGuard<'_, Inner>,
-    frame_index: Slot,
-    mode: ReadMode,
-) -> Result<(Arc<Frames>, Bytes), RowsError> {
-    if mode == ReadMode::Memory {
-        return Err(RowsError::WouldBlock);
-    }
-    let base = Arc::clone(&inner.base);
-    drop(inner);
-    let payload = base.payload(frame_index)?;
-    Ok((base, payload))
+/// Releases the lock before a read of the disk, and returns the base file.
+fn unlock(inner: RwLockReadGuard<'_, Inner>) -> Arc<Frames> {
+    Arc::clone(&inner.base)
 }
 
 #[cfg(test)]

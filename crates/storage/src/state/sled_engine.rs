@@ -33,6 +33,7 @@ use bytes::Bytes;
 
 pub(super) use database::Database;
 
+use super::committed_rows::key_after;
 use super::error::StateError;
 use super::files::SLED_DIR;
 use super::layers::FrozenOverlay;
@@ -116,7 +117,7 @@ impl State {
 
         let digest = database.digest();
         let is_usable = database.check().is_ok();
-        drop(database);
+        database.close();
         if is_usable && let Err(error) = seal::write(&self.sled_dir(), digest) {
             tracing::warn!(%error, "sled did not close cleanly: the next start rebuilds it");
         }
@@ -219,12 +220,14 @@ impl State {
             return Ok(());
         };
 
+        // A row that changes during the copy is corrected by the next checkpoint.
+        let committed = self.layers().committed().clone();
         let mut batch = Batch::default();
         // `next_key` advances only after all reads, so that a batch is repeated if one fails.
         let mut from = next_key.clone();
         let mut is_last = false;
         while !is_last && !batch.is_full() {
-            let page = self.layers().scan(None, &from, KEYS_END, FILL_PAGE_ROWS, ReadMode::Disk)?;
+            let page = committed.scan(None, &from, KEYS_END, FILL_PAGE_ROWS, ReadMode::Disk)?;
             is_last = page.len() < FILL_PAGE_ROWS;
             if let Some((key, _)) = page.last() {
                 from = key_after(key);
@@ -283,7 +286,9 @@ impl State {
     fn remove_database(&self, engine: &mut SledEngine) -> Result<(), StateError> {
         self.inner.layers.write().set_sled(None);
         self.update_accounting();
-        engine.database = None;
+        if let Some((database, _)) = engine.database.take() {
+            database.close();
+        }
         engine.age_steps = 0;
 
         let dir = self.sled_dir();
@@ -338,9 +343,4 @@ impl SledEngine {
         }
         Ok(())
     }
-}
-
-/// Returns the smallest key that sorts after `key`.
-fn key_after(key: &[u8]) -> Vec<u8> {
-    [key, &[0]].concat()
 }

@@ -80,6 +80,10 @@ impl LeafPage {
         self.rows.find(key).unwrap_or_else(|index| index)
     }
 
+    fn may_match(&self, filter: TrimFilter) -> bool {
+        self.oldest_write <= filter.up_to && (filter.rows || self.may_have_removals)
+    }
+
     fn has_large_row(&self) -> bool {
         self.rows.len() == 1 && self.rows.bytes() > PIECE_BYTES_MAX
     }
@@ -188,6 +192,11 @@ impl SortedTable {
         }
     }
 
+    /// Returns whether the key range `span` may have rows that `filter` selects.
+    pub(super) fn needs_trim(&self, span: Span<'_>, filter: TrimFilter) -> bool {
+        self.overlapping_pages(span).any(|page_slot| self.parts[page_slot].may_match(filter))
+    }
+
     /// Drops the rows that `filter` selects from the beginning of the key range `span`, with a
     /// limited amount of work. Returns the key at which the next call must resume, or `None` if the
     /// whole range is done.
@@ -196,9 +205,7 @@ impl SortedTable {
         let mut run = Vec::new();
         let mut resume_key = None;
         for (ordinal, page_slot) in self.overlapping_pages(span).enumerate() {
-            let page = &self.parts[page_slot];
-            let is_affected =
-                page.oldest_write <= filter.up_to && (filter.rows || page.may_have_removals);
+            let is_affected = self.parts[page_slot].may_match(filter);
             let is_at_limit = ordinal == SCANNED_PAGES_MAX || run.len() == REWRITTEN_PAGES_MAX;
             let run_has_ended = !is_affected && !run.is_empty();
             if is_at_limit || run_has_ended {

@@ -34,12 +34,6 @@ impl TouchedKeys {
         })
     }
 
-    /// Returns the size of the encoded keys, in bytes.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
-        self.bytes.len()
-    }
-
     fn add(&mut self, key: &[u8], tag: u32) {
         let Ok(len) = u16::try_from(key.len()) else { return self.drop_all() };
         if self.bytes.len() + key.len() > BUFFER_BYTES_MAX {
@@ -114,7 +108,7 @@ mod tests {
         (0..=BUFFER_BYTES_MAX / long_key.len()).for_each(|_| add(&mut key_collector, &[&long_key]));
         add(&mut key_collector, &[b"a2"]);
         let keys = take(&mut key_collector);
-        assert!(!keys.complete && keys.bytes() == 0);
+        assert!(!keys.complete && keys.bytes.is_empty());
         assert!(take(&mut key_collector).complete);
     }
 }

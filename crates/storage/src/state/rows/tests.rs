@@ -11,7 +11,7 @@ use rand::{Rng as _, SeedableRng as _};
 
 use super::*;
 use crate::disk::MemDisk;
-use crate::state::{State, StateMarker, StateOptions};
+use crate::state::{State, StateMarker, StateOptions, Waits};
 
 const WARM_KIND: u8 = 0x40;
 const COLD_KIND: u8 = COLD_KINDS[0];
@@ -68,7 +68,8 @@ impl Model {
     }
 
     fn count_cached_rows(&self, kind: u8) -> usize {
-        let is_in_memory = |key: Bytes| self.state.layers().get(&key, ReadMode::Memory).is_ok();
+        let is_in_memory =
+            |key: Bytes| self.state.layers().committed().get(&key, ReadMode::Memory).is_ok();
         (0..4_000).filter(|number| is_in_memory(key(kind, *number))).count()
     }
 
@@ -119,9 +120,12 @@ fn rarely_read_rows_use_a_limited_part_of_the_cache() {
     let mut model = Model::new(1 << 30);
     model.fill(COLD_KIND, Some(250));
 
+    Waits::reset();
     for (key, value) in &model.rows {
         assert_eq!(model.state.view().get(key).unwrap().as_ref(), Some(value));
     }
+    let frame_count = model.state.layers().base().frames().parts().count() as u64;
+    assert!(Waits::current().read_count <= frame_count, "reads in key order share their frame");
     assert!(model.table_bytes() < 2 * COLD_BYTES_MAX, "{}", model.table_bytes());
 }
 
@@ -221,4 +225,70 @@ fn reads_match_model_during_concurrent_eviction_and_base_builds() {
         is_done.store(true, Ordering::Relaxed);
         result.unwrap();
     });
+}
+
+#[test]
+fn unlocked_views_keep_their_rows_across_writes_evictions_and_base_builds() {
+    for seed in 0..4 {
+        let mut model = Model::new(1 << (15 + 2 * seed));
+        let mut random = SmallRng::seed_from_u64(seed);
+        let state = model.state.clone();
+        let mut views = VecDeque::new();
+        for _ in 0..60 {
+            let view = state.view();
+            view.unlock();
+            views.push_front((view, model.rows.clone()));
+            views.truncate(8);
+
+            model.step(&mut random);
+            if random.random_ratio(1, 6) {
+                state.checkpoint(&|_| Ok(())).unwrap();
+                state.build_base().unwrap();
+            }
+
+            for (view, rows) in &views {
+                let from = key(WARM_KIND, random.random_range(0..400));
+                assert!(view.get(&from).unwrap().as_ref() == rows.get(&from));
+                let page = view.scan(&from, &[0xff], 20).unwrap();
+                assert!(
+                    page.iter().map(|(key, value)| (key, value)).eq(rows.range(from..).take(20))
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn unlocked_view_fails_once_its_undo_log_is_full() {
+    let mut model = Model::new(1 << 30);
+    let state = model.state.clone();
+    let view = state.view();
+    view.unlock();
+    for _ in 0..34 {
+        model.write([(key(WARM_KIND, 0), Some(1 << 20))].into_iter());
+    }
+    assert!(view.get(&key(WARM_KIND, 0)).is_err());
+}
+
+#[test]
+fn writer_waits_once_for_each_round_of_prefetched_rows() {
+    let mut model = Model::new(64 << 10);
+    model.fill(WARM_KIND, Some(250));
+    let changes = model.state.begin().unwrap();
+    let numbers = || (0..1_500).step_by(100);
+
+    // Each row leads to a second one.
+    changes.prefetch(&|rows| {
+        for number in numbers() {
+            if rows.get(&key(WARM_KIND, number)).unwrap().is_some() {
+                rows.get(&key(WARM_KIND, number + 2_000)).unwrap();
+                rows.delete(&key(WARM_KIND, number));
+            }
+        }
+    });
+    for number in numbers().flat_map(|number| [number, number + 2_000]) {
+        let key = key(WARM_KIND, number);
+        assert_eq!(changes.get(&key).unwrap().as_ref(), model.rows.get(&key));
+    }
+    assert_eq!(Waits::current().read_count, 2);
 }

@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jeton_core::tables::digest::row_digest;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
 use crate::background;
 use crate::disk::{Disk as _, RealDisk};
 use crate::history::database::{open_sled, run_with_timeout};
+use crate::state::waits::read_disk;
 
 /// Timeout for opening a database and reading all of its rows.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(600);
@@ -44,8 +45,8 @@ impl Batch {
 
 /// An open database. After its first failure, it must be discarded.
 pub(in crate::state) struct Database {
-    /// `None` only while the `Database` is being dropped.
-    db: Option<sled::Db>,
+    /// `None` once the database is closed. Readers never wait for this lock.
+    db: RwLock<Option<sled::Db>>,
     digest: Mutex<u128>,
     failure: OnceLock<String>,
 }
@@ -70,7 +71,7 @@ impl Database {
             Ok(db)
         })?;
 
-        Ok(Self { db: Some(db), digest: Mutex::new(digest), failure: OnceLock::new() })
+        Ok(Self { db: RwLock::new(Some(db)), digest: Mutex::new(digest), failure: OnceLock::new() })
     }
 
     /// Returns the sum of the rows' digests. Each write subtracts the digest of the old value that
@@ -89,7 +90,7 @@ impl Database {
     pub(super) fn write(&self, batch: Batch) -> io::Result<()> {
         self.check()?;
 
-        let db = self.db().clone();
+        let db = self.db().ok_or_else(|| io::Error::other("the database is closed"))?;
         let mut digest = self.digest();
         let result = with_timeout(WRITE_TIMEOUT, move || {
             for (key, value) in batch.rows {
@@ -111,8 +112,11 @@ impl Database {
     }
 
     /// Runs a read. If it fails or panics, marks the database as failed and returns `None`.
+    /// Also returns `None` if the database is closed.
     pub(super) fn read<T>(&self, read: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Option<T> {
-        match catch_unwind(AssertUnwindSafe(|| read(self.db()))) {
+        let guard = self.db.try_read()?;
+        let db = guard.as_ref()?;
+        match read_disk(|| catch_unwind(AssertUnwindSafe(|| read(db)))) {
             Ok(Ok(value)) => return Some(value),
             Ok(Err(error)) => self.record_failure(error.to_string()),
             Err(_) => self.record_failure("sled panicked".to_owned()),
@@ -121,25 +125,32 @@ impl Database {
     }
 
     fn record_failure(&self, failure: String) {
-        if self.failure.set(failure).is_ok() {
+        if self.failure.set(failure).is_ok()
+            && let Some(db) = self.db()
+        {
             // Works around a race in sled. It wakes its waiting threads before it records a failed
             // write, so a reader may miss the error and go back to sleep forever. A flush detects
             // the error, and wakes those threads again.
-            let db = self.db().clone();
             let _ = background::start("jeton-sled", move || drop(db.flush()));
         }
     }
 
-    fn db(&self) -> &sled::Db {
-        self.db.as_ref().expect("taken only in drop")
+    fn db(&self) -> Option<sled::Db> {
+        // `read` holds the lock when it records a failure.
+        self.db.read_recursive().clone()
+    }
+
+    /// Waits for the running reads, and closes sled's files. Views may still refer to the database.
+    pub(super) fn close(&self) {
+        let Some(db) = self.db.write().take() else { return };
+        // Drop the database on another thread, because sled panics if its final fsync fails.
+        let _ = run_with_timeout(WRITE_TIMEOUT, move || drop(db));
     }
 }
 
 impl Drop for Database {
     fn drop(&mut self) {
-        // Drop the database on another thread, because sled panics if its final fsync fails.
-        let db = self.db.take();
-        let _ = run_with_timeout(WRITE_TIMEOUT, move || drop(db));
+        self.close();
     }
 }
 

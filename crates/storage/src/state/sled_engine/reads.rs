@@ -1,6 +1,7 @@
 //! Reads of the sled engine. Writes after the last checkpoint come from the in-memory table, and
 //! all other rows from sled. If sled fails, the native engine ([`Rows`]) finishes the read from the
-//! base file, which is the latest snapshot of all rows.
+//! base file, which is the latest snapshot of all rows. It also does so if a new base file has
+//! taken writes out of the table that sled may have lacked when the read began.
 
 use std::ops::ControlFlow;
 
@@ -26,11 +27,13 @@ impl Database {
         key: &[u8],
         mode: ReadMode,
     ) -> Result<Option<Bytes>, RowsError> {
-        if let Some(row) =
-            rows.read_table().get(key).filter(|row| row.write_number > last_checkpointed_write)
-        {
+        let Some(table) = rows.table_since(last_checkpointed_write) else {
+            return rows.get(key, mode);
+        };
+        if let Some(row) = table.get(key).filter(|row| row.write_number > last_checkpointed_write) {
             return Ok(row.value.map(Bytes::copy_from_slice));
         }
+        drop(table);
 
         check_may_block(mode)?;
         match self.read(|db| db.get(key)) {
@@ -62,7 +65,9 @@ impl Database {
             let last = page.get(SCAN_PAGE_ROWS - 1);
             let end = last.map_or_else(|| to.to_vec(), |(key, _)| key_after(key));
 
-            let table = rows.read_table();
+            let Some(table) = rows.table_since(last_checkpointed_write) else {
+                return rows.visit((&from, to), mode, visitor);
+            };
             // Also pass on the tombstones that sled already reflects. The caller counts them. If
             // there are many in a row, it records their key range as empty, so that later scans can
             // skip it.

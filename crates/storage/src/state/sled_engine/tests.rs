@@ -90,7 +90,10 @@ impl Node {
 
     #[track_caller]
     fn assert_served_by(&self, engine: StateEngine) {
-        let rows = self.state.view().scan(b"", KEYS_END, usize::MAX).unwrap();
+        // A locked view would not use sled for the rows that are in memory.
+        let view = self.state.view();
+        view.unlock();
+        let rows = view.scan(b"", KEYS_END, usize::MAX).unwrap();
         assert!(rows.into_iter().eq(self.model.clone()));
         assert_eq!(self.state.serving_engine(), engine);
     }
@@ -341,4 +344,25 @@ fn base_and_redo_files_are_repaired_while_the_sled_engine_is_in_use() {
 
     assert_eq!(node.restart(Native).findings, []);
     node.assert_served_by(Native);
+}
+
+#[test]
+fn view_that_has_read_from_sled_holds_no_lock_and_keeps_its_rows() {
+    let mut node = Node::new(Sled, 100);
+    node.write(0..10, Some(b"not in sled yet"));
+    let expected_rows = Vec::from_iter(node.model.clone());
+    let state = node.state.clone();
+    let view = state.view();
+    let assert_unchanged = || assert_eq!(view.scan(b"", KEYS_END, 999).unwrap(), expected_rows);
+    assert_unchanged();
+    assert!(!state.inner.layers.is_locked());
+
+    node.write((0..200).step_by(2), Some(b"the second value"));
+    node.write((0..200).step_by(3), None);
+    node.checkpoint();
+    assert_unchanged();
+    state.discard_sled().unwrap();
+    assert_unchanged();
+    state.build_base().unwrap();
+    assert_unchanged();
 }
