@@ -55,7 +55,7 @@ const LOCAL_SEEDS: [u64; 3] = [1_000_012, 1_000_026, 1_000_001];
 /// deliberate bugs in the handling of outages.
 const OUTAGE_SEEDS: [u64; 1] = [2_000_000];
 /// The seeds of the scripted partial failures.
-const PARTIAL_FAILURE_SEEDS: Range<u64> = 3_000_000..3_000_034;
+const PARTIAL_FAILURE_SEEDS: Range<u64> = 3_000_000..3_000_036;
 /// The scripted partial failures that are simulated in every test run.
 const QUICK_PARTIAL_FAILURE_SEEDS: [u64; 2] = [3_000_002, 3_000_013];
 /// The deliberate bugs in the handling of partial failures that only the scheduled checks plant.

@@ -124,7 +124,7 @@ impl HealthMonitor {
         alarms.extend(self.replica.yield_state().alarm());
         alarms.extend(self.other_clusters.lock().clone());
         alarms.extend(self.refused_handshakes.lock().clone());
-        alarms.extend(self.failed_connections.lock().clone());
+        alarms.extend(self.connection_alarms());
         alarms.extend(self.file_checks.alarms());
         alarms.extend(self.disk_space.low_space_problem());
         alarms.extend(self.disk_space.no_space_problem());

@@ -4,5 +4,6 @@
 pub(crate) mod backoff;
 pub(crate) mod clock;
 pub(crate) mod cluster_clock;
+pub(crate) mod flapping;
 pub(crate) mod stalls;
 pub(crate) mod work;

@@ -102,6 +102,7 @@ impl<'c> PartialFaultInjector<'c> {
             FaultKind::BlockedPort => self.block_peer_port(node),
             FaultKind::SlowLinks => self.slow_down_links(node),
             FaultKind::PacketLoss => self.lose_random_packets(),
+            FaultKind::LossyLink => self.lose_many_packets(leader, node).await?,
             FaultKind::CutLink => {
                 let peer = self.choose_node_except(&[leader, node]);
                 self.request(FaultRequest::CutLink(node, peer)).await;
@@ -185,6 +186,19 @@ impl<'c> PartialFaultInjector<'c> {
                 links::impair(node, peer, |link| link.loss_percent = 1);
             }
         }
+    }
+
+    /// Makes a link between followers lossy for a while, and checks that it stays reported.
+    async fn lose_many_packets(&self, leader: usize, node: usize) -> Result<()> {
+        let peer = self.choose_node_except(&[leader, node]);
+        links::impair(node, peer, |link| link.loss_percent = 28);
+        links::impair(peer, node, |link| link.loss_percent = 28);
+        sleep(TimeLimits::REGIONS.notice).await;
+
+        let says_ok = async || self.status(leader).await.is_some_and(|status| status.is_healthy());
+        ensure!(!wait_until(self.limits.notice, says_ok).await, "the check misses a lossy link");
+        links::repair_all();
+        Ok(())
     }
 
     async fn catch_up_slowly(&self, node: usize) -> Result<()> {

@@ -36,6 +36,8 @@ pub enum FaultKind {
     SlowLinks,
     /// All links between nodes lose 1 % of their packets.
     PacketLoss,
+    /// The link between the node and a follower loses over a quarter of its packets.
+    LossyLink,
     /// The link between the node and a follower is cut.
     CutLink,
     /// The node is down.
@@ -161,6 +163,7 @@ impl Scenario {
             14 => Self::single(FaultKind::OlderDiskInElection, Target::Follower),
             15 => Self::single(FaultKind::SlowPeerDisks(80), Target::Leader),
             16 => Self::single(FaultKind::SlowPeerDisks(30), Target::Leader),
+            17 => Self::single(FaultKind::LossyLink, Target::Follower),
             _ => Self {
                 duration: Duration::from_secs(600),
                 ..Self::single(FaultKind::PacketLoss, Target::Leader)

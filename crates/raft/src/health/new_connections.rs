@@ -37,6 +37,20 @@ impl HealthMonitor {
         *self.failed_connections.lock() = alarms;
     }
 
+    /// Returns an alarm for each member that this node can't connect to reliably.
+    pub(super) fn connection_alarms(&self) -> Vec<Alarm> {
+        let mut alarms = self.failed_connections.lock().clone();
+        for node in self.replica.round_trip_times().lossy_links() {
+            // Lost packets also explain why new connections fail.
+            alarms.retain(|alarm| alarm.peer != Some(node));
+            let description = format!("the responses of node {node} are often late or missing");
+            let advice = "stop no node; check that link for lost packets, and both hosts' load";
+            let alarm = Alarm::new(AlarmKind::ConnectionsFail, description, advice);
+            alarms.push(Alarm { peer: Some(node), ..alarm });
+        }
+        alarms
+    }
+
     /// Returns a member that responds to this node, but not on a connection without TLS.
     pub(crate) async fn find_member_refusing_plaintext(&self) -> Option<NodeId> {
         let plaintext_client = JoinClient::new(Arc::new(TcpConnector));

@@ -1,4 +1,4 @@
-//! Detects a disk on which every fsync is slow.
+//! Detects a disk on which every fsync is slow, or many are very slow.
 //!
 //! Such a member never falls far behind, because each fsync covers all entries that have arrived.
 //! But once the cluster needs it for a majority, elections and writes time out.
@@ -7,11 +7,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::time::flapping::FlapDetector;
 use crate::types::alarm::{Alarm, AlarmKind};
 use crate::types::durations::DurationHistogram;
 
 /// A disk is reported once all its writes have been slow for this long.
 const SLOW_PERIOD_MIN: Duration = Duration::from_secs(9);
+/// The usual time between two samples.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Follows the latency of the appends to this node's log.
 #[derive(Default)]
@@ -19,8 +22,10 @@ pub(super) struct SlowDiskDetector {
     append_count: u64,
     total_latency: Duration,
     slow_since: Option<Instant>,
-    /// The latest latency, once the disk has been slow for long enough.
-    reported_latency: Option<Duration>,
+    stalls: FlapDetector,
+    /// The latest latency that was too high.
+    slow_latency: Duration,
+    is_reported: bool,
 }
 
 impl SlowDiskDetector {
@@ -43,11 +48,15 @@ impl SlowDiskDetector {
 
         self.slow_since = (latency > latency_max).then(|| self.slow_since.unwrap_or(now));
         let is_lasting = self.slow_since.is_some_and(|since| now - since >= SLOW_PERIOD_MIN);
-        self.reported_latency = is_lasting.then_some(latency);
+        self.stalls.record(latency > latency_max * 2, latency.max(SAMPLE_INTERVAL));
+        self.is_reported = is_lasting || self.stalls.is_flapping();
+        if latency > latency_max {
+            self.slow_latency = latency;
+        }
     }
 
     pub(super) fn alarm(&self) -> Option<Alarm> {
-        let latency_ms = self.reported_latency?.as_millis();
+        let latency_ms = self.is_reported.then_some(self.slow_latency)?.as_millis();
         let description =
             format!("its disk takes {latency_ms} ms for a write, which is too slow for elections");
         let advice = "check that disk and its load; if it can't be faster, lengthen the timers on \
@@ -73,7 +82,8 @@ mod tests {
     }
 
     #[test]
-    fn disk_is_reported_only_while_all_its_writes_are_slow() {
+    fn disk_is_reported_while_all_or_many_of_its_writes_are_slow() {
+        assert!(is_reported_after(&[2_500, 2_500, 1, 2_500, 1, 1, 2_500, 1]));
         assert!(is_reported_after(&[2_000; 6]));
         assert!(!is_reported_after(&[300; 100]));
         assert!(!is_reported_after(&[1, 60_000]), "a single stall is over when it is measured");

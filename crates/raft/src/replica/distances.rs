@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Replica;
 use crate::peer::handler::RoundTrip;
+use crate::time::flapping::FlapDetector;
 use crate::types::leadership::{Leadership, is_majority};
 use crate::types::{Member, NodeId};
 
@@ -25,6 +26,8 @@ pub(crate) const REMOTE_ROUND_TRIP_MIN: Duration = Duration::from_millis(6);
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
 /// A link counts as cut if the member has not responded for this long.
 const LINK_TIMEOUT: Duration = Duration::from_secs(3);
+/// A response that is this late has probably lost a packet, which TCP resends after 200 ms.
+const RETRANSMISSION_DELAY: Duration = Duration::from_millis(180);
 /// Number of round-trip samples kept per member. The shortest sample is used, because longer
 /// samples include scheduling delays.
 const SAMPLES_MAX: usize = 30;
@@ -43,8 +46,17 @@ pub(crate) struct RoundTripTimes {
     samples: Mutex<BTreeMap<NodeId, VecDeque<Duration>>>,
     /// When each member last responded.
     responded_at: Mutex<BTreeMap<NodeId, Instant>>,
+    late_responses: Mutex<BTreeMap<NodeId, FlapDetector>>,
     /// See [`Self::call_latency`].
     call_latency_micros: AtomicU32,
+}
+
+/// The result of measuring the round trip to one member.
+struct Probe {
+    node: NodeId,
+    has_responded: bool,
+    /// A probe that times out is late, but one whose connection is refused is not.
+    is_late: bool,
 }
 
 /// Limits and paces the requests in flight. For example, a round trip of 40 ms allows 21 requests
@@ -117,6 +129,23 @@ impl RoundTripTimes {
         self.responded_at.lock().get(&node).is_some_and(|at| at.elapsed() < LINK_TIMEOUT)
     }
 
+    /// Returns the members whose responses are often late or missing.
+    pub(crate) fn lossy_links(&self) -> Vec<NodeId> {
+        let links = self.late_responses.lock();
+        links.iter().filter(|(_, link)| link.is_flapping()).map(|(node, _)| *node).collect()
+    }
+
+    /// Records which responses to one round of probes were late.
+    fn record_delays(&self, probes: &[Probe]) {
+        // If no member responds in time, this node itself may have stalled.
+        let is_conclusive = probes.iter().any(|probe| probe.has_responded && !probe.is_late);
+        let mut links = self.late_responses.lock();
+        links.retain(|node, _| probes.iter().any(|probe| probe.node == *node));
+        for probe in probes.iter().filter(|probe| is_conclusive || !probe.is_late) {
+            links.entry(probe.node).or_default().record(probe.is_late, MEASUREMENT_INTERVAL);
+        }
+    }
+
     /// Returns the network latency of a call at this node. That is the longer of two round-trip
     /// times: to the leader, and to the nearest majority of the voters.
     pub(crate) fn call_latency(&self) -> Duration {
@@ -187,32 +216,27 @@ impl Replica {
             let deadline = Instant::now() + MEASUREMENT_INTERVAL;
             let members = self.leadership().members;
             let others = members.iter().filter(|(node, _)| *node != self.id());
-            let results = join_all(
-                others.map(|(node, member)| self.sample_round_trip(*node, member, deadline)),
-            )
-            .await;
+            let probes = others.map(|(node, member)| self.probe(*node, member, deadline));
+            let probes = join_all(probes).await;
 
-            let reachable = results.into_iter().flatten().collect();
+            self.round_trip_times.record_delays(&probes);
+            let responses = probes.iter().filter(|probe| probe.has_responded);
+            let reachable = responses.map(|probe| probe.node).collect();
             self.round_trip_times.update_call_latency(self.id(), &self.leadership(), reachable);
             sleep_until(deadline).await;
         }
     }
 
-    /// Measures the round trip to a member. Returns its id if it responds.
-    async fn sample_round_trip(
-        &self,
-        node: NodeId,
-        member: &Member,
-        deadline: Instant,
-    ) -> Option<NodeId> {
-        // Repeat until there are enough samples for this member.
-        loop {
-            let elapsed = self.peers.measure_round_trip(node, member, deadline).await?;
+    /// Measures the round trip to a member, repeatedly if there are too few samples.
+    async fn probe(&self, node: NodeId, member: &Member, deadline: Instant) -> Probe {
+        while let Some(elapsed) = self.peers.measure_round_trip(node, member, deadline).await {
             if let Some(shortest) = self.round_trip_times.record(node, elapsed) {
                 self.response_times.record_round_trip(node, elapsed, shortest);
-                return Some(node);
+                let is_late = elapsed >= shortest + RETRANSMISSION_DELAY;
+                return Probe { node, has_responded: true, is_late };
             }
         }
+        Probe { node, has_responded: false, is_late: Instant::now() >= deadline }
     }
 }
 
