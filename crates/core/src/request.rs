@@ -7,7 +7,7 @@
 //! refused request must not succeed.
 //!
 //! The reply's row, its entry in the expiry index and the command's changes are written together. A
-//! crash leaves either all of them or none.
+//! crash leaves either all of them or none. [`removal`] decides when the sweep removes the row.
 //!
 //! Some operations are treated differently:
 //!
@@ -21,6 +21,7 @@
 //! A [`RequestName`] is a request's id together with its age: the time since its first attempt.
 
 pub(crate) mod admission;
+mod removal;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -114,13 +115,16 @@ impl ActiveItem {
 }
 
 impl StoredReply {
-    /// Returns when the stored reply expires, ignoring clock jumps.
-    pub(crate) fn expires_at(&self) -> UnixMs {
-        let retention = match self.reply.outcome {
+    fn retention(&self) -> DurationMs {
+        match self.reply.outcome {
             Ok(Success::KeysRan(_)) => REDIS_REPLY_RETENTION,
             _ => REPLY_RETENTION,
-        };
-        self.reply.at.plus(retention).max(self.kept_until)
+        }
+    }
+
+    /// Returns when the stored reply expires, ignoring clock jumps.
+    pub(crate) fn expires_at(&self) -> UnixMs {
+        self.reply.at.plus(self.retention()).max(self.kept_until)
     }
 
     /// Returns when the stored reply expires. If it only appears expired because the clock has
@@ -138,11 +142,16 @@ impl StoredReply {
 }
 
 /// Tells the sweep whether a stored reply has expired, or when to check it again.
-pub(crate) fn visit(ctx: &Context<'_>, _: &[u8], bytes: &Bytes) -> RowsResult<SweepAction> {
-    Ok(SweepAction::from_expiry(
-        decode_row::<StoredReply>(bytes)?.expiry_allowing_for_jump(ctx)?,
-        ctx.now,
-    ))
+pub(crate) fn visit(ctx: &Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<SweepAction> {
+    let stored_reply: StoredReply = decode_row(bytes)?;
+    let expires_at = stored_reply.expiry_allowing_for_jump(ctx)?;
+    if ctx.now >= expires_at {
+        return Ok(SweepAction::Remove);
+    }
+
+    let request_id = keys::parse_reply(key).expect("a reply's key ends with its request id");
+    let due = removal::due_at(ctx.level, request_id, stored_reply.retention(), expires_at);
+    Ok(SweepAction::Reschedule(due, None))
 }
 
 /// Returns a digest that is equal for all attempts of a request. It excludes the request's age, and
@@ -253,8 +262,9 @@ pub(crate) fn store_reply(
         reply: reply.clone(),
         kept_until: UnixMs(0),
     };
-    let key = keys::reply(tenant_id, attempt.id);
-    expiry::put(ctx, key, old_row, &stored_reply, stored_reply.expires_at())
+    let expires_at = stored_reply.expires_at();
+    let due = removal::due_at(ctx.level, attempt.id, stored_reply.retention(), expires_at);
+    expiry::put(ctx, keys::reply(tenant_id, attempt.id), old_row, &stored_reply, due)
 }
 
 /// Returns the families, sessions and records that `reply` reports as active.

@@ -18,6 +18,7 @@ mod precedence;
 mod predicates;
 mod properties;
 mod redis;
+mod reply_removal;
 mod restore;
 mod roster_limits;
 mod session_formats;

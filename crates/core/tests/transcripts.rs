@@ -199,6 +199,7 @@ transcripts! {
     clock_correction_revives_nothing: "nothing returns with the clock.txt",
     snapshots_survive_a_clock_jump: "snapshots outlast a jump.txt",
     retry_after_a_clock_jump_is_handled: "a retry comes after a jump.txt",
+    replies_are_removed_after_their_expiry: "replies are removed in passes.txt",
     a_forgotten_login_is_revoked: "a forgotten login is revoked.txt",
     a_late_logout_keeps_the_id: "a late logout keeps the id.txt",
     rows_hidden_by_a_cutoff_stay_hidden: "what a cutoff hides stays hidden.txt",

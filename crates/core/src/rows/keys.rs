@@ -529,6 +529,11 @@ pub(crate) fn reply(tenant: &TenantId, request: RequestId) -> Vec<u8> {
     key
 }
 
+/// Parses the request id from a key that [`reply`] built.
+pub(crate) fn parse_reply(key: &[u8]) -> Option<RequestId> {
+    Some(RequestId(*key.last_chunk()?))
+}
+
 /// Returns the key of the row that denies all access tokens of a family that was never created. It
 /// has an empty client name, so it can't collide with the denial of a real client's `jti`.
 pub(crate) fn denied_family(tenant: &TenantId, family: FamilyId) -> Vec<u8> {

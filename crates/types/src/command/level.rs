@@ -209,6 +209,8 @@ impl Level {
     pub const OF_REVOKERS: Self = Self::RELEASE_0_4;
     /// From this level on, nodes keep the fields that [`Operation::without_hints`] removes.
     pub const OF_HINTS: Self = Self::RELEASE_0_4;
+    /// From this level on, the sweep removes stored replies in the order of their keys.
+    pub const OF_ORDERED_REPLY_REMOVAL: Self = Self::RELEASE_0_4;
 
     /// The highest level that this release supports.
     pub const KNOWN: Self = Self::RELEASE_0_4;
