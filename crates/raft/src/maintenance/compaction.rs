@@ -47,6 +47,10 @@ const REPLAYED_LOG_BYTES: u64 = 512 * 1024 * 1024;
 /// a new base file due only once the log has grown by at least the size of the current base file
 /// divided by this number.
 const REPLAYED_LOG_DIVISOR: u64 = 8;
+/// A large base file is replaced before a learner receives it, if the next one is at least this
+/// close to being due. The log's size alone would mislead: a sweep's entry is tiny, but takes long
+/// to apply.
+const TRANSFER_DUE_PERCENT: usize = 50;
 /// How long a manual compaction waits for the next log segment to be ready, and then for the
 /// entries of the closed segment to be applied.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -66,6 +70,15 @@ pub(crate) struct Compaction {
     base_files_built: AtomicU64,
     /// The total time spent building base files, in microseconds.
     base_micros: AtomicU64,
+}
+
+/// What postpones or hastens a large base file.
+#[derive(Clone, Copy)]
+struct Demand {
+    /// Whether this node lags behind the leader.
+    is_lagging: bool,
+    /// Whether a learner is about to receive the base file.
+    has_transfer: bool,
 }
 
 impl Compaction {
@@ -98,12 +111,14 @@ impl Compaction {
     pub(crate) async fn run(&self, is_lagging: impl Fn() -> bool) {
         let mut disk_full_period = DiskFullPeriod::default();
         let mut log_full = self.disk_space.watch_log_full();
+        let base_requests = self.replica.peers().base_requests();
         self.disk_space.measure();
 
         loop {
             tokio::select! {
                 biased;
                 changed = log_full.changed() => if changed.is_err() { return },
+                () = base_requests.requested() => {}
                 () = tokio::time::sleep(COMPACTION_CHECK_INTERVAL) => {}
             }
 
@@ -112,7 +127,9 @@ impl Compaction {
                 return;
             }
 
-            if let Err(error) = self.compact_or_repair(is_lagging()).await {
+            let transfers = base_requests.take();
+            let demand = Demand { is_lagging: is_lagging(), has_transfer: !transfers.is_empty() };
+            if let Err(error) = self.compact_or_repair(demand).await {
                 let error = error_chain(&error);
                 tracing::error!(
                     %error,
@@ -125,6 +142,13 @@ impl Compaction {
                     tracing::error!(%error, "consensus did not stop cleanly");
                 }
                 return;
+            }
+
+            if let Some(base) = self.replica.state().base() {
+                for transfer in transfers {
+                    // The transfer may have been cancelled meanwhile.
+                    let _ = transfer.send(base.marker.index);
+                }
             }
 
             self.finish_key_change().await;
@@ -173,8 +197,8 @@ impl Compaction {
     /// Runs a compaction if one is due, and repairs any damaged file that the compaction or another
     /// task has detected. Fails if the damage remains, because the log and the changes in memory
     /// would grow forever.
-    async fn compact_or_repair(&self, is_lagging: bool) -> io::Result<()> {
-        let result = self.compact_if_due(is_lagging).await;
+    async fn compact_or_repair(&self, demand: Demand) -> io::Result<()> {
+        let result = self.compact_if_due(demand).await;
         // `needs_repair` alone is not enough: another task may have repaired the file since the
         // compaction failed, and that failure must not be fatal.
         let failed_on_damage = result.as_ref().is_err_and(is_damage);
@@ -191,13 +215,13 @@ impl Compaction {
         }
     }
 
-    async fn compact_if_due(&self, is_lagging: bool) -> io::Result<()> {
+    async fn compact_if_due(&self, demand: Demand) -> io::Result<()> {
         // Checkpoints are written by a background thread. Fail if an error has stopped that thread.
         self.replica.state().check().map_err(io::Error::other)?;
 
         self.purge().await?;
         self.maintain_base().await?;
-        if !self.is_time_for_base(is_lagging) {
+        if !self.is_time_for_base(demand) {
             return Ok(());
         }
 
@@ -214,8 +238,8 @@ impl Compaction {
     /// memory have grown enough since the previous base file, and earlier if the disk is full.
     ///
     /// A large base file is postponed until this node has caught up with the leader and holds the
-    /// [`BasePermit`], unless the file is overdue or the disk is full.
-    fn is_time_for_base(&self, is_lagging: bool) -> bool {
+    /// [`BasePermit`], unless the file is overdue, the disk is full, or a learner waits for it.
+    fn is_time_for_base(&self, demand: Demand) -> bool {
         let config = self.replica.config();
         let log = self.replica.log();
         let state = self.replica.state();
@@ -233,6 +257,13 @@ impl Compaction {
         };
 
         let log_due_percent = log.bytes_since(base_index) * 100 / threshold.max(1);
+        let due_percent = state.base_due_percent().max(log_due_percent as usize);
+        let is_large = base_bytes >= self.permit_bytes_min;
+        if demand.has_transfer && is_large && due_percent >= TRANSFER_DUE_PERCENT {
+            tracing::info!(due_percent, "building a new base file for a learner");
+            return true;
+        }
+
         if log_due_percent < 100 && !state.wants_base() && !self.log_uses_old_key() {
             self.permit.release();
             return false;
@@ -240,21 +271,19 @@ impl Compaction {
 
         // If this node lags behind the leader, it catches up before it writes a large base file.
         // Release the permit, so that another member can write its base file meanwhile.
-        if is_lagging {
+        if demand.is_lagging {
             self.permit.release();
         }
 
-        if base_bytes < self.permit_bytes_min {
+        if !is_large {
             return true;
         }
-        if !is_lagging && self.permit.try_acquire() {
+        if !demand.is_lagging && self.permit.try_acquire() {
             return true;
         }
 
         // Don't wait for the permit if the disk is full, or if the base file is overdue.
-        log.is_disk_full()
-            || state.disk_full()
-            || state.base_due_percent().max(log_due_percent as usize) >= OVERDUE_PERCENT
+        log.is_disk_full() || state.disk_full() || due_percent >= OVERDUE_PERCENT
     }
 
     /// Does pending background work on a large base file: writes its index file, or verifies a part

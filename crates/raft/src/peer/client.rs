@@ -3,6 +3,7 @@
 
 mod acknowledgements;
 mod append_timer;
+mod base_requests;
 pub(crate) mod connect;
 mod fetch_base;
 pub(crate) mod forward;
@@ -54,6 +55,7 @@ use crate::store::follower_waiters::FollowerWaiters;
 use crate::types::leadership::{ConfirmedIndex, LeadershipId};
 use crate::types::{AppendResult, LogId, Member, NodeId, TypeConfig, Vote};
 use acknowledgements::Acknowledgements;
+use base_requests::BaseRequests;
 use connect::{Connections, Connector, Lane, PeerCallError};
 use forward::ForwardLink;
 use log_recipients::LogRecipients;
@@ -81,6 +83,7 @@ pub struct Peers {
     boot_ids: Arc<BootIds>,
     recipients: Arc<LogRecipients>,
     acknowledgements: Arc<Acknowledgements>,
+    base_requests: Arc<BaseRequests>,
     vote_streams: Arc<VoteStreams>,
     identity: NodeIdentity,
     /// The peer address that this node advertises, unless it only fetches files.
@@ -109,6 +112,7 @@ impl Peers {
             boot_ids: Arc::default(),
             recipients: Arc::default(),
             acknowledgements: Arc::default(),
+            base_requests: Arc::default(),
             vote_streams: Arc::default(),
             identity,
             own_address: None,
@@ -180,6 +184,11 @@ impl Peers {
     /// The entries that the followers have acknowledged to this leader.
     pub(crate) fn acknowledgements(&self) -> &Acknowledgements {
         &self.acknowledgements
+    }
+
+    /// The snapshot transfers that wait for a recent base file.
+    pub(crate) fn base_requests(&self) -> &BaseRequests {
+        &self.base_requests
     }
 
     /// The nodes that the log may be sent to.

@@ -80,6 +80,45 @@ async fn learner_catches_up_from_base_file_and_is_promoted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn learner_receives_a_new_base_file_only_if_the_log_is_long() {
+    const LOG_BYTES_MAX: u64 = 32 * 1024;
+    for (log_percent, new_bases) in [(5, 0), (70, 1)] {
+        let mut cluster = Cluster::start_with_config(1, |_, config, dependencies| {
+            config.base_bytes_min = LOG_BYTES_MAX;
+            dependencies.permit_bytes_min = 0;
+        })
+        .await;
+        let leader = &cluster.nodes[0];
+        let mut family = create_tenant_and_family(leader).await;
+        leader.compact_log().await.unwrap();
+        let deadline = test_deadline();
+        while leader.status().first_log <= 1 {
+            poll_delay(deadline).await;
+        }
+
+        let before = leader.status();
+        while leader.status().log.bytes - before.log.bytes < LOG_BYTES_MAX * log_percent / 100 {
+            let (rotate, next) = family.rotate();
+            propose_ok(leader, rotate).await;
+            family.head = next;
+        }
+
+        let (slot, startup) = start_empty_node().await;
+        add_learner(&cluster, &slot).await;
+        let learner = startup.await.unwrap();
+        let view = read(&learner, &family, Consistency::Linearizable).await.unwrap();
+        assert_eq!(view.generation, family.head.generation);
+        assert_eq!(leader.status().bases - before.bases, new_bases);
+        // The learner may have built a base file of its own since.
+        assert!(learner.status().base >= leader.status().base);
+
+        cluster.slots.push(slot);
+        cluster.nodes.push(learner);
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn cluster_keeps_serving_after_member_removal() {
     let mut cluster = Cluster::start(3).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;

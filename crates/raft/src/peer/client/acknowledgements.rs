@@ -5,7 +5,7 @@
 //! become failed calls instead, and the follower no longer counts towards the leader's lease.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use openraft::RaftMetrics;
@@ -66,6 +66,13 @@ impl Acknowledgements {
             *latest = sample;
         }
         latest.changed_at.elapsed() < PROGRESS_TIMEOUT
+    }
+
+    /// Returns whether `node` has no vote, so that no commit depends on its acknowledgements.
+    pub(super) fn is_learner(&self, node: NodeId) -> bool {
+        let Some(metrics) = self.metrics.get() else { return false };
+        let config = Arc::clone(&metrics.borrow_watched().membership_config);
+        config.membership().voter_ids().all(|voter| voter != node)
     }
 
     /// Returns the newest entry that `node` has acknowledged to the leader that `vote` elected.

@@ -22,8 +22,9 @@ use tonic::metadata::MetadataValue;
 use super::acknowledgements::check_nothing_lost;
 use super::connect::{Lane, PeerCallError};
 use super::replicate::{AppendPipeline, PIPELINE_QUEUE_CAPACITY, check_size};
+use super::send_snapshot::{self, TransferError};
 use super::throttle::AppendThrottle;
-use super::{Peers, call_with_timeout, send_snapshot};
+use super::{Peers, call_with_timeout};
 use crate::peer::convert::{
     append_to_pb, required, transfer_result_from_pb, transfer_to_pb, vote_request_to_pb,
     vote_response_from_pb,
@@ -62,6 +63,8 @@ pub struct PeerNetwork {
     /// Whether a failed snapshot transfer has been logged. Only the first failure is logged,
     /// because openraft retries twice a second.
     snapshot_failure_logged: bool,
+    /// Whether this client has begun a snapshot transfer before.
+    has_attempted_snapshot: bool,
     /// Whether the last attempt to open a pipeline found the peer unreachable, and triggered a
     /// reconnect.
     has_reconnected: bool,
@@ -77,6 +80,7 @@ impl PeerNetwork {
             address_in_log,
             lane,
             snapshot_failure_logged: false,
+            has_attempted_snapshot: false,
             has_reconnected: false,
             lost_entries_logged: false,
         }
@@ -285,8 +289,16 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let address = &self.address_in_log;
-        let send = send_snapshot::send(&self.peers, self.target, address, &vote, &snapshot);
+        // Only the first attempt waits for a recent base file. Under a heavy load, each new file
+        // could already be outdated again.
+        let is_retry = std::mem::replace(&mut self.has_attempted_snapshot, true);
+        let send = async {
+            if !is_retry {
+                send_snapshot::check_recent(&self.peers, self.target, &snapshot).await?;
+            }
+            let address = &self.address_in_log;
+            send_snapshot::send(&self.peers, self.target, address, &vote, &snapshot).await
+        };
         let result = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
@@ -297,7 +309,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             if error.may_be_damage() {
                 *self.peers.snapshot_refusal.lock() = Some(error.to_string());
             }
-            if !self.snapshot_failure_logged {
+            if !self.snapshot_failure_logged && !matches!(error, TransferError::Superseded) {
                 self.snapshot_failure_logged = true;
                 tracing::warn!(peer = self.target, %error, "a base file was not installed");
             }

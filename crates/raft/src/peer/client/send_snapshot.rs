@@ -57,6 +57,9 @@ pub(crate) enum TransferError {
     /// The local base file can't be read.
     #[error("the base file can't be read")]
     Read(#[source] std::io::Error),
+    /// There is a newer base file, which openraft sends when it retries.
+    #[error("a newer base file is sent instead")]
+    Superseded,
 }
 
 impl TransferError {
@@ -83,6 +86,24 @@ pub(crate) fn snapshot_name(snapshot: &Snapshot, node: NodeId) -> String {
 pub(crate) fn parse_snapshot_index(name: &str) -> Option<u64> {
     // The name has the form `base-TERM-LEADER-INDEX-…`.
     name.split('-').nth(3)?.parse().ok()
+}
+
+/// Lets this node build a new base file for a learner, if much has changed since `snapshot`. Fails
+/// if there is a newer file afterwards. A voter never waits, because commits may depend on it.
+pub(super) async fn check_recent(
+    peers: &Peers,
+    target: NodeId,
+    snapshot: &Snapshot,
+) -> Result<(), TransferError> {
+    if !peers.acknowledgements().is_learner(target) {
+        return Ok(());
+    }
+
+    let newest_index = peers.base_requests().request().await;
+    if newest_index > snapshot.meta.last_log_id.map(|id| id.index()) {
+        return Err(TransferError::Superseded);
+    }
+    Ok(())
 }
 
 /// Sends a base file, and waits until the peer has installed it. Returns the peer's vote.
