@@ -710,6 +710,7 @@ impl Node {
     /// retry may succeed in the second case.
     pub fn backup(&self, encrypt: bool) -> BoxFuture<'_, std::io::Result<Backup>> {
         self.on_runtime(stopping_error, async move |parts| {
+            let _claim = parts.compaction.permit.claim();
             backup::create(&parts.replica, encrypt).await
         })
     }

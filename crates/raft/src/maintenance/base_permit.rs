@@ -8,6 +8,7 @@
 //! The permit affects only performance, so it is granted implicitly: a member proceeds once the
 //! leader has not refused its request for [`PERMIT_TTL`].
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -28,7 +29,19 @@ pub(crate) struct BasePermit {
     /// requested the permit to do so. The time is postponed whenever the leader responds that
     /// another member holds the permit.
     may_write_at: Mutex<Option<Instant>>,
+    /// The number of this member's [`PermitClaim`]s.
+    claims: AtomicUsize,
     holder: Mutex<Option<PermitHolder>>,
+}
+
+/// Requests the [`BasePermit`] until it is dropped.
+#[must_use]
+pub(crate) struct PermitClaim<'a>(&'a BasePermit);
+
+impl Drop for PermitClaim<'_> {
+    fn drop(&mut self) {
+        self.0.claims.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// The member that may currently write a large base file.
@@ -51,8 +64,15 @@ impl BasePermit {
         *self.may_write_at.lock() = None;
     }
 
+    /// Requests the permit for work that can't wait for it, such as a backup, so that the other
+    /// members postpone their base files.
+    pub(crate) fn claim(&self) -> PermitClaim<'_> {
+        self.claims.fetch_add(1, Ordering::Relaxed);
+        PermitClaim(self)
+    }
+
     pub(crate) fn is_wanted(&self) -> bool {
-        self.may_write_at.lock().is_some()
+        self.may_write_at.lock().is_some() || self.claims.load(Ordering::Relaxed) > 0
     }
 
     /// Handles the leader's response to a health report. `is_taken` means that another member holds
@@ -105,6 +125,13 @@ mod tests {
             }
             writers
         };
+
+        // Member 2 makes a backup, while its compaction task has no use for the permit.
+        let claim = members[2].claim();
+        members[2].release();
+        assert!(writers_after_reports(&[2, 0, 1], &[0, 1]).await.is_empty());
+        drop(claim);
+        assert_eq!(writers_after_reports(&[0, 1, 2], &[0]).await, [0]);
 
         assert_eq!(writers_after_reports(&[0, 1, 2], &[0, 1, 2]).await, [0]);
 

@@ -356,6 +356,7 @@ impl Compaction {
 
     /// Builds a base file, and purges the log entries that the file covers.
     pub(crate) async fn build_base_and_purge_log(&self) -> io::Result<()> {
+        let _claim = self.permit.claim();
         let started_at = Instant::now();
         let previous_base = self.replica.state().base();
         let build_result = match self.replica.machine().build_base().await {
