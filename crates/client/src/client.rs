@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use jeton_types::ids::{RequestId, TenantId};
+use jeton_types::token::tenant_tag;
 use tokio::time::Instant;
 
 use crate::client::renewer::Renewer;
@@ -105,7 +106,8 @@ impl Client {
     /// [`Error::InvalidArgument`] if the name is not valid for a tenant.
     pub fn tenant(&self, tenant: impl IntoId<TenantId>) -> Result<Tenant, Error> {
         let tenant = validate_id("tenant", tenant)?;
-        Ok(Tenant { client: self.clone(), tenant, is_strict: false, repeatable_write: None })
+        let tag = tenant_tag(&tenant);
+        Ok(Tenant { client: self.clone(), tenant, tag, is_strict: false, repeatable_write: None })
     }
 
     /// Returns the configuration.
@@ -164,6 +166,8 @@ impl Client {
 
     /// Calls `run_attempt` on one node after another, as `policy` allows, until a node responds or
     /// the deadline passes. The first attempt goes to `target` and is limited by `attempt_timeout`.
+    ///
+    /// Every call allocates and copies this future, so the large futures of rare paths are boxed.
     async fn call_with_retries<T, F, A>(
         &self,
         target: Target,
@@ -186,7 +190,9 @@ impl Client {
         loop {
             let current_attempt = Attempt { started_at, deadline: retry_state.start_attempt(now) };
             let connection = match leader_uri.take() {
-                Some(leader) => self.router.node_at(&leader, current_attempt.deadline).await,
+                Some(leader) => {
+                    Box::pin(self.router.node_at(&leader, current_attempt.deadline)).await
+                }
                 None => self.router.node(current_attempt.deadline).await,
             };
 
@@ -204,8 +210,8 @@ impl Client {
             };
 
             tracing::debug!(?error, "an attempt failed");
-            let (leader, delay) =
-                self.prepare_retry(&mut retry_state, error, node.as_ref(), deadline).await?;
+            let retry = self.prepare_retry(&mut retry_state, error, node.as_ref(), deadline);
+            let (leader, delay) = Box::pin(retry).await?;
             leader_uri = leader;
             tokio::time::sleep(delay).await;
             now = Instant::now();

@@ -3,8 +3,8 @@
 use std::str::FromStr;
 use std::sync::Arc;
 
-use jeton_types::ids::{FamilyId, Generation, Position, TenantId, UnixMs};
-use jeton_types::token::{NativeToken, Secret, TokenError, TokenText, tenant_tag};
+use jeton_types::ids::{FamilyId, Generation, Position, UnixMs};
+use jeton_types::token::{NativeToken, Secret, TokenError, TokenText};
 use jeton_wire::answer::{self, WriteOutcome};
 use jeton_wire::token::create_family::CreatedFamily;
 
@@ -107,7 +107,7 @@ impl Issued {
     /// Builds a native token from its secret and the cluster's response. Fails with a protocol
     /// error if the response lacks the token's MAC.
     pub(crate) fn new(
-        tenant: &TenantId,
+        tenant_tag: [u8; 4],
         secret: Secret,
         issued: &answer::IssuedTokenParts,
         position: Position,
@@ -116,7 +116,7 @@ impl Issued {
         let signature = issued.key.ok_or_else(|| Error::protocol("a native token has no mac"))?;
         let native = NativeToken {
             kid: signature.kid,
-            tenant_tag: tenant_tag(tenant),
+            tenant_tag,
             family: issued.family,
             generation: issued.generation,
             secret,
@@ -163,7 +163,8 @@ impl<T> Issued<T> {
 
 #[cfg(test)]
 mod tests {
-    use jeton_types::ids::{Kid, Mac};
+    use jeton_types::ids::{Kid, Mac, TenantId};
+    use jeton_types::token::tenant_tag;
 
     use super::*;
 
@@ -176,7 +177,7 @@ mod tests {
             idle_expires_at: UnixMs(1),
         };
         let tenant = TenantId::new("acme").unwrap();
-        Issued::new(&tenant, Secret::new(secret), &metadata, Position(9)).unwrap()
+        Issued::new(tenant_tag(&tenant), Secret::new(secret), &metadata, Position(9)).unwrap()
     }
 
     #[test]

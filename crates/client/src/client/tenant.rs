@@ -46,6 +46,8 @@ pub(crate) fn decode_response<M: Mutation>(
 pub struct Tenant {
     pub(crate) client: Client,
     pub(crate) tenant: TenantId,
+    /// The hash of the tenant's name that each of its tokens contains.
+    pub(crate) tag: [u8; 4],
     pub(crate) is_strict: bool,
     /// The request id and random values that writes reuse, if [`Tenant::repeatable`] created this
     /// handle.
@@ -113,7 +115,7 @@ impl Tenant {
         static WARN_ONCE: Once = Once::new();
         Box::pin(async move {
             let run_attempt = |node: Arc<Node>, attempt| {
-                let request = build_request();
+                let request = Box::new(build_request());
                 async move { node.call(request, attempt).await }
             };
             let response = self

@@ -51,7 +51,7 @@ impl Tenant {
         let (create, secret) = self.prepare_native_family(new)?;
         let response = self.mutate(self.default_header()?, &create, deadline).await?;
         Issued::from_creation(create.family, response, |issued, position| {
-            Issued::new(self.id(), secret, issued, position)
+            Issued::new(self.tag, secret, issued, position)
         })
     }
 
@@ -156,7 +156,7 @@ impl Tenant {
             if issued.family != native_token.family || issued.generation != next_generation {
                 return Err(Error::protocol("the successor is not of the next generation"));
             }
-            Issued::new(&self.tenant, secret, issued, position)
+            Issued::new(self.tag, secret, issued, position)
         };
 
         Ok(match outcome {

@@ -114,10 +114,14 @@ impl Node {
     ///
     /// # Errors
     /// [`CallError`] if the attempt fails.
-    pub async fn call(&self, request: Request, attempt: Attempt) -> Result<Response, CallError> {
+    pub async fn call(
+        &self,
+        request: Box<Request>,
+        attempt: Attempt,
+    ) -> Result<Response, CallError> {
         match &self.route {
             Route::Piped(piped) => piped.pipe.call(request, attempt).await,
-            Route::Unary => unary::call(&self.channel, request, attempt).await,
+            Route::Unary => Box::pin(unary::call(&self.channel, *request, attempt)).await,
             Route::Rejected(failure) => Err(CallError::Failed(failure.clone())),
         }
     }

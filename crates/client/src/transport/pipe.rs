@@ -70,7 +70,7 @@ struct State {
 
 struct OutgoingRequest {
     tag: u64,
-    request: Request,
+    request: Box<Request>,
     attempt: Attempt,
     /// The `traceparent` header of the caller's span, or empty if there is no span.
     traceparent: String,
@@ -115,7 +115,7 @@ impl Pipe {
     ///
     /// # Errors
     /// [`CallError`] if the attempt fails. The error reports whether the operation was sent.
-    pub async fn call(&self, request: Request, attempt: Attempt) -> PipeResult {
+    pub async fn call(&self, request: Box<Request>, attempt: Attempt) -> PipeResult {
         let (guard, mut receiver) = self.shared.submit(request, attempt)?;
         match tokio::time::timeout_at(attempt.deadline, &mut receiver).await {
             Ok(Ok(result)) => result,
@@ -141,7 +141,7 @@ impl SharedPipeState {
     /// Queues an operation. Returns a guard for its slot, and the receiver of its result.
     fn submit(
         self: &Arc<Self>,
-        request: Request,
+        request: Box<Request>,
         attempt: Attempt,
     ) -> Result<(SlotGuard, oneshot::Receiver<PipeResult>), CallError> {
         let (sender, receiver) = oneshot::channel();
@@ -290,7 +290,7 @@ impl State {
 
             let OutgoingRequest { tag, request, traceparent, .. } = outgoing;
             let operation =
-                Operation { tag, deadline_ms: remaining_ms, traceparent, request: Some(request) };
+                Operation { tag, deadline_ms: remaining_ms, traceparent, request: Some(*request) };
             let size = encoded_len(&operation);
 
             // Reject an invalid large operation here, before it can make the node close the stream.
@@ -321,23 +321,20 @@ pub(crate) struct Inbox {
 impl Inbox {
     /// Delivers each response to its caller, and drops the responses to cancelled calls.
     pub fn deliver(&self, message: PipelineResponse) {
-        let mut completed_calls = Vec::with_capacity(message.results.len());
         let mut state = self.shared.0.lock();
-        for OperationResult { tag, response } in message.results {
-            if let Some(slot) = state.slots.remove(&tag) {
-                completed_calls.push((slot.response_tx, response));
-            }
-        }
+        let tags = message.results.iter().map(|result| result.tag);
+        let slots: Vec<_> = tags.map(|tag| state.slots.remove(&tag)).collect();
         drop(state);
 
-        for (caller, response) in completed_calls {
+        for (slot, OperationResult { response, .. }) in slots.into_iter().zip(message.results) {
+            let Some(slot) = slot else { continue };
             let result = match response {
                 Some(Response::Failure(failure)) => Err(CallError::Failed(failure.into())),
                 Some(response) => Ok(response),
                 None => Err(CallError::Malformed("the node sent an empty response".into())),
             };
             // Sending fails only if the call was cancelled, so ignore the error.
-            let _ = caller.send(result);
+            let _ = slot.response_tx.send(result);
         }
     }
 

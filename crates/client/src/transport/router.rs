@@ -116,7 +116,7 @@ impl Router {
         if let Some(node) = self.usable_current() {
             return Ok(node);
         }
-        let switch_result = tokio::time::timeout_at(deadline, self.switch_node()).await;
+        let switch_result = tokio::time::timeout_at(deadline, Box::pin(self.switch_node())).await;
         switch_result.map_err(|_| "no endpoint responded in time".to_owned())?
     }
 

@@ -83,7 +83,7 @@ fn decode_step(
     Ok(match (context, response) {
         (ResponseContext::Family(family, secret), DecodedPartResponse::CreateFamily(outcome)) => {
             let first_token = Issued::from_creation(family, outcome, |metadata, position| {
-                Issued::new(tenant.id(), secret, metadata, position)
+                Issued::new(tenant.tag, secret, metadata, position)
             });
             Performed::FamilyCreated(Box::new(first_token?))
         }
