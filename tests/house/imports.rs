@@ -97,6 +97,7 @@ const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("openraft-macros", &["jeton-raft"]),
     ("clap", &["jeton", "jeton-cli-base", "jeton-cli-import", "jeton-cli-lab"]),
     // Encrypts sealed tokens and values, and passphrase-protected files (decision 12).
+    ("chacha20", &["jeton-seal"]),
     ("chacha20poly1305", &["jeton-seal", "jeton-storage"]),
     ("scrypt", &["jeton-storage"]),
     ("rustls", &["jeton-tls"]),

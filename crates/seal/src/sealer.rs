@@ -1,11 +1,16 @@
 //! The encryption that all seals use: XChaCha20-Poly1305 with a key derived from a secret and a
 //! context.
+//!
+//! XChaCha20-Poly1305 is ChaCha20-Poly1305 with a subkey from HChaCha20 (draft-irtf-cfrg-xchacha,
+//! section 2). This module joins those two, because AWS-LC lacks the combination, but is much
+//! faster for short messages than the libraries that have it.
 
 use std::ops::RangeBounds;
 
+use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use bytes::Bytes;
-use chacha20poly1305::aead::{Aead, KeyInit, Payload};
-use chacha20poly1305::{Key, XChaCha20Poly1305, XNonce};
+use chacha20::cipher::consts::U10 as TenDoubleRounds;
+use chacha20::hchacha;
 use hkdf::Hkdf;
 use sha2::Sha256;
 use zeroize::Zeroizing;
@@ -36,7 +41,7 @@ pub fn encode_names(names: &[&str]) -> Vec<u8> {
 
 /// Encrypts and decrypts messages with one key, and binds them to fixed associated data.
 pub struct Sealer {
-    cipher: XChaCha20Poly1305,
+    key: Zeroizing<[u8; KEY_BYTES]>,
     /// Data that the tag authenticates in addition to the message.
     aad: Vec<u8>,
 }
@@ -58,22 +63,45 @@ impl Sealer {
     /// Creates a sealer from an existing random key, without key derivation.
     #[must_use]
     pub fn from_key(key: &[u8; KEY_BYTES], aad: Vec<u8>) -> Self {
-        Self { cipher: XChaCha20Poly1305::new(Key::from_slice(key)), aad }
+        Self { key: Zeroizing::new(*key), aad }
     }
 
     /// Encrypts `message`, and returns the nonce followed by the ciphertext and its tag. A nonce
     /// must never be used twice with one key.
     #[must_use]
     pub fn seal(&self, nonce: &[u8; NONCE_BYTES], message: &[u8]) -> Vec<u8> {
-        let payload = Payload { msg: message, aad: &self.aad };
-        let ciphertext = self.cipher.encrypt(XNonce::from_slice(nonce), payload);
-        [&nonce[..], &ciphertext.expect("only messages of 256 GiB are too long to seal")].concat()
+        self.seal_with_header(&[], nonce, message)
     }
 
     /// Encrypts `message`, and puts the format's `version` byte in front of the result.
     #[must_use]
     pub fn seal_versioned(&self, version: u8, nonce: &[u8; NONCE_BYTES], message: &[u8]) -> Bytes {
-        [&[version], &self.seal(nonce, message)[..]].concat().into()
+        self.seal_with_header(&[version], nonce, message).into()
+    }
+
+    fn seal_with_header(
+        &self,
+        header: &[u8],
+        nonce: &[u8; NONCE_BYTES],
+        message: &[u8],
+    ) -> Vec<u8> {
+        let mut sealed = [header, nonce, message, &[0; TAG_BYTES]].concat();
+        let (text, tag) = sealed[header.len() + NONCE_BYTES..].split_at_mut(message.len());
+        let (cipher, short_nonce) = self.cipher_for(nonce);
+        let result = cipher.seal_in_place_separate_tag(short_nonce, Aad::from(&self.aad), text);
+        tag.copy_from_slice(result.expect("only messages of 256 GiB are too long").as_ref());
+        sealed
+    }
+
+    /// Returns ChaCha20-Poly1305 with the subkey for `nonce`, and the short nonce to use with it.
+    fn cipher_for(&self, nonce: &[u8; NONCE_BYTES]) -> (LessSafeKey, Nonce) {
+        let (head, tail) = nonce.split_at(16);
+        let subkey: Zeroizing<[u8; KEY_BYTES]> =
+            Zeroizing::new(hchacha::<TenDoubleRounds>(self.key[..].into(), head.into()).into());
+        let key = UnboundKey::new(&CHACHA20_POLY1305, &subkey[..]).expect("the key has 32 bytes");
+        let mut short_nonce = [0; NONCE_LEN];
+        short_nonce[NONCE_LEN - tail.len()..].copy_from_slice(tail);
+        (LessSafeKey::new(key), Nonce::assume_unique_for_key(short_nonce))
     }
 
     /// Decrypts a seal made by [`Self::seal_versioned`], if its message's length is in
@@ -105,8 +133,38 @@ impl Sealer {
     /// with another secret or context.
     #[must_use]
     pub fn open(&self, sealed: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
-        let (nonce, msg) = sealed.split_at_checked(NONCE_BYTES)?;
-        let payload = Payload { msg, aad: &self.aad };
-        self.cipher.decrypt(XNonce::from_slice(nonce), payload).ok().map(Zeroizing::new)
+        let (nonce, ciphertext) = sealed.split_first_chunk()?;
+        let (cipher, short_nonce) = self.cipher_for(nonce);
+        let mut message = Zeroizing::new(ciphertext.to_vec());
+        let len = cipher.open_in_place(short_nonce, Aad::from(&self.aad), &mut message).ok()?.len();
+        message.truncate(len);
+        Some(message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chacha20poly1305::XChaCha20Poly1305;
+    use chacha20poly1305::aead::{Aead as _, KeyInit as _, Payload};
+
+    use super::*;
+
+    #[test]
+    fn seals_equal_those_of_an_independent_implementation() {
+        let bytes: Vec<u8> = (0..=255).cycle().take(1_024).collect();
+        for len in 0..600 {
+            let (msg, rest) = bytes.split_at(len);
+            let (key, rest) = rest.split_first_chunk::<KEY_BYTES>().unwrap();
+            let (nonce, rest) = rest.split_first_chunk::<NONCE_BYTES>().unwrap();
+            let aad = &rest[..len % 70];
+            let other = XChaCha20Poly1305::new(key.into());
+            let expected = other.encrypt(nonce.into(), Payload { msg, aad }).unwrap();
+
+            let sealer = Sealer::from_key(key, aad.to_vec());
+            let sealed = sealer.seal(nonce, msg);
+            assert_eq!(sealed, [&nonce[..], &expected].concat());
+            assert_eq!(*sealer.open(&sealed).unwrap(), msg);
+            assert!(sealer.open(&sealed[..len]).is_none());
+        }
     }
 }
