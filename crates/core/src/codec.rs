@@ -312,14 +312,14 @@ pub(crate) fn encode_plain<T: PlainCodec, Added: PlainCodec + Serialize + Defaul
 }
 
 /// Decodes the output of [`encode_plain`]. Returns the row, and the fields that newer releases have
-/// added to it.
+/// added to it. The row is boxed, because copying it is a large part of the cost.
 pub(crate) fn decode_plain<T: PlainCodec, Added: PlainCodec + DeserializeOwned + Default>(
     bytes: &[u8],
-) -> RowsResult<(T, Added)> {
+) -> RowsResult<(Box<T>, Added)> {
     let read = || {
         let (found, body) = split_form(bytes, limits::ROW_BYTES_MAX)?;
         let mut reader = Reader::new(body, found == COMPACT_FORM);
-        let row = T::read(&mut reader).map_err(DecodeError::Plain)?;
+        let row = T::read(&mut reader).map(Box::new).map_err(DecodeError::Plain)?;
 
         // In the compact encoding, any bytes after the row are the fields that newer releases have
         // added. They are a serde-encoded value with its own form byte, exactly as in a row of form

@@ -74,7 +74,7 @@ pub(crate) fn is_open(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<bool
 /// Decodes a family's row. If the predicate of a running bulk revocation matches, the family counts
 /// as revoked even before the sweep marks it.
 pub(crate) fn read(tenant: &Tenant, family: FamilyId, bytes: &Bytes) -> RowsResult<Box<FamilyRow>> {
-    let mut row = Box::new(FamilyRow::decode(bytes)?);
+    let mut row = FamilyRow::decode(bytes)?;
     row.assert_invariants();
 
     if row.own_revocation.is_none()

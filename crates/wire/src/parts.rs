@@ -13,6 +13,9 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 /// operation in a pipeline or transaction counts as eight entries.
 pub const PARTS_MAX: usize = 131_072;
 
+/// A request of this size needs no scan: an entry takes at least two bytes, and counts at most
+/// eight times.
+const SMALL_REQUEST_BYTES: usize = PARTS_MAX / 8 * 2;
 /// The recursion limit of the scan. No message of this protocol is nested deeper.
 const DEPTH_MAX: usize = 16;
 
@@ -31,6 +34,10 @@ include!(concat!(env!("OUT_DIR"), "/parts.rs"));
 /// Returns whether an encoded request stays within [`PARTS_MAX`] list and map entries. Also returns
 /// `true` for a malformed request, so that the decoder reports the actual error.
 pub(crate) fn is_within_limit(package: &str, name: &str, request: &[u8]) -> bool {
+    if request.len() <= SMALL_REQUEST_BYTES {
+        return true;
+    }
+
     let full_name = || package.bytes().chain([b'.']).chain(name.bytes());
     let search_result = MESSAGES.binary_search_by(|(known, _)| known.bytes().cmp(full_name()));
 

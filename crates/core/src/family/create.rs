@@ -187,7 +187,7 @@ fn store(
     old: Option<&Bytes>,
 ) -> Result<(), Error> {
     if let Some(old) = old {
-        index::remove(ctx, tenant_id, command.family, &FamilyRow::decode(old)?)?;
+        index::remove(ctx, tenant_id, command.family, &*FamilyRow::decode(old)?)?;
         index::decrement_count(ctx, tenant_id)?;
     }
 

@@ -215,9 +215,11 @@ impl FamilyRow {
     }
 
     /// Decodes a stored row.
-    pub(crate) fn decode(bytes: &[u8]) -> RowsResult<Self> {
-        let (row, links) = decode_plain(bytes)?;
-        Ok(Self { links, is_compact: bytes[0] == COMPACT_FORM, ..row })
+    pub(crate) fn decode(bytes: &[u8]) -> RowsResult<Box<Self>> {
+        let (mut row, links) = decode_plain::<Self, _>(bytes)?;
+        row.links = links;
+        row.is_compact = bytes[0] == COMPACT_FORM;
+        Ok(row)
     }
 
     /// Returns the idle expiry of an encoded row, if the family has rotated and is not itself

@@ -208,7 +208,7 @@ async fn write_responses(
 fn take_result_batch(
     results: &mut Peekable<impl Iterator<Item = v1::OperationResult>>,
 ) -> (Vec<v1::OperationResult>, usize) {
-    let mut batch = Vec::new();
+    let mut batch = Vec::with_capacity(results.size_hint().0.min(OPERATIONS_MAX));
     let mut bytes = 0;
     while batch.len() < OPERATIONS_MAX {
         let Some(next) = results.peek() else { break };
