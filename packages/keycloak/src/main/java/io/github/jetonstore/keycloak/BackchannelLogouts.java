@@ -56,15 +56,21 @@ final class BackchannelLogouts {
         .getBytes(StandardCharsets.UTF_8);
   }
 
-  void sendAsync(Family family) {
+  /**
+   * Sends a family's logout in the background, and then runs {@code cleanup} in the same thread.
+   */
+  void sendAsync(Family family, Runnable cleanup) {
     senders.acquireUninterruptibly();
     background.execute(
         () -> {
           try {
             String realmId = family.attributes().get(LoginMirrors.REALM);
             Jobs.inRealm(keycloak, realmId, (job, realm) -> send(job, realm, family));
+            cleanup.run();
           } catch (RuntimeException e) {
-            LOG.warnf("The back-channel logout of the family %s has failed: %s", family.id(), e);
+            LOG.warnf(
+                "The back-channel logout or cleanup of the family %s has failed: %s",
+                family.id(), e);
           } finally {
             senders.release();
           }

@@ -190,6 +190,15 @@ final class Login {
 
       mirrors.markSuspended();
     }
+    if (data.formerSessions().stream().anyMatch(former -> wasRevokedWhileActive(former, data))) {
+      // A concurrent request also ends a former session, when it moves the last family out of it.
+      if (document.reload()) {
+        return verify();
+      }
+      document.removeIf(current -> true);
+      return false;
+    }
+
     clients.clear();
     for (ClientModel client : attachedClients) {
       // A client session's family also ends when a concurrent request replaces it with a new
@@ -201,6 +210,19 @@ final class Login {
 
     document.removeIf(UserSessionData::isEmptyOfflineSession);
     return document.value() != null;
+  }
+
+  /**
+   * Returns whether a replaced session was revoked before it expired. Later revocations don't
+   * count, because their exceptions can't include an expired session.
+   */
+  private boolean wasRevokedWhileActive(Mirror session, UserSessionData data) {
+    AccessClaims claims =
+        AccessClaims.of(data.user, "").withSession(session.id).withPosition(data.origin);
+    return store.monotonicReader().access().check(claims).orElseThrow()
+            instanceof Access.Denied denial
+        && denial.cause() != RevocationCause.SUSPENSION
+        && denial.at().getEpochSecond() < session.end();
   }
 
   private static AccessClaims claims(UserSessionData data, ClientModel client) {
@@ -238,7 +260,7 @@ final class Login {
         && access.isActive()
         && (clientData.mirror == null || isActive(clientData.mirror))) {
       clients.put(id, client);
-      if (clientData.mirror == null) {
+      if (clientData.mirror == null || clientData.mirror.formerSession != null) {
         document.force();
       }
 

@@ -34,6 +34,9 @@ import org.keycloak.models.RealmModel;
  *
  * <p>A session continues a sid if its name is the sid, {@code ~} and eight more characters, and it
  * has the attribute {@code sid}. A revocation that spares the sid then spares that session, too.
+ *
+ * <p>A continuation ends in the transaction in which its login stops using it. The session that is
+ * named like the sid ends only with the sid's last login, because all access tokens name it.
  */
 final class LoginMirrors implements Document.Companion<UserSessionData> {
   // The names of the attributes that this extension sets on Jeton sessions and families.
@@ -55,12 +58,15 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
    */
   static final String SUSPENDED_LOGOUT = "logout during a suspension";
 
+  /** The reason that is recorded when a login moves to another Jeton session. */
+  static final String REPLACED = "a new session with the same sid replaces it";
+
   /**
    * Keeps a transaction within the cluster's limit on steps. Once it has this many steps, updates
    * of further families are postponed until the login is next written. The value is below the
    * cluster's limit, because one family can add several steps.
    */
-  private static final int STEPS_MAX = 26;
+  private static final int STEPS_MAX = 25;
 
   private static final int IP_BYTES_MAX = 64;
 
@@ -196,7 +202,12 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
     }
 
     boolean isTaken = login.offline || isSidTaken || before != null && before.mirror != null;
-    login.mirror = Mirror.of(isTaken ? login.id + "~" + randomHex(4) : login.id, timeouts);
+    Mirror replaced = login.mirror;
+    login.mirror = Mirror.of(isTaken ? ContinuationIds.create(login) : login.id, timeouts);
+    if (replaced != null) {
+      login.mirror.predecessor = replaced.id;
+      markFamiliesLeftIn(replaced, login);
+    }
     creation =
         Step.createSession(
             new NewSession(login.mirror.id, login.user)
@@ -208,6 +219,21 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
     return true;
   }
 
+  /**
+   * Marks the families that this request can't move out of a replaced session: the suspended ones,
+   * and those that a concurrent request has added.
+   */
+  private void markFamiliesLeftIn(Mirror replaced, UserSessionData login) {
+    login.clients.forEach(
+        (client, clientData) -> {
+          Mirror family = clientData.mirror;
+          boolean staysBehind = !clients.containsKey(client) && realm.getClientById(client) != null;
+          if (staysBehind && family != null && family.formerSession == null) {
+            family.formerSession = replaced;
+          }
+        });
+  }
+
   private void syncFamily(
       UserSessionData login, ClientModel client, boolean isSessionNew, List<Step<?>> steps) {
     UserSessionData.Client clientData = login.clients.get(client.getId());
@@ -217,6 +243,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
     boolean isReusable =
         old != null
             && !isSessionNew
+            && old.formerSession == null
             && !old.isTooShort(timeouts)
             && !old.isTooLong(timeouts)
             && old.client.equals(ClientNames.of(client));
@@ -300,8 +327,12 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
       steps.add(Step.endSession(before.id, KEYCLOAK_REASON_PREFIX + reason));
     }
 
-    if (after == null && before.mirror != null && !before.mirror.id.equals(before.id)) {
-      steps.add(Step.endSession(before.mirror.id, KEYCLOAK_REASON_PREFIX + reason));
+    List<String> inUse = after == null ? List.of() : after.continuations();
+    for (String continuation : before.continuations()) {
+      if (!inUse.contains(continuation)) {
+        String endReason = after == null ? reason : REPLACED;
+        steps.add(Step.endSession(continuation, KEYCLOAK_REASON_PREFIX + endReason));
+      }
     }
     before.clients.forEach(
         (client, previous) -> {

@@ -137,8 +137,9 @@ final class Logins {
     Login login = find(realm, id, offline);
     if (login != null) {
       boolean isLastLoginWithSid = isLastLoginWithSid(realm, login.document());
-      String reason =
-          isLastLoginWithSid || offline ? "logout" : "only its offline session continues";
+      boolean isLogout =
+          isLastLoginWithSid || offline || login.document().lastValue().isLoggedOut();
+      String reason = isLogout ? "logout" : "only its offline session continues";
       login.mirrors().setEndReason(reason, isLastLoginWithSid);
       login.document().remove();
       if (!offline && !isLastLoginWithSid) {

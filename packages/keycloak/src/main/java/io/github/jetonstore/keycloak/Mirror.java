@@ -26,6 +26,15 @@ final class Mirror {
   /** Whether the family's token has been rotated. */
   public boolean isRotated;
 
+  /** The id of the session that this session has replaced, or null. */
+  public String predecessor;
+
+  /**
+   * The replaced session to which this family is still bound, or null. A suspended family can't be
+   * replaced with its session, so that session stays active until the family has moved.
+   */
+  public Mirror formerSession;
+
   public long idleS;
   public long renewedAt;
   public long endsAt;

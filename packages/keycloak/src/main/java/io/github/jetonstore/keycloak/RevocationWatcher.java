@@ -53,33 +53,18 @@ final class RevocationWatcher {
   }
 
   private void handleChange(Tenant tenant, RevocationNotice notice, RevocationChange change) {
+    MirrorCleanup cleanup = new MirrorCleanup(keycloak, records, tenant);
     if (change instanceof RevocationChange.SessionEnded event) {
-      verify(tenant, event.session());
+      if (cleanup.isReplaced(event.session())) {
+        return;
+      }
+      cleanup.afterSessionEnd(event.session());
     } else if (change instanceof RevocationChange.Cutoff event && !event.session().isEmpty()) {
-      verify(tenant, event.session());
+      cleanup.afterSessionCutoff(event);
     }
     affectedFamilies(tenant.families(), change)
         .filter(family -> needsLogout(family, notice))
-        .forEach(logouts::sendAsync);
-  }
-
-  /**
-   * Removes the online and the offline login of a revoked sid. Loading them suffices, because
-   * {@link Logins#find} removes a login that it finds revoked.
-   *
-   * <p>The cluster itself only ends records that are bound to the sid. That excludes offline
-   * logins, and logins whose Jeton session has a different id than their sid.
-   */
-  private void verify(Tenant tenant, String sid) {
-    for (boolean offline : List.of(false, true)) {
-      SealedRecords.valueIfFound(
-              tenant.records().get(records.key(Logins.kind(offline).name(), sid)))
-          .map(stored -> records.open(stored, UserSessionData.class).realm)
-          .ifPresent(
-              id ->
-                  Jobs.inRealm(
-                      keycloak, id, (job, realm) -> new Logins(job).find(realm, sid, offline)));
-    }
+        .forEach(family -> logouts.sendAsync(family, () -> cleanup.afterFamilyEnd(family)));
   }
 
   /** Returns the families that a change may have ended. */

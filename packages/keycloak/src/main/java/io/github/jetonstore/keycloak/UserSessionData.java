@@ -16,6 +16,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.TreeSet;
+import java.util.stream.Stream;
 import org.keycloak.models.AuthenticatedClientSessionModel;
 import org.keycloak.models.OfflineUserSessionModel;
 import org.keycloak.models.RealmModel;
@@ -195,6 +196,23 @@ final class UserSessionData extends Entity {
    */
   long safeRestartTime() {
     return (long) endedTokensAt + RESTART_DELAY_S;
+  }
+
+  /** Returns the replaced Jeton sessions to which families of this login are still bound. */
+  List<Mirror> formerSessions() {
+    return clients.values().stream()
+        .filter(client -> client.mirror != null && client.mirror.formerSession != null)
+        .map(client -> client.mirror.formerSession)
+        .toList();
+  }
+
+  /** Returns the ids of the Jeton sessions that this login uses, except for its sid. */
+  List<String> continuations() {
+    return Stream.concat(Stream.ofNullable(mirror), formerSessions().stream())
+        .map(session -> session.id)
+        .filter(session -> !session.equals(id))
+        .distinct()
+        .toList();
   }
 
   /** Returns whether Keycloak has begun or completed the session's logout. */
