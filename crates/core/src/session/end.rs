@@ -4,7 +4,7 @@
 //! The logout also enters the *feed*, the tenant's ordered list of revocations. The feed updates
 //! *views* (resource servers' local copies of it) and the receivers of logout events.
 
-use super::index;
+use super::{continuation, index};
 use crate::codec::encode;
 use crate::command::EndSession;
 use crate::context::Context;
@@ -16,6 +16,7 @@ use crate::reply::{EventKind, RevocationCause, SessionEnded, Success};
 use crate::revocation::feed::Change;
 use crate::revocation::liveness::Liveness;
 use crate::revocation::{ended, outliving};
+use crate::rows::keys;
 use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 
@@ -77,6 +78,7 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
         if is_first_revocation {
             let no_family = None;
             ctx.event(tenant_id, no_family, EventKind::SessionEnded { session, subject });
+            end_continuations(ctx, tenant, command)?;
         } else {
             notify_views(ctx, tenant_id, session)?;
         }
@@ -87,6 +89,22 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
         clients,
         more: has_more_clients,
     }))
+}
+
+/// Ends the sessions that continue the ended one. They would outlive the row that records its end.
+fn end_continuations(
+    ctx: &mut Context<'_>,
+    tenant: &Tenant,
+    command: &EndSession,
+) -> RowsResult<()> {
+    for (session, mut row) in continuation::find_active(ctx.tenant_rows(tenant), &command.session)?
+    {
+        row.own_revocation = Some(ctx.revocation(RevocationCause::Session, command.reason.clone()));
+        ctx.write(keys::session(&tenant.id, &session), &row)?;
+        let no_family = None;
+        ctx.event(&tenant.id, no_family, EventKind::SessionEnded { session, subject: row.subject });
+    }
+    Ok(())
 }
 
 /// Adds an already ended session to the feed for views. Stream receivers are not notified again.

@@ -54,7 +54,8 @@ impl Operation {
             | Self::Consume(_)
             // These operations load one login and rewrite its row. For a family of opaque tokens,
             // they also process the token digests of two generations, at most `ALIASES_MAX` digests
-            // per generation. Ending a session lists up to `NOTIFIED_CLIENTS_MAX` clients.
+            // per generation. Ending a session lists up to `NOTIFIED_CLIENTS_MAX` clients, and ends
+            // a limited number of continuations.
             | Self::Rotate(_)
             | Self::Touch(_)
             | Self::UpdateFamily(_)
