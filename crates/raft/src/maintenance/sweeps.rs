@@ -92,7 +92,7 @@ async fn sweep_expired_rows(replica: &Replica, writes: &WriteCoordinator) -> Dur
             size.plan_next_step(proposed_commands(writes), read_expiry_growth)
         } else {
             // Even the largest step takes little time compared with a round trip to another region.
-            StepPlan { rows_max: limits::SWEEP_ROWS_MAX, are_clients_writing: false }
+            StepPlan { rows_min: 0, rows_max: limits::SWEEP_ROWS_MAX, are_clients_writing: false }
         };
         sweep_step(replica, writes, plan)
     };
@@ -116,6 +116,8 @@ fn has_expired_row(replica: &Replica) -> bool {
 
 /// The size of one sweep step, and the load under which it runs.
 struct StepPlan {
+    /// The number of rows that a step must visit for the sweep to keep up.
+    rows_min: u32,
     rows_max: u32,
     are_clients_writing: bool,
 }
@@ -183,7 +185,11 @@ impl SweepStepSize {
         // Add one to `commands` for the sweep step that is about to be proposed. Otherwise the next
         // call would count that step as a client's command.
         self.proposed_command_count = commands + 1;
-        StepPlan { rows_max: self.rows, are_clients_writing: self.last_client_write.is_some() }
+        StepPlan {
+            rows_min: self.rows_min,
+            rows_max: self.rows,
+            are_clients_writing: self.last_client_write.is_some(),
+        }
     }
 }
 
@@ -194,7 +200,7 @@ async fn sweep_step(
     writes: &WriteCoordinator,
     plan: StepPlan,
 ) -> StepOutcome<Duration> {
-    let StepPlan { rows_max, are_clients_writing } = plan;
+    let StepPlan { rows_min, rows_max, are_clients_writing } = plan;
     let period = replica.config().sweep_interval;
     if !replica.is_serving_leader() {
         return StepOutcome::Done(period);
@@ -207,7 +213,9 @@ async fn sweep_step(
         Ok(Success::Swept { more: true, .. }) => {
             let should_pause =
                 has_spent_budget(&reply, rows_max) || are_clients_writing || writes.is_busy();
-            let delay_factor = if should_pause { SWEEP_DELAY_FACTOR } else { 0 };
+            // If the steps can't be large enough to keep up, make them more frequent.
+            let pause_factor = if rows_max < rows_min { 1 } else { SWEEP_DELAY_FACTOR };
+            let delay_factor = if should_pause { pause_factor } else { 0 };
             StepOutcome::Continue { delay_factor }
         }
         Ok(Success::Swept { reclaimed: 0, .. }) => StepOutcome::Done(period * SWEEP_IDLE_FACTOR),

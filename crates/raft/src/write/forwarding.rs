@@ -306,7 +306,7 @@ impl WriteCoordinator {
                     let mut pending = PendingCommand::new(command, deadline, tag, sink, Some(from));
                     pending.caller = forwarded.caller;
                     pending.received_at = Some(now);
-                    self.enqueue(pending);
+                    self.route_forwarded(pending);
                 }
                 Err(error) => {
                     let reason = Arc::from(error.to_string());

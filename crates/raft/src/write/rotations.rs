@@ -22,6 +22,7 @@ use jeton_core::machine::StateMeta;
 use jeton_core::read::{self, RotationDryRun};
 use jeton_core::reply::Refusal;
 use jeton_core::tables::{ReadTables, TablesError};
+use jeton_storage::state::RowsError;
 use tokio::time::Instant;
 
 use super::WriteCoordinator;
@@ -62,6 +63,17 @@ impl WriteCoordinator {
         pending.stall_delay = self.replica.stall_detector().poll();
         if may_be_read || pending.stall_delay.0 > 0 {
             self.queue_for_read([pending]);
+        } else {
+            self.enqueue(pending);
+        }
+    }
+
+    /// Queues a follower's command. A follower forwards even a replay if its rows are not in
+    /// memory, and on a full disk only a read can serve that.
+    pub(super) fn route_forwarded(&self, pending: PendingCommand) {
+        let is_rotation = matches!(pending.command.operation, Operation::Rotate(_));
+        if is_rotation && self.disk_space.disk_full_error(&pending).is_some() {
+            self.route_rotation(pending);
         } else {
             self.enqueue(pending);
         }
@@ -156,9 +168,11 @@ impl WriteCoordinator {
             Ok(RotationDryRun::Reuse) if stall_delay.0 > 0 => {
                 self.decide_reuse(pending, stall_delay, timestamp);
             }
-            // The rotation took this path because of a stall, so it now gets the usual checks for
-            // disk space and duplicates.
-            Ok(_) if stall_delay.0 > 0 => self.enqueue(pending),
+            // The rotation took this path because of a stall or a full disk, so it now gets the
+            // usual checks for disk space and duplicates.
+            Ok(_) if stall_delay.0 > 0 || self.disk_space.full_disk_node().is_some() => {
+                self.enqueue(pending)
+            }
             // The rotation changes the state, so it must be proposed. It need not wait for an
             // identical pending rotation, because any duplicates have been evaluated here, too.
             Ok(_) => {
@@ -212,8 +226,13 @@ impl WriteCoordinator {
         read::try_rotation(rows, meta, now.max(meta.clock), tenant.as_ref(), request, rotate)
     }
 
-    /// Marks this node as failed because its state can't be read, and fails the command.
+    /// Fails a command whose rows can't be read. Also marks this node as failed, unless the read
+    /// has only taken too long.
     pub(super) fn fail_read(&self, pending: PendingCommand, error: &TablesError) {
+        if let Some(RowsError::ViewTooOld) = error.0.downcast_ref() {
+            let retry_after = Duration::ZERO;
+            return self.reply(pending, Err(ProposeError::NotProposed { retry_after }));
+        }
         tracing::error!(%error, "the state can't be read");
         let why = "its state can't be read";
         self.replica.fail(why);
