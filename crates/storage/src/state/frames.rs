@@ -205,10 +205,10 @@ impl Frames {
         }
     }
 
-    pub(super) fn kept_payload(&self, slot: Slot) -> Option<Bytes> {
-        let kept_payloads = self.kept_payloads.lock();
-        let (_, payload) = kept_payloads.iter().find(|(kept_slot, _)| *kept_slot == slot)?;
-        Some(payload.clone())
+    pub(super) fn kept_or_read_payload(&self, slot: Slot) -> Result<Bytes, RowsError> {
+        let kept =
+            self.kept_payloads.lock().iter().find(|(kept_slot, _)| *kept_slot == slot).cloned();
+        kept.map_or_else(|| self.payload(slot), |(_, payload)| Ok(payload))
     }
 
     /// Returns the key range of a frame. The frames' ranges cover the whole key space.

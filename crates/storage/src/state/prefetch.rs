@@ -83,10 +83,12 @@ impl PrefetchedRows {
         committed: &CommittedRows,
         misses: &[Miss],
     ) -> Vec<(Vec<u8>, Option<Bytes>)> {
+        // Starting a thread takes time, too, so each gets several reads.
+        let thread_count = THREADS_MAX.min(2 * misses.len().isqrt());
         std::thread::scope(|scope| {
             // Each thread gets adjacent keys, which may share a frame.
             let mut threads = Vec::new();
-            for share in misses.chunks(misses.len().div_ceil(THREADS_MAX)) {
+            for share in misses.chunks(misses.len().div_ceil(thread_count)) {
                 let read_share = move || -> Vec<_> {
                     share.iter().filter_map(|miss| self.read(committed, miss)).collect()
                 };
@@ -103,6 +105,9 @@ impl PrefetchedRows {
             return None;
         }
         let (key, value) = match miss {
+            Miss::Get(key) if committed.sled().is_none() => {
+                (key.clone(), committed.rows.get_without_evicting(key).ok()?)
+            }
             Miss::Get(key) => (key.clone(), committed.get(key, ReadMode::Disk).ok()?),
             Miss::Scan { from, to } => {
                 let (key, value) = committed.scan(None, from, to, 1, ReadMode::Disk).ok()?.pop()?;

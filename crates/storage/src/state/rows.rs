@@ -114,6 +114,11 @@ impl Inner {
             || self.loaded_bytes <= self.memory_bytes / MIN_CACHE_DIVISOR
     }
 
+    /// Returns whether at least an eighth of the memory is free.
+    fn is_memory_ample(&self) -> bool {
+        self.table.bytes() + self.reserved_bytes <= self.memory_bytes / 8 * 7
+    }
+
     /// Chooses the next cached frame to evict, and marks it as unloaded. Prefers frames that were
     /// not used recently. The caller must still remove that frame's rows from the in-memory table.
     fn unload_next(&mut self) -> Option<Slot> {
@@ -200,8 +205,7 @@ impl Rows {
         if Arc::ptr_eq(&inner.base, base) { Some(inner) } else { None }
     }
 
-    /// Returns whether a new base file has replaced `base`. A read of `base` may then fail, because
-    /// its file is truncated when it is deleted.
+    /// Returns whether a new base file has replaced `base`. If so, a failed read is worth a retry.
     fn is_replaced(&self, base: &Arc<Frames>) -> bool {
         !Arc::ptr_eq(&self.0.read().base, base)
     }
@@ -214,6 +218,21 @@ impl Rows {
                 Err(_) if self.is_replaced(&base) => self.get(key, mode),
                 result => result,
             },
+        }
+    }
+
+    /// Reads a row like [`Self::get`], but caches its frame only while memory is ample. Evictions
+    /// take the write lock several times, so parallel readers would queue for it.
+    pub(super) fn get_without_evicting(&self, key: &[u8]) -> Result<Option<Bytes>, RowsError> {
+        let is_memory_ample = self.0.read().is_memory_ample();
+        match self.look_up(key) {
+            RowLookup::InFrame(base, frame_index) if !is_memory_ample => {
+                let payload = base.kept_or_read_payload(frame_index)?;
+                base.keep_payload(frame_index, &payload);
+                let row = base_rows(&payload)?.into_iter().find(|(row_key, _)| *row_key == key);
+                Ok(row.map(|(_, value)| Bytes::copy_from_slice(value)))
+            }
+            _ => self.get(key, ReadMode::Disk),
         }
     }
 
@@ -242,8 +261,7 @@ impl Rows {
         frame_index: Slot,
         key: &[u8],
     ) -> Result<Option<Bytes>, RowsError> {
-        let payload =
-            base.kept_payload(frame_index).map_or_else(|| base.payload(frame_index), Ok)?;
+        let payload = base.kept_or_read_payload(frame_index)?;
         let rows = base_rows(&payload)?;
         let row_index = rows.binary_search_by_key(&key, |(key, _)| key).ok();
 
