@@ -97,22 +97,12 @@ impl<'a> Reader<'a> {
         Ok(*bytes)
     }
 
-    #[inline]
     fn read_varint(&mut self, bits: u32) -> Result<u64, PlainError> {
-        if let [byte @ ..0x80, remaining @ ..] = self.rest {
-            self.rest = remaining;
-            return Ok(u64::from(*byte));
-        }
-        self.read_long_varint(bits.div_ceil(7) as usize)
-    }
-
-    #[inline(never)]
-    fn read_long_varint(&mut self, bytes_max: usize) -> Result<u64, PlainError> {
         let mut number = 0;
-        for (index, &byte) in self.rest.iter().take(bytes_max).enumerate() {
-            number |= u64::from(byte & 0x7f) << (7 * index);
+        for shift in (0..bits).step_by(7) {
+            let [byte] = self.read_array()?;
+            number |= u64::from(byte & 0x7f) << shift;
             if byte < 0x80 {
-                self.rest = &self.rest[index + 1..];
                 return Ok(number);
             }
         }
@@ -196,7 +186,6 @@ impl PlainCodec for u64 {
         }
     }
 
-    #[inline]
     fn read(reader: &mut Reader<'_>) -> Result<Self, PlainError> {
         if reader.delta_base.is_some() {
             reader.read_varint(Self::BITS)
