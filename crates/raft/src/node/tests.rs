@@ -184,6 +184,9 @@ async fn node_stall_during_grace_defers_reuse_detection() {
     };
 
     tokio::time::sleep(retry_after).await;
+    // A stall begins at the detector's last sample, which must not lie within the first stall's
+    // drain window.
+    assert_eq!(node.inner.components.replica.stall_detector().poll(), DurationMs(0));
     // Simulate a second stall of the node. The token's grace ended before this stall began, so the
     // stall can't have made the token late, and the node reports reuse.
     clock.0.store(rotated_at.plus(DurationMs(10_000)).0, Ordering::Release);
