@@ -419,6 +419,11 @@ LONG = [
         needs="cargo",
         locks="cargo",
     ),
+    long_check(
+        "instructions",
+        "cargo build --locked --profile profiling; scripts/bench/instructions --check --seconds 45",
+        needs="cargo valgrind",
+    ),
     long_check("python", "packages/python/check"),
     long_check("typescript", "packages/typescript/check", needs="npm"),
     long_check("go", "packages/go/check", needs="go"),

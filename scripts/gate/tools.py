@@ -21,6 +21,7 @@ DEBIAN_PACKAGES = {
     "strip": "binutils",
     "systemd-analyze": "systemd",
     "systemd-nspawn": "systemd-container",
+    "valgrind": "valgrind",
 }
 
 
