@@ -75,9 +75,9 @@ const LIKELY_SEEDS: [(PlantedFault, u64); 9] = [
     (PlantedFault::IgnoredPromise, 1),
     (PlantedFault::MissedShortcut, 1),
     (PlantedFault::ShortWait, 1_000_020),
-    (PlantedFault::UncountedVotes, 38),
+    (PlantedFault::UncountedVotes, 27),
     (PlantedFault::UnsyncedPromise, 1),
-    (PlantedFault::WallTimeLease, 4),
+    (PlantedFault::WallTimeLease, 6),
 ];
 /// The number of short simulations that run twice with the same seed, to check that they are
 /// deterministic.
