@@ -1,5 +1,6 @@
-//! `EndSession`: logs a user out. It writes one row, which ends the session and revokes everything
-//! that is bound to it. Returns the clients to notify (OpenID Connect Back-Channel Logout 1.0).
+//! `EndSession`: logs a user out. It marks the rows of the session and its continuations, which
+//! revokes everything that is bound to them. Returns the clients to notify (OpenID Connect
+//! Back-Channel Logout 1.0).
 //!
 //! The logout also enters the *feed*, the tenant's ordered list of revocations. The feed updates
 //! *views* (resource servers' local copies of it) and the receivers of logout events.
