@@ -459,6 +459,7 @@ LONG = [
     ),
     long_check("redis-limiter", "tests/interop/redis/frameworks/check limiter", needs="mvn"),
     long_check("redis-bottleneck", "tests/interop/redis/frameworks/check bottleneck", needs="npm"),
+    long_check("redis-tags", "tests/interop/redis/frameworks/check tags", needs="apt-get"),
     long_check("move-out", "tests/interop/move-out/check", needs="initdb"),
     long_check("import", "tests/interop/import/check", needs="initdb"),
     long_check("exports", "tests/interop/exports/check", needs="initdb micromamba"),

@@ -3,6 +3,7 @@
 //! Pipelined commands on keys run as a group: in a single read if none of them writes, and
 //! otherwise in a single log entry.
 
+mod cache_tags;
 pub(crate) mod eval;
 pub(crate) mod handshake;
 mod info;

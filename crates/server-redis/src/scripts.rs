@@ -17,10 +17,12 @@
 //! - The scripts of a pipeline share a draft regardless of their keys.
 //! - Scripts on a contended key [run at the leader](relay).
 
+mod backlog;
 mod batch;
 mod batch_state;
 mod cache;
 mod contended;
+pub(crate) mod errors;
 mod key_worker;
 pub(crate) mod relay;
 mod removals;
@@ -84,10 +86,13 @@ pub(crate) struct ScriptJob {
     disconnect: DisconnectFlag,
     permit: Permit,
     /// If the script or transaction is still queued at this time, it fails with a timeout error.
-    deadline: Instant,
+    deadline: Mutex<Instant>,
     /// If another node forwarded this job, the Raft term in which this node received it as the
     /// leader.
     relay_term: Option<u64>,
+    /// Whether the connection can do this job in parts. The job then fails at its first conflict,
+    /// and gets no larger budget.
+    has_fallback: bool,
 }
 
 impl ScriptJob {
@@ -97,8 +102,12 @@ impl ScriptJob {
         disconnect: DisconnectFlag,
         permit: Permit,
     ) -> Self {
-        let deadline = Instant::now() + SCRIPT_WAIT_MAX;
-        Self { items, guards, disconnect, permit, deadline, relay_term: None }
+        let deadline = Mutex::new(Instant::now() + SCRIPT_WAIT_MAX);
+        Self { items, guards, disconnect, permit, deadline, relay_term: None, has_fallback: false }
+    }
+
+    pub(crate) fn with_fallback(self, has_fallback: bool) -> Self {
+        Self { has_fallback, ..self }
     }
 
     /// Returns whether another node forwarded this job to this node as the leader, and this node
@@ -108,13 +117,20 @@ impl ScriptJob {
         self.relay_term.is_some_and(|term| node.leader_term() != Some(term))
     }
 
+    fn deadline(&self) -> Instant {
+        *self.deadline.lock()
+    }
+
+    fn scripts(&self) -> impl Iterator<Item = &Script> {
+        self.items.iter().filter_map(|item| match item {
+            Item::Script(script) => Some(script),
+            _ => None,
+        })
+    }
+
     /// Returns the first key that the job's scripts declare.
     fn first_key(&self) -> Bytes {
-        let key = self.items.iter().find_map(|item| match item {
-            Item::Script(script) => script.keys.first().cloned(),
-            _ => None,
-        });
-        key.unwrap_or_default()
+        self.scripts().find_map(|script| script.keys.first().cloned()).unwrap_or_default()
     }
 }
 
@@ -185,7 +201,8 @@ impl Scripts {
         jobs: Vec<ScriptJob>,
     ) -> Vec<GuardedResult> {
         // To relay is to forward to the leader. It pays only if commits are slow (`is_far`).
-        let may_relay = services.node.is_far() && !jobs.iter().any(|job| job.permit.is_audited());
+        let may_relay = services.node.is_far()
+            && !jobs.iter().any(|job| job.permit.is_audited() || job.has_fallback);
         self.run_or_relay(services, tenant, db, jobs, may_relay).await
     }
 
@@ -263,8 +280,4 @@ impl Scripts {
             );
         }
     }
-}
-
-fn not_run_error() -> RedisError {
-    RedisError::new("ERR the script could not be run")
 }

@@ -8,6 +8,7 @@ use jeton_server_base::admission::{LimitPolicy, Permit};
 use jeton_wire::resp::Request;
 use tokio::time::Instant;
 
+use super::cache_tags::TagInvalidation;
 use super::{CommandResult, RedisConnectionState};
 use crate::command_table::{self, to_lowercase};
 use crate::lua::{Script, sha1};
@@ -88,6 +89,7 @@ impl RedisConnectionState {
         // Prepare a job for each script, up to the first that is invalid or exceeds a limit.
         let mut memory = self.server.pinned_memory.new_reservation(Some(&tenant));
         let mut jobs = Vec::new();
+        let mut invalidations = Vec::new();
         for (index, words) in commands.iter().enumerate() {
             let command_name = to_lowercase(&words[0]);
             let args = &words[1..];
@@ -106,9 +108,10 @@ impl RedisConnectionState {
                 let Ok(permit) = self.admit(&tenant, LimitPolicy::Always, flushes) else { break };
                 permits.push(permit);
             }
-            let permit = permits[index].clone();
-            let items = vec![Item::Script(script)];
-            jobs.push(ScriptJob::new(items, Vec::new(), self.disconnect.clone(), permit));
+            let invalidation = TagInvalidation::recognize(&script);
+            let job = self.new_job(&permits[index], vec![Item::Script(script)], Vec::new());
+            jobs.push(job.with_fallback(invalidation.is_some()));
+            invalidations.push(invalidation);
         }
 
         let results =
@@ -119,15 +122,18 @@ impl RedisConnectionState {
         self.pending_permits = permits.split_off(results.len());
 
         let mut replies = Vec::with_capacity(results.len());
-        for (result, words) in results.into_iter().zip(commands) {
-            match result {
-                Ok(job_replies) => {
-                    let label = command_table::metric_label(&to_lowercase(&words[0]));
-                    self.record_command(label, started);
-                    replies.push(only_reply(job_replies.unwrap_or_default()));
+        for (index, (result, invalidation)) in results.into_iter().zip(invalidations).enumerate() {
+            let result = match result {
+                Ok(job_replies) => Ok(only_reply(job_replies.unwrap_or_default())),
+                Err(error) => {
+                    self.invalidate_in_parts(&permits[index], &tenant, invalidation, error).await
                 }
-                Err(error) => replies.push(error.into()),
+            };
+            if result.is_ok() {
+                let label = command_table::metric_label(&to_lowercase(&commands[index][0]));
+                self.record_command(label, started);
             }
+            replies.push(result.unwrap_or_else(RedisReply::Error));
         }
         Some(replies)
     }
@@ -165,19 +171,21 @@ impl RedisConnectionState {
         memory
             .add(script.text.len() + argument_bytes(&script.keys) + argument_bytes(&script.args))?;
         let permit = self.admit_operation(tenant).await?;
+        let invalidation = TagInvalidation::recognize(&script);
 
-        let replies = loop {
-            let items = vec![Item::Script(script.clone())];
+        loop {
             let guards = self.watched_keys.absent_key_guards(self.db);
-            match self.run_scripts(&permit, tenant, items, guards).await? {
-                Some(replies) => break replies,
+            let job = self.new_job(&permit, vec![Item::Script(script.clone())], guards);
+            match self.run_job(tenant, job.with_fallback(invalidation.is_some())).await {
+                Ok(Some(replies)) => return Ok(only_reply(replies)),
                 // The script did not run, because a key under `WATCH` has changed. Remember that
                 // `EXEC` must fail, and retry the script without checking the watched keys.
-                None => self.watched_keys.is_changed = true,
+                Ok(None) => self.watched_keys.is_changed = true,
+                Err(error) => {
+                    return self.invalidate_in_parts(&permit, tenant, invalidation, error).await;
+                }
             }
-        };
-
-        Ok(only_reply(replies))
+        }
     }
 
     /// Parses the arguments of `EVAL` or `EVALSHA`. `source` is the resolved text for `EVALSHA`.
@@ -229,8 +237,15 @@ impl RedisConnectionState {
         items: Vec<Item>,
         guards: Vec<RedisKeyGuard>,
     ) -> GuardedResult {
+        self.run_job(tenant, self.new_job(permit, items, guards)).await
+    }
+
+    fn new_job(&self, permit: &Permit, items: Vec<Item>, guards: Vec<RedisKeyGuard>) -> ScriptJob {
+        ScriptJob::new(items, guards, self.disconnect.clone(), permit.clone())
+    }
+
+    async fn run_job(&self, tenant: &TenantId, job: ScriptJob) -> GuardedResult {
         check_not_stalled(&self.server.services()?.node, self.received_at)?;
-        let job = ScriptJob::new(items, guards, self.disconnect.clone(), permit.clone());
         let mut results =
             self.server.scripts.run(self.server.services()?, tenant, self.db, vec![job]).await;
         results.pop().expect("the first job always has a result")

@@ -402,7 +402,7 @@ impl RedisConnectionState {
         Ok(KeyReader { reads, now })
     }
 
-    /// Returns a reader without a read barrier, for statistics. It may miss the latest changes.
+    /// Returns a reader without a read barrier. It may miss the latest changes.
     pub(super) fn local_reader<'a>(
         &'a self,
         tenant: &'a TenantId,

@@ -108,6 +108,10 @@ impl DisconnectFlag {
         self.is_disconnected.store(true, Ordering::Relaxed);
     }
 
+    pub(crate) fn is_disconnected(&self) -> bool {
+        self.is_disconnected.load(Ordering::Relaxed)
+    }
+
     /// Returns whether a script was aborted because its client had disconnected. If so, the
     /// commands that the client pipelined after that script must not run.
     pub(crate) fn has_stopped_script(&self) -> bool {
@@ -188,7 +192,7 @@ impl ScriptBudget {
             return Ok(());
         }
 
-        if self.disconnect.is_disconnected.load(Ordering::Relaxed) {
+        if self.disconnect.is_disconnected() {
             self.disconnect.has_stopped_script.store(true, Ordering::Relaxed);
             return Err(self.refuse(RedisError::new(
                 "ERR the script was stopped, because its client has closed the connection. \

@@ -23,7 +23,8 @@ use jeton_core::redis::Draft;
 use jeton_core::reply::RedisReply;
 
 use super::batch_state::BatchState;
-use super::{Item, ScriptJob, not_run_error};
+use super::errors::not_run_error;
+use super::{Item, ScriptJob};
 use crate::lua::{
     BudgetSize, CommandCallback, Interpreter, SLOW_SCRIPT_THRESHOLD, ScriptBudget, thread_cpu_time,
 };
@@ -231,8 +232,9 @@ mod tests {
                 guards,
                 disconnect,
                 permit: jeton_server_base::admission::Permit::internal(),
-                deadline: Instant::now(),
+                deadline: Instant::now().into(),
                 relay_term: None,
+                has_fallback: false,
             })
         };
         let jobs: Vec<_> = texts.iter().map(make_job).collect();

@@ -24,12 +24,13 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::batch::BatchOutcome;
+use super::errors::{contention_error, may_succeed_in_parts, not_run_error, queue_timeout_error};
 use super::threads::ThreadPermit;
-use super::{QueueKey, SCRIPT_WAIT_MAX, ScriptJob, Scripts, not_run_error};
+use super::{QueueKey, QueuedJobs, SCRIPT_WAIT_MAX, ScriptJob, Scripts};
 use crate::channels::Channels;
 use crate::errors::{count_refusal, failure_to_error, refusal_to_error};
 use crate::lua::BudgetSize;
-use crate::proposal::{COMMAND_TIMEOUT, GuardedResult, cluster_level, propose};
+use crate::proposal::{COMMAND_TIMEOUT, GuardedResult, check_not_stalled, cluster_level, propose};
 
 /// Wall-clock timeout for a script thread, which may get little CPU time on a busy machine.
 const THREAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -108,17 +109,23 @@ enum ConflictAction {
     Retry,
     /// Return the jobs to their connections, which queue them again.
     Reschedule,
-    /// Fail the first job, whose deadline has passed.
+    /// Fail the first job, because its deadline has passed or it has a fallback.
     GiveUp,
 }
 
 impl KeyWorker {
     /// Runs batches until the key's queue is empty, and sends the results to the connections.
     pub(super) async fn drain_queue(self) {
+        let mut is_second_attempt = false;
         while let Some(NextBatch { jobs, may_relay }) = self.next_jobs() {
-            let results = self.run_batch(&jobs, may_relay).await;
-            let mut results =
-                results.unwrap_or_else(|error| vec![Err(error); jobs.len()]).into_iter();
+            let results = self.run_batch(&jobs, may_relay, BudgetSize::Ordinary).await;
+            let results = results.unwrap_or_else(|error| vec![Err(error); jobs.len()]);
+            is_second_attempt =
+                !is_second_attempt && self.prepare_second_attempt(&jobs[0], &results).await;
+            if is_second_attempt {
+                continue;
+            }
+            let mut results = results.into_iter();
 
             let mut queues = self.scripts.queues.lock();
             let Some(queue) = queues.get_mut(&self.queue_key) else { return };
@@ -134,13 +141,41 @@ impl KeyWorker {
         }
     }
 
+    /// Releases the [backlog](super::backlog) of a batch's first job, if that has failed. Returns
+    /// whether the batch should run again.
+    async fn prepare_second_attempt(&self, job: &ScriptJob, results: &[GuardedResult]) -> bool {
+        let Some(Err(error)) = results.first() else { return false };
+        let started = Instant::now();
+        if !self.release_backlogs(job, error).await {
+            return false;
+        }
+
+        if check_not_stalled(&self.services.node, started).is_ok() {
+            self.renew_deadlines();
+        }
+        may_succeed_in_parts(error)
+    }
+
+    /// Lets the queued jobs begin their wait again, unless their client or the node that forwarded
+    /// them may have given up.
+    fn renew_deadlines(&self) {
+        let queues = self.scripts.queues.lock();
+        let Some(queue) = queues.get(&self.queue_key) else { return };
+        for job in queue.iter().flat_map(|queued| &queued.jobs) {
+            if job.relay_term.is_none() && !job.disconnect.is_disconnected() {
+                *job.deadline.lock() = Instant::now() + SCRIPT_WAIT_MAX;
+            }
+        }
+    }
+
     /// Returns the jobs for the next batch, or removes the queue if it is empty. Jobs stay in the
     /// queue until they have results.
     fn next_jobs(&self) -> Option<NextBatch> {
         let mut queues = self.scripts.queues.lock();
         let queue = queues.get_mut(&self.queue_key)?;
         let now = Instant::now();
-        while let Some(expired) = queue.pop_front_if(|first| first.jobs[0].deadline <= now) {
+        let has_expired = |queued: &QueuedJobs| queued.jobs[0].deadline() <= now;
+        while let Some(expired) = queue.pop_front_if(|first| has_expired(first)) {
             let _ = expired.result_sender.send(vec![Err(queue_timeout_error())]);
         }
 
@@ -149,12 +184,26 @@ impl KeyWorker {
             return None;
         };
 
-        let next_batch_jobs = || queue.iter().flat_map(|queued| &queued.jobs).take(BATCH_JOBS_MAX);
+        // A job whose deadline was renewed may be ahead of one that has expired.
+        let waiting = queue.iter().take_while(|queued| !has_expired(queued));
+        let next_batch_jobs =
+            || waiting.clone().flat_map(|queued| &queued.jobs).take(BATCH_JOBS_MAX);
         // A batch is proposed on behalf of its first job's caller. So a job that must appear in the
         // audit log runs alone, to be recorded with its own caller.
         let batch_size = next_batch_jobs().take_while(|job| !job.permit.is_audited()).count();
         let jobs = next_batch_jobs().take(batch_size.max(1)).cloned().collect();
         Some(NextBatch { jobs, may_relay: first.may_relay })
+    }
+
+    /// Runs a job that is not in the queue. Returns `None` if it would have to be scheduled again.
+    pub(super) async fn run_alone(
+        &self,
+        job: ScriptJob,
+        size: BudgetSize,
+    ) -> Option<GuardedResult> {
+        let may_relay = false;
+        let results = self.run_batch(&[Arc::new(job)].into(), may_relay, size).await;
+        results.unwrap_or_else(|error| vec![Err(error)]).pop()
     }
 
     /// Runs `jobs` against one uncommitted copy of the keys, and writes their changes as one log
@@ -171,11 +220,11 @@ impl KeyWorker {
         &self,
         jobs: &Arc<[Arc<ScriptJob>]>,
         may_relay: bool,
+        mut budget_size: BudgetSize,
     ) -> Result<Vec<GuardedResult>, RedisError> {
         let tenant = &self.queue_key.tenant;
         let first_job = &jobs[0];
         let mut jobs = Arc::clone(jobs);
-        let mut budget_size = BudgetSize::Ordinary;
 
         // Confirming that this node is up to date (a read barrier) also yields the cluster's time.
         // If that takes a long round trip, the first attempt skips it and estimates the time.
@@ -196,7 +245,7 @@ impl KeyWorker {
                     self.scripts.large_budget_thread.acquire(tenant)
                 }
             };
-            let Ok(permit) = timeout_at(first_job.deadline, permit).await else {
+            let Ok(permit) = timeout_at(first_job.deadline(), permit).await else {
                 return Ok(vec![Err(queue_timeout_error())]);
             };
             if jobs.iter().any(|job| job.is_outdated(&self.services.node)) {
@@ -214,7 +263,7 @@ impl KeyWorker {
                 next_budget,
                 ..
             } = self.run_on_thread(permit, now, Arc::clone(&jobs), budget_size).await?;
-            if let Some(larger) = next_budget {
+            if let Some(larger) = next_budget.filter(|_| !first_job.has_fallback) {
                 budget_size = larger;
                 jobs = jobs[..1].into();
                 continue;
@@ -263,7 +312,7 @@ impl KeyWorker {
     }
 
     fn handle_conflict(&self, jobs: &[Arc<ScriptJob>], may_relay: bool) -> ConflictAction {
-        if Instant::now() >= jobs[0].deadline {
+        if Instant::now() >= jobs[0].deadline() || jobs[0].has_fallback {
             return ConflictAction::GiveUp;
         }
 
@@ -388,17 +437,4 @@ fn is_caused_by_one_job(error: &RedisError) -> bool {
             | RedisError::TooCostly
             | RedisError::ValueTooLarge { .. }
     )
-}
-
-fn contention_error() -> RedisError {
-    RedisError::new("TRYAGAIN other clients keep changing the keys of this script")
-}
-
-fn queue_timeout_error() -> RedisError {
-    let message = format!(
-        "TRYAGAIN the script has waited {} s for other scripts, and was not run (SCRIPT_WAIT_MAX): \
-         send this tenant's slow scripts less often, or use another node",
-        SCRIPT_WAIT_MAX.as_secs()
-    );
-    RedisError::over_limit("SCRIPT_WAIT_MAX", &message)
 }

@@ -1,5 +1,6 @@
 //! Tests the Redis protocol on the client port at the wire level.
 
+mod backlogs;
 mod channels;
 mod costs;
 mod owners;

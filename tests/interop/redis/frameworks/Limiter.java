@@ -12,8 +12,8 @@ import redis.clients.jedis.Jedis;
 
 /** Redisson's rate limiter after a long pause, as a program of run.py: Limiter PORT DIRECTORY */
 public class Limiter {
-  /** The default suits a debug build, whose Lua is several times slower. */
-  static final int PERMITS = Integer.parseInt(System.getenv().getOrDefault("PERMITS", "200000"));
+  /** By default, more permits than one command can read. */
+  static final int PERMITS = Integer.parseInt(System.getenv().getOrDefault("PERMITS", "800000"));
   static final int PERMITS_PER_COMMAND = 1_000;
   static final int TIMEOUT_MS = 60_000;
 

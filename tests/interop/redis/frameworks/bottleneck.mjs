@@ -9,6 +9,7 @@ import { Redis } from 'ioredis'
 const [port, directory] = process.argv.slice(2)
 const address = { host: '127.0.0.1', port: Number(port) }
 const JOBS = Number(process.env.JOBS ?? 100000)
+const LIVE_JOBS = Number(process.env.LIVE_JOBS ?? 30000)
 const JOBS_PER_COMMAND = 1000
 
 const report = (error) => console.log(`Bottleneck: ${error.message}`)
@@ -28,7 +29,8 @@ async function addJobs(length) {
   return ids
 }
 
-const lastingJobs = await addJobs(100)
+const lastingJobs = []
+while (lastingJobs.length < LIVE_JOBS) lastingJobs.push(...(await addJobs(JOBS_PER_COMMAND)))
 for (let count = 0; count < JOBS; count += JOBS_PER_COMMAND) {
   const ids = await addJobs(JOBS_PER_COMMAND)
   await redis.zadd('expirations', ...ids.flatMap((id) => [count, id]))

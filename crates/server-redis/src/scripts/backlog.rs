@@ -1,0 +1,137 @@
+//! Releases the *backlog* of a rate limiter in parts: its jobs or permits that have expired.
+//!
+//! Bottleneck and Redisson release the whole backlog at the start of each script. Once that exceeds
+//! the budget, every call would fail, and the backlog would never shrink. A script can't be split
+//! in general, because it is atomic. So for these libraries, a script of our own releases the
+//! oldest entries, as an earlier call of the library would have done.
+//!
+//! Each part is atomic and keeps the limiter's counters right, so a crash needs no repair. One
+//! expired entry always remains, so that the library's script still does what follows a release,
+//! such as waking up its other clients.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use jeton_core::command::RedisError;
+use jeton_core::reply::RedisReply;
+use jeton_server_base::admission::Permit;
+use tokio::time::Instant;
+
+use super::errors::{has_missed_turn, is_too_large, may_succeed_in_parts};
+use super::key_worker::KeyWorker;
+use super::{Item, ScriptJob};
+use crate::lua::{BudgetSize, DisconnectFlag, Script, sha1};
+
+/// The longest time for which one call releases parts. A later call continues.
+const RELEASE_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// How to recognize a library's script, and how to release its backlog.
+struct Limiter {
+    /// Texts that all occur in the library's script.
+    markers: &'static [&'static str],
+    key_count: usize,
+    /// The index of the argument with the caller's time.
+    time_argument: usize,
+    /// Gets the same keys, that time and a count. Returns how many entries it has released.
+    release_script: &'static str,
+    part_size: usize,
+}
+
+const BOTTLENECK: Limiter = Limiter {
+    markers: &["job_expirations_key = KEYS[3]", "client_running_key = KEYS[5]", "process_tick(now"],
+    key_count: 8,
+    time_argument: 0,
+    release_script: include_str!("backlog/bottleneck.lua"),
+    part_size: 500,
+};
+
+const REDISSON_ACQUIRE: Limiter = Limiter {
+    markers: &["RateLimiter is not initialized", "'Bc0I'", "0, tonumber(ARGV[2]) - interval"],
+    key_count: 5,
+    time_argument: 1,
+    release_script: include_str!("backlog/redisson.lua"),
+    part_size: 20_000,
+};
+
+const REDISSON_AVAILABLE_PERMITS: Limiter = Limiter {
+    markers: &["RateLimiter is not initialized", "'Bc0I'", "0, tonumber(ARGV[1]) - interval"],
+    time_argument: 0,
+    ..REDISSON_ACQUIRE
+};
+
+/// The backlog of one rate limiter, as of one call.
+struct Backlog<'a> {
+    release_script: &'static str,
+    keys: &'a [Bytes],
+    time: &'a Bytes,
+    part_size: usize,
+}
+
+impl<'a> Backlog<'a> {
+    /// Returns the backlog that `script` releases, if it belongs to a known rate limiter.
+    fn of(script: &'a Script) -> Option<Self> {
+        let text = str::from_utf8(&script.text).ok().filter(|_| !script.only_reads)?;
+        let limiters = [BOTTLENECK, REDISSON_ACQUIRE, REDISSON_AVAILABLE_PERMITS];
+        let limiter = limiters.into_iter().find(|limiter| {
+            script.keys.len() == limiter.key_count
+                && limiter.markers.iter().all(|marker| text.contains(marker))
+        })?;
+
+        Some(Self {
+            release_script: limiter.release_script,
+            keys: &script.keys,
+            time: script.args.get(limiter.time_argument)?,
+            part_size: limiter.part_size,
+        })
+    }
+
+    /// Returns the script that releases the next part.
+    fn next_part(&self) -> Script {
+        Script {
+            digest: sha1(self.release_script.as_bytes()).into(),
+            text: self.release_script.into(),
+            keys: self.keys.to_vec(),
+            args: vec![self.time.clone(), self.part_size.to_string().into()],
+            only_reads: false,
+        }
+    }
+}
+
+impl KeyWorker {
+    /// Releases the backlogs of a job that has failed with `error`. Returns whether there were any.
+    pub(super) async fn release_backlogs(&self, job: &ScriptJob, error: &RedisError) -> bool {
+        // A client that always gives up before its script ends would never get rid of its backlog.
+        if !may_succeed_in_parts(error) && !job.disconnect.has_stopped_script() {
+            return false;
+        }
+
+        let deadline = Instant::now() + RELEASE_TIME_MAX;
+        let backlogs: Vec<_> = job.scripts().filter_map(Backlog::of).collect();
+        let mut has_released = false;
+        for backlog in backlogs {
+            has_released |= self.release(backlog, &job.permit, deadline).await;
+        }
+        has_released
+    }
+
+    /// Releases parts until none is left, or one fails. Returns whether it has released any.
+    async fn release(&self, mut backlog: Backlog<'_>, permit: &Permit, deadline: Instant) -> bool {
+        let mut has_released = false;
+        while backlog.part_size > 0 && Instant::now() < deadline {
+            let items = vec![Item::Script(backlog.next_part())];
+            let part = ScriptJob::new(items, Vec::new(), DisconnectFlag::default(), permit.clone());
+            // The first part finds out quickly whether there is a backlog. The others use the
+            // thread of the large budget, where they delay no ordinary script.
+            let size = if has_released { BudgetSize::Large } else { BudgetSize::Ordinary };
+            match self.run_alone(part, size).await {
+                Some(Ok(Some(replies))) if matches!(replies[..], [RedisReply::Int(1..)]) => {
+                    has_released = true;
+                }
+                Some(Err(error)) if is_too_large(&error) => backlog.part_size /= 2,
+                Some(Err(error)) if has_released && has_missed_turn(&error) => {}
+                _ => break,
+            }
+        }
+        has_released
+    }
+}
