@@ -22,12 +22,14 @@ use bytes::Bytes;
 use jeton_core::oauth_client::Reach;
 use jeton_core::read;
 use jeton_server_base::calls::failures::storage_failure;
+use jeton_server_base::calls::local_state::catch_up;
 use jeton_server_base::resources::random::random;
 use jeton_wire::decode;
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::refusal::Code;
 
 use super::error::{NO_CACHE_HEADERS, OAuthError};
+use super::signed_tokens::RevocationOutcome;
 use super::{ClientRequest, reference_tokens, signed_tokens};
 
 /// Handles a revocation request. The module's documentation lists the responses.
@@ -45,7 +47,7 @@ pub(super) async fn revoke(request: &ClientRequest) -> Result<Response, OAuthErr
     // nodes check tokens without the leader (local checks), each revocation has to wait for the
     // other nodes.
     let family_revocation = async {
-        let Some(token) = token else { return Ok(false) };
+        let Some(token) = token.clone() else { return Ok(false) };
         revoke_family(request, token).await
     };
     let (had_family, signed_outcome) =
@@ -59,6 +61,13 @@ pub(super) async fn revoke(request: &ClientRequest) -> Result<Response, OAuthErr
     }
     let signed_outcome = signed_outcome?;
     if !had_family {
+        if let (Some(token), RevocationOutcome::NotSigned) = (&token, &signed_outcome)
+            && !token.opaque_digest.is_empty()
+        {
+            // Nothing was found. But a lagging node may not have known a new client's token kind.
+            catch_up(&request.endpoints.dispatcher.services().node, request.deadline).await?;
+            revoke_records(request, token).await?;
+        }
         signed_outcome.require_ended(request)?;
     }
     Ok(NO_CACHE_HEADERS.into_response())
