@@ -17,13 +17,13 @@ use jeton_core::reply::RedisReply;
 use jeton_server_base::admission::Permit;
 use tokio::time::Instant;
 
-use super::errors::{has_missed_turn, is_too_large, may_succeed_in_parts};
+use super::errors::{contention_error, is_too_large, may_succeed_in_parts, queue_timeout_error};
 use super::key_worker::KeyWorker;
 use super::{Item, ScriptJob};
 use crate::lua::{BudgetSize, DisconnectFlag, Script, sha1};
 
 /// The longest time for which one call releases parts. A later call continues.
-const RELEASE_TIME_MAX: Duration = Duration::from_secs(60);
+const RELEASE_TIME_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// How to recognize a library's script, and how to release its backlog.
 struct Limiter {
@@ -42,7 +42,7 @@ const BOTTLENECK: Limiter = Limiter {
     key_count: 8,
     time_argument: 0,
     release_script: include_str!("backlog/bottleneck.lua"),
-    part_size: 500,
+    part_size: 2_000,
 };
 
 const REDISSON_ACQUIRE: Limiter = Limiter {
@@ -98,7 +98,8 @@ impl<'a> Backlog<'a> {
 }
 
 impl KeyWorker {
-    /// Releases the backlogs of a job that has failed with `error`. Returns whether there were any.
+    /// Releases the backlogs of a job that has failed with `error`. Returns whether they are gone,
+    /// which may also be the work of another node.
     pub(super) async fn release_backlogs(&self, job: &ScriptJob, error: &RedisError) -> bool {
         // A client that always gives up before its script ends would never get rid of its backlog.
         if !may_succeed_in_parts(error) && !job.disconnect.has_stopped_script() {
@@ -107,31 +108,38 @@ impl KeyWorker {
 
         let deadline = Instant::now() + RELEASE_TIME_MAX;
         let backlogs: Vec<_> = job.scripts().filter_map(Backlog::of).collect();
-        let mut has_released = false;
+        let has_limiter = !backlogs.is_empty();
         for backlog in backlogs {
-            has_released |= self.release(backlog, &job.permit, deadline).await;
+            if !self.release(backlog, &job.permit, deadline).await {
+                return false;
+            }
         }
-        has_released
+        has_limiter
     }
 
-    /// Releases parts until none is left, or one fails. Returns whether it has released any.
+    /// Releases parts until none is left, and returns whether it got that far.
     async fn release(&self, mut backlog: Backlog<'_>, permit: &Permit, deadline: Instant) -> bool {
-        let mut has_released = false;
+        // The first part finds out quickly whether there is a backlog. The others use the thread of
+        // the large budget, where they delay no ordinary script.
+        let mut size = BudgetSize::Ordinary;
         while backlog.part_size > 0 && Instant::now() < deadline {
             let items = vec![Item::Script(backlog.next_part())];
             let part = ScriptJob::new(items, Vec::new(), DisconnectFlag::default(), permit.clone());
-            // The first part finds out quickly whether there is a backlog. The others use the
-            // thread of the large budget, where they delay no ordinary script.
-            let size = if has_released { BudgetSize::Large } else { BudgetSize::Ordinary };
             match self.run_alone(part, size).await {
-                Some(Ok(Some(replies))) if matches!(replies[..], [RedisReply::Int(1..)]) => {
-                    has_released = true;
-                }
+                Some(Ok(Some(replies))) => match replies[..] {
+                    [RedisReply::Int(0)] => return true,
+                    [RedisReply::Int(_)] => {}
+                    _ => return false,
+                },
                 Some(Err(error)) if is_too_large(&error) => backlog.part_size /= 2,
-                Some(Err(error)) if has_released && has_missed_turn(&error) => {}
-                _ => break,
+                // Another node is probably releasing the same backlog.
+                Some(Err(error)) if error == contention_error() => {}
+                Some(Err(error)) if size == BudgetSize::Large && error == queue_timeout_error() => {
+                }
+                _ => return false,
             }
+            size = BudgetSize::Large;
         }
-        has_released
+        false
     }
 }

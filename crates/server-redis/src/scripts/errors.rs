@@ -15,7 +15,7 @@ pub(crate) fn is_too_large(error: &RedisError) -> bool {
 }
 
 /// Returns whether other scripts or writes have held up a script until it gave up.
-pub(super) fn has_missed_turn(error: &RedisError) -> bool {
+fn has_missed_turn(error: &RedisError) -> bool {
     *error == contention_error() || *error == queue_timeout_error()
 }
 

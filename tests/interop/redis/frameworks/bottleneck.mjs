@@ -1,6 +1,6 @@
 // Bottleneck after a client has died with many jobs, as a program of run.py: bottleneck.mjs PORT DIRECTORY
 import assert from 'node:assert/strict'
-import { existsSync, writeFileSync } from 'node:fs'
+import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import Bottleneck from 'bottleneck'
@@ -15,9 +15,14 @@ const JOBS_PER_COMMAND = 1000
 const report = (error) => console.log(`Bottleneck: ${error.message}`)
 const randomId = () => Math.random().toString(36).slice(2)
 const redis = new Redis(address).on('error', report)
-const limiter = new Bottleneck({ id: 'old', datastore: 'ioredis', clientOptions: address })
-limiter.on('error', report)
-await limiter.ready()
+
+async function startLimiter(clientOptions) {
+  const limiter = new Bottleneck({ id: 'old', datastore: 'ioredis', clientOptions })
+  limiter.on('error', report)
+  await limiter.ready()
+  return limiter
+}
+const limiter = await startLimiter(address)
 
 // Writes what schedule() would have written for running jobs, and returns their ids.
 const deadClient = randomId()
@@ -38,7 +43,10 @@ for (let count = 0; count < JOBS; count += JOBS_PER_COMMAND) {
 // The limiter's heartbeat must not see the expirations before they are complete.
 await redis.rename('expirations', 'b_old_job_expirations')
 
+// All nodes meet the backlog at once. A limiter whose start fails would never recover.
 const startedAt = Date.now()
+const nodes = readFileSync(join(directory, 'nodes'), 'utf8').split('\n')
+await Promise.all(nodes.map((node) => startLimiter({ ...address, port: Number(node.split(':')[1]) })))
 assert.equal(await limiter.running(), lastingJobs.length)
 console.log(`Bottleneck: released ${JOBS} jobs in ${Date.now() - startedAt} ms`)
 assert.equal(await limiter.schedule(async () => 'done'), 'done')
