@@ -150,6 +150,7 @@ transcripts! {
     lost_reply_is_recovered_the_next_day: "an answer is lost overnight.txt",
     retry_gets_the_same_reply: "a retry is answered alike.txt",
     delayed_duplicate_request_is_handled: "a copy arrives late.txt",
+    frequent_rotations_hide_no_reuse: "a busy thief is noticed.txt",
     concurrent_callers_present_the_same_token: "siblings present the same token.txt",
     wrong_client_or_key_is_refused: "the wrong client or key.txt",
     family_expires: "a family ends by itself.txt",

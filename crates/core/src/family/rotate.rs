@@ -31,7 +31,7 @@ use super::{FamilyPreview, LoadedFamily, grace, trail};
 use crate::command::{
     Binding, Losers, PresentedNativeToken, PresentedRefreshToken, RequestName, Rotate,
 };
-use crate::context::level::Level;
+use crate::context::level::{self, Level};
 use crate::context::{Context, clock};
 use crate::ids::{DurationMs, Generation, Position, TenantId, UnixMs};
 use crate::limits;
@@ -42,7 +42,7 @@ use crate::reply::{
 };
 use crate::request::REPLY_RETENTION;
 use crate::rows::keys;
-use crate::tables::RowsResult;
+use crate::tables::{RowsResult, unmetered};
 use crate::tenant::{Tenant, TenantRows};
 
 /// A request to rotate a token, together with the time at which the request is evaluated.
@@ -72,6 +72,9 @@ pub(crate) struct RotationInputs {
     /// Whether the request retries a rotation whose token has since dropped out of the family's
     /// list of recently spent tokens.
     is_late_retry: bool,
+    /// For a token that has dropped out of that list, the latest time at which it was spent, if
+    /// known.
+    spent_by: Option<UnixMs>,
     /// When the presented token's grace began. This applies only if it is the family's most
     /// recently spent token.
     grace_start: UnixMs,
@@ -127,8 +130,8 @@ pub(crate) enum RotationDecision {
     /// position `since` (row 8 of the rotation table).
     Adopted { since: Position, at: UnixMs, origin_match: OriginMatch },
     /// The token is spent and gets no successor, but doesn't count as stolen (rows 7 and 9 of the
-    /// rotation table). `older_than_ring` is set if the token is too old for its rotation time to
-    /// be known, and is only assumed to be within its grace. That case emits an event.
+    /// rotation table). `older_than_ring` is set if the token is no longer among the recently
+    /// spent tokens. That case emits an event.
     Superseded { older_than_ring: bool },
     /// A spent token was presented after its grace (row 10 of the rotation table).
     Reuse(Reuse),
@@ -271,12 +274,13 @@ fn decide_for_older_token(
     }
 
     let row = &inputs.loaded.row;
+    let is_grace_over = |start: UnixMs| start.passed(row.grace.time(), rotation.presented_at());
     if let Some(oldest) = row.ring.last()
-        && !oldest.rotated_at.passed(row.grace.time(), rotation.presented_at())
+        && !is_grace_over(oldest.rotated_at)
+        && !inputs.spent_by.is_some_and(is_grace_over)
     {
-        // Row 9 of the rotation table: the presented token is older than all spent tokens that the
-        // family stores, so its rotation time is unknown. The oldest stored token is still within
-        // its grace, so the presented token may be, too.
+        // Row 9 of the rotation table: neither the ring nor the trail shows that the grace is over.
+        // The ring alone would let a thief hide the owner's token, by rotating often.
         return RotationDecision::Superseded { older_than_ring: true };
     }
 
@@ -452,8 +456,14 @@ fn decide_by_clock(
     };
     let existing_successor = existing_successor.map(|(ancestor, _)| ancestor);
 
+    let past_rotation = trail::find(rows, token.family, &loaded.row, token.generation)?;
     let is_late_retry =
-        trail::contains(rows, token.family, &loaded.row, token.generation, rotation.request.id)?;
+        past_rotation.is_some_and(|past| past.is_retried_by(rotation.request.id, rows.now));
+    // The level is read without charge, because a command must cost the same in older releases.
+    let uses_trail_times = loaded.row.locate(&token) == ChainLocation::Older
+        && unmetered(rows.tables, level::in_force)? >= Level::RELEASE_0_4;
+    let spent_by =
+        if uses_trail_times { trail::spent_by(&loaded.row, past_rotation, rows.now) } else { None };
 
     // Outages and suspensions can restart the grace only for the newest token's direct predecessor.
     let newest_token = &loaded.row.head;
@@ -463,8 +473,14 @@ fn decide_by_clock(
         newest_token.made_at
     };
 
-    let inputs =
-        Box::new(RotationInputs { loaded, token, existing_successor, is_late_retry, grace_start });
+    let inputs = Box::new(RotationInputs {
+        loaded,
+        token,
+        existing_successor,
+        is_late_retry,
+        spent_by,
+        grace_start,
+    });
     let decision = apply_table(&inputs, rows.tenant, rotation);
     Ok((Some(inputs), decision))
 }

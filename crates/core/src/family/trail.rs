@@ -1,8 +1,8 @@
 //! A family's *trail* records the requests of rotations that no longer fit into its ring of
 //! recently spent tokens. A delayed duplicate of such a request is then recognized as a retry for
 //! [`REPLY_RETENTION`], however many rotations have followed. The trail contains no encrypted
-//! tokens, so such a retry never receives a token. This example shows where each generation is
-//! stored:
+//! tokens, so such a retry never receives a token. The trail's times also show whether a token's
+//! grace is over. This example shows where each generation is stored:
 //!
 //! ```text
 //!   page 0 (0 to 15)    page 1 (16 to 31)    in the family's row (32, 33)    ring (34 to 37)
@@ -57,7 +57,7 @@ impl TrailPage {
 
     /// Returns the request hash and the time of one rotation. `offset` counts backwards, so 0 is
     /// the newest rotation in the page.
-    fn rotation(&self, offset: usize) -> Option<([u8; 4], UnixMs)> {
+    fn rotation(&self, offset: usize) -> Option<PastRotation> {
         let (marks, _) = self.marks.as_chunks::<MARK_BYTES>();
         // A mark is four bytes of hash, followed by the interval to the next rotation. Subtracting
         // the intervals one by one gives the time of each rotation.
@@ -67,11 +67,40 @@ impl TrailPage {
             rotated_at = rotated_at.minus(DurationMs(u64::from(interval_ms)));
             if index == offset {
                 let request_hash = *mark.first_chunk::<4>()?;
-                return Some((request_hash, rotated_at));
+                return Some(PastRotation { request_hash, rotated_at });
             }
         }
         None
     }
+}
+
+/// One rotation in a trail.
+#[derive(Clone, Copy)]
+pub(super) struct PastRotation {
+    request_hash: [u8; 4],
+    rotated_at: UnixMs,
+}
+
+impl PastRotation {
+    /// Returns whether `request` made this rotation within the last [`REPLY_RETENTION`].
+    pub(super) fn is_retried_by(self, request: RequestId, now: UnixMs) -> bool {
+        self.request_hash == hash_request_id(request)
+            && !self.rotated_at.passed(REPLY_RETENTION, now)
+    }
+}
+
+/// Returns the latest time at which a token that has left the ring can have been spent, if the
+/// trail shows that. `found` is the result of [`find`].
+pub(super) fn spent_by(
+    row: &FamilyRow,
+    found: Option<PastRotation>,
+    now: UnixMs,
+) -> Option<UnixMs> {
+    if let Some(rotation) = found {
+        return Some(rotation.rotated_at);
+    }
+    // The mark has expired. In a younger family, a release without trails never wrote it.
+    row.created_at.passed(REPLY_RETENTION, now).then(|| now.minus(REPLY_RETENTION))
 }
 
 fn hash_request_id(request: RequestId) -> [u8; 4] {
@@ -125,20 +154,18 @@ pub(super) fn extend(
     expiry::write(ctx, key, &page, page.forgotten_at())
 }
 
-/// Returns whether the family's record of older rotations (its trail) shows that `request` rotated
-/// `generation` within the last [`REPLY_RETENTION`]. Returns `false` for the most recently spent
-/// generations, which are stored in `row.ring` instead.
-pub(super) fn contains(
+/// Returns the rotation that spent `generation`, if the trail has it. The most recently spent
+/// generations are stored in `row.ring` instead.
+pub(super) fn find(
     rows: TenantRows<'_>,
     family: FamilyId,
     row: &FamilyRow,
     Generation(generation): Generation,
-    request: RequestId,
-) -> RowsResult<bool> {
-    let Some(newest_in_trail) = newest_evicted(row) else { return Ok(false) };
-    let Some(oldest_in_ring) = row.ring.last() else { return Ok(false) };
+) -> RowsResult<Option<PastRotation>> {
+    let Some(newest_in_trail) = newest_evicted(row) else { return Ok(None) };
+    let Some(oldest_in_ring) = row.ring.last() else { return Ok(None) };
     if generation > newest_in_trail || PlantedFault::ForgottenRotation.is_planted() {
-        return Ok(false);
+        return Ok(None);
     }
 
     let page_number = generation / ROTATIONS_PER_PAGE;
@@ -151,10 +178,9 @@ pub(super) fn contains(
         read_row(rows.tables, &keys::trail_page(rows.id(), family, page_number))?
     };
 
-    let Some(page) = page else { return Ok(false) };
+    let Some(page) = page else { return Ok(None) };
     let offset = (last_in_page.min(newest_in_trail) - generation) as usize;
-    let Some((request_hash, rotated_at)) = page.rotation(offset) else { return Ok(false) };
-    Ok(request_hash == hash_request_id(request) && !rotated_at.passed(REPLY_RETENTION, rows.now))
+    Ok(page.rotation(offset))
 }
 
 /// Clears the request hashes of older rotations (the trail) from a family's row, once all those
