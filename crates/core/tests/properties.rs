@@ -528,6 +528,29 @@ fn family_size_is_independent_of_rotation_count() {
     assert_eq!(size_after_ten, size_after_many);
 }
 
+/// A family with too many aliases forgets the newest, until old generations make room again.
+#[test]
+fn spent_aliases_are_bounded_and_the_oldest_stay() {
+    let mut story = crate::story::Story::over(crate::story::store::Memory::default());
+    let mut run = |command: &str| crate::story::run(&format!("> {command}\n"), &mut story);
+    for command in ["tenant acme rate=0 ancestors=40", "level 14", "create f opaque=yes"] {
+        run(command);
+    }
+
+    for spent in 0..45 {
+        run(&format!("rotate f.{spent}"));
+        for alias in 0..128 {
+            let reply = run(&format!("rotate f.{spent} mint={}-{alias} losers=adopt", spent + 1));
+            assert!(reply.contains("adopted"), "{reply}");
+        }
+    }
+
+    let known: Vec<u64> = (1..=43)
+        .filter(|number| run(&format!("validate f.{number} secret={number}-0")).contains("SPENT"))
+        .collect();
+    assert_eq!(known, (5..=32).chain(41..=43).collect::<Vec<_>>());
+}
+
 /// Each command beyond an entry's capacity gets a refusal, and none is silently dropped.
 #[test]
 fn commands_beyond_the_entry_limit_are_refused() {

@@ -15,14 +15,13 @@
 //! These rows are separate from the family's row, which stays as small as for native tokens. A
 //! native token can always be authenticated by its MAC. An opaque token is only recognized as long
 //! as its row exists. The store keeps the head, the newest `ancestors_max` generations before it,
-//! and the aliases of the head and of its predecessor. Each rotation adds one generation and
-//! removes one.
+//! and their aliases. Each rotation adds one generation and removes one.
 //!
 //! **Aliases** support frameworks that generate a successor before the store replies, and can't
 //! return a different token. If two requests rotate the same token within its grace, the store may
 //! accept the second request's successor as an alias of the first successor. Both have the same
 //! generation, so the chain has no branches. Rotating any token of a generation spends all its
-//! aliases, and the following rotation removes them.
+//! aliases. They stay, so that their reuse is detected, up to [`SPENT_ALIASES_MAX`].
 //!
 //! A new family may use the id of one whose retention has ended, before the sweep has removed the
 //! old digests. So each digest belongs to an *incarnation* of the id, identified by the log
@@ -36,6 +35,7 @@ use crate::codec::{FORMAT, decode_row};
 use crate::command::{PresentedNativeToken, PresentedRefreshToken};
 use crate::context::Context;
 use crate::context::expiry::{self, SweepAction};
+use crate::context::level::Level;
 use crate::ids::{DurationMs, FamilyId, Generation, Kid, Position, SecretDigest, TenantId, UnixMs};
 use crate::limits;
 use crate::revocation::outliving;
@@ -45,6 +45,9 @@ use crate::tenant::TenantRows;
 
 /// The placeholder that is stored as the MAC key id of opaque tokens, because they have no MAC.
 pub(crate) const NO_KEY: Kid = Kid(0);
+/// A family with more spent aliases keeps further ones for only one rotation. The older ones stay,
+/// so a thief can't push the owner's token out.
+const SPENT_ALIASES_MAX: u16 = 4_096;
 
 /// Maps the digest of an opaque token to its family and generation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -166,7 +169,7 @@ pub(crate) fn start_chain(
 
 /// Updates the stored digests of opaque tokens after a rotation has been applied to `row`. Adds the
 /// successor's digest. Removes the oldest spent generation if there are now more than
-/// `ancestors_max`, and the aliases that are two generations older than the successor.
+/// `ancestors_max`, and the aliases for which the family has no room.
 pub(crate) fn record_rotation(
     ctx: &mut Context<'_>,
     tenant_id: &TenantId,
@@ -176,24 +179,29 @@ pub(crate) fn record_rotation(
     let creation_position = row.created;
     let head = row.head.clone();
     let chain = row.opaque.as_mut().expect("the family must use opaque tokens");
-    // The rotation ages all aliases by one generation: the old head's aliases are now spent, and
-    // the previously spent aliases are obsolete.
-    let obsolete_alias_count = std::mem::replace(&mut chain.spent_aliases, chain.aliases);
-    chain.aliases = 0;
+    let spent_aliases_max = if ctx.level >= Level::RELEASE_0_4 { SPENT_ALIASES_MAX } else { 0 };
     let generation_to_remove = head.generation.0.checked_sub(u64::from(chain.ancestors_max) + 1);
 
-    if obsolete_alias_count > 0 {
+    if chain.spent_aliases > spent_aliases_max {
         // Remove the aliases that are now two generations old. Of that generation, keep only the
         // token that was rotated, which is now the second of the recently spent tokens.
         let retained_digest = row.ring.get(1).map(|spent| spent.digest);
-        // This can't underflow: obsolete aliases exist only after at least two rotations.
+        // This can't underflow: an earlier rotation has spent these aliases.
         let generation = Generation(head.generation.0 - 2);
-        remove_generation(ctx, tenant_id, family, creation_position, generation, retained_digest)?;
+        let removed = remove_generation(
+            ctx,
+            tenant_id,
+            family,
+            creation_position,
+            generation,
+            retained_digest,
+        )?;
+        chain.spent_aliases = chain.spent_aliases.saturating_sub(removed);
     }
 
     if let Some(oldest) = generation_to_remove {
         let retained_digest = None;
-        remove_generation(
+        let removed = remove_generation(
             ctx,
             tenant_id,
             family,
@@ -201,11 +209,15 @@ pub(crate) fn record_rotation(
             Generation(oldest),
             retained_digest,
         )?;
+        chain.spent_aliases = chain.spent_aliases.saturating_sub(removed);
     }
+
+    chain.spent_aliases = chain.spent_aliases.saturating_add(std::mem::take(&mut chain.aliases));
     insert_digest(ctx, tenant_id, family, creation_position, head.generation, head.digest)
 }
 
-/// Removes all digests of one generation, except `retained_digest`.
+/// Removes all digests of one generation, except `retained_digest`. Returns how many aliases the
+/// generation had.
 fn remove_generation(
     ctx: &mut Context<'_>,
     tenant_id: &TenantId,
@@ -213,19 +225,20 @@ fn remove_generation(
     creation_position: Position,
     generation: Generation,
     retained_digest: Option<SecretDigest>,
-) -> RowsResult<()> {
+) -> RowsResult<u16> {
     let (from, to) = keys::range(keys::generation_links(
         keys::links(tenant_id, family, creation_position),
         generation,
     ));
     // A generation consists of its original token and at most `ALIASES_MAX` aliases.
     let links = ctx.tables.scan(&from, &to, usize::from(limits::ALIASES_MAX) + 1)?;
+    let alias_count = links.len().saturating_sub(1) as u16;
     for (link, value) in links {
         if keys::link_target(&link) != retained_digest {
             remove_link(ctx, tenant_id, family, creation_position, &link, &value)?;
         }
     }
-    Ok(())
+    Ok(alias_count)
 }
 
 /// Removes the row that maps a family to a token's digest. Also removes the reverse row, from the

@@ -123,7 +123,7 @@ pub(crate) struct OpaqueChain {
     pub(crate) ancestors_max: u32,
     /// The number of aliases (additional valid tokens) in the newest generation.
     pub(crate) aliases: u16,
-    /// The number of aliases (additional tokens) in the most recently spent generation.
+    /// The number of aliases (additional tokens) that are stored for spent generations.
     pub(crate) spent_aliases: u16,
 }
 
