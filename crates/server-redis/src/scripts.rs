@@ -48,7 +48,7 @@ use tokio::time::Instant;
 use crate::channels::Channels;
 use crate::lua::{DisconnectFlag, Script};
 use crate::pinned_memory::PinnedMemory;
-use crate::proposal::{COMMAND_TIMEOUT, GuardedResult};
+use crate::proposal::{COMMAND_TIMEOUT, GuardedResult, check_not_stalled};
 use crate::session_subjects::SessionSubjects;
 use cache::ScriptCache;
 use contended::ContendedKeys;
@@ -58,6 +58,9 @@ use threads::ScriptThreads;
 /// Timeout for a script to start. It waits for earlier scripts with the same first key, and for a
 /// free thread.
 const SCRIPT_WAIT_MAX: Duration = COMMAND_TIMEOUT;
+/// The timeout for the script of a known rate limiter instead. Any node may be releasing its
+/// [`backlog`], and Bottleneck never recovers from a failed start.
+const LIMITER_WAIT_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// A command of a transaction.
 #[derive(Clone, Serialize, Deserialize)]
@@ -85,8 +88,9 @@ pub(crate) struct ScriptJob {
     guards: Vec<RedisKeyGuard>,
     disconnect: DisconnectFlag,
     permit: Permit,
-    /// If the script or transaction is still queued at this time, it fails with a timeout error.
-    deadline: Mutex<Instant>,
+    queued_at: Instant,
+    /// Whether the job belongs to a known rate limiter, and so waits longer for its turn.
+    is_limiter: bool,
     /// If another node forwarded this job, the Raft term in which this node received it as the
     /// leader.
     relay_term: Option<u64>,
@@ -102,8 +106,16 @@ impl ScriptJob {
         disconnect: DisconnectFlag,
         permit: Permit,
     ) -> Self {
-        let deadline = Mutex::new(Instant::now() + SCRIPT_WAIT_MAX);
-        Self { items, guards, disconnect, permit, deadline, relay_term: None, has_fallback: false }
+        Self {
+            is_limiter: items.iter().any(backlog::is_limiter),
+            items,
+            guards,
+            disconnect,
+            permit,
+            queued_at: Instant::now(),
+            relay_term: None,
+            has_fallback: false,
+        }
     }
 
     pub(crate) fn with_fallback(self, has_fallback: bool) -> Self {
@@ -117,8 +129,20 @@ impl ScriptJob {
         self.relay_term.is_some_and(|term| node.leader_term() != Some(term))
     }
 
+    /// Returns the time at which the job fails if it has not had its turn.
     fn deadline(&self) -> Instant {
-        *self.deadline.lock()
+        self.queued_at + if self.is_limiter { LIMITER_WAIT_MAX } else { SCRIPT_WAIT_MAX }
+    }
+
+    /// Returns whether the job has waited too long. Beyond [`SCRIPT_WAIT_MAX`], a job also expires
+    /// if its client may have given up.
+    fn has_expired(&self, node: &Node) -> bool {
+        if self.queued_at.elapsed() < SCRIPT_WAIT_MAX {
+            return false;
+        }
+        Instant::now() >= self.deadline()
+            || self.disconnect.is_disconnected()
+            || check_not_stalled(node, self.queued_at).is_err()
     }
 
     fn scripts(&self) -> impl Iterator<Item = &Script> {

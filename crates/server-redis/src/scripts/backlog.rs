@@ -9,21 +9,15 @@
 //! expired entry always remains, so that the library's script still does what follows a release,
 //! such as waking up its other clients.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use jeton_core::command::RedisError;
 use jeton_core::reply::RedisReply;
-use jeton_server_base::admission::Permit;
 use tokio::time::Instant;
 
-use super::errors::{contention_error, is_too_large, may_succeed_in_parts, queue_timeout_error};
+use super::errors::is_too_large;
 use super::key_worker::KeyWorker;
 use super::{Item, ScriptJob};
 use crate::lua::{BudgetSize, DisconnectFlag, Script, sha1};
-
-/// The longest time for which one call releases parts. A later call continues.
-const RELEASE_TIME_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// How to recognize a library's script, and how to release its backlog.
 struct Limiter {
@@ -38,11 +32,11 @@ struct Limiter {
 }
 
 const BOTTLENECK: Limiter = Limiter {
-    markers: &["job_expirations_key = KEYS[3]", "client_running_key = KEYS[5]", "process_tick(now"],
+    markers: &["job_expirations_key = KEYS[3]", "client_running_key = KEYS[5]"],
     key_count: 8,
     time_argument: 0,
     release_script: include_str!("backlog/bottleneck.lua"),
-    part_size: 2_000,
+    part_size: 1_000,
 };
 
 const REDISSON_ACQUIRE: Limiter = Limiter {
@@ -70,11 +64,13 @@ struct Backlog<'a> {
 impl<'a> Backlog<'a> {
     /// Returns the backlog that `script` releases, if it belongs to a known rate limiter.
     fn of(script: &'a Script) -> Option<Self> {
-        let text = str::from_utf8(&script.text).ok().filter(|_| !script.only_reads)?;
+        let contains =
+            |marker: &str| str::from_utf8(&script.text).is_ok_and(|text| text.contains(marker));
         let limiters = [BOTTLENECK, REDISSON_ACQUIRE, REDISSON_AVAILABLE_PERMITS];
         let limiter = limiters.into_iter().find(|limiter| {
-            script.keys.len() == limiter.key_count
-                && limiter.markers.iter().all(|marker| text.contains(marker))
+            !script.only_reads
+                && script.keys.len() == limiter.key_count
+                && limiter.markers.iter().copied().all(contains)
         })?;
 
         Some(Self {
@@ -97,49 +93,42 @@ impl<'a> Backlog<'a> {
     }
 }
 
+pub(super) fn is_limiter(item: &Item) -> bool {
+    matches!(item, Item::Script(script) if Backlog::of(script).is_some())
+}
+
 impl KeyWorker {
-    /// Releases the backlogs of a job that has failed with `error`. Returns whether they are gone,
-    /// which may also be the work of another node.
+    /// Releases the backlogs of a job that has failed with `error`. Returns whether the job should
+    /// run again.
     pub(super) async fn release_backlogs(&self, job: &ScriptJob, error: &RedisError) -> bool {
         // A client that always gives up before its script ends would never get rid of its backlog.
-        if !may_succeed_in_parts(error) && !job.disconnect.has_stopped_script() {
+        let may_have_backlog = is_too_large(error) || job.disconnect.has_stopped_script();
+        if !job.is_limiter || !may_have_backlog {
             return false;
         }
 
-        let deadline = Instant::now() + RELEASE_TIME_MAX;
         let backlogs: Vec<_> = job.scripts().filter_map(Backlog::of).collect();
-        let has_limiter = !backlogs.is_empty();
         for backlog in backlogs {
-            if !self.release(backlog, &job.permit, deadline).await {
-                return false;
-            }
+            self.release(backlog, job).await;
         }
-        has_limiter
+        is_too_large(error)
     }
 
-    /// Releases parts until none is left, and returns whether it got that far.
-    async fn release(&self, mut backlog: Backlog<'_>, permit: &Permit, deadline: Instant) -> bool {
-        // The first part finds out quickly whether there is a backlog. The others use the thread of
-        // the large budget, where they delay no ordinary script.
-        let mut size = BudgetSize::Ordinary;
-        while backlog.part_size > 0 && Instant::now() < deadline {
+    /// Releases parts until none is left, one fails, or the deadline of `job` passes.
+    async fn release(&self, mut backlog: Backlog<'_>, job: &ScriptJob) {
+        while backlog.part_size > 0 && Instant::now() < job.deadline() {
             let items = vec![Item::Script(backlog.next_part())];
-            let part = ScriptJob::new(items, Vec::new(), DisconnectFlag::default(), permit.clone());
-            match self.run_alone(part, size).await {
-                Some(Ok(Some(replies))) => match replies[..] {
-                    [RedisReply::Int(0)] => return true,
-                    [RedisReply::Int(_)] => {}
-                    _ => return false,
-                },
+            let part = ScriptJob {
+                is_limiter: true,
+                queued_at: job.queued_at,
+                ..ScriptJob::new(items, Vec::new(), DisconnectFlag::default(), job.permit.clone())
+            };
+            // The large budget has its own thread, so the parts delay no ordinary script.
+            match self.run_alone(part, BudgetSize::Large).await {
+                Some(Ok(Some(replies))) if matches!(replies[..], [RedisReply::Int(1..)]) => {}
                 Some(Err(error)) if is_too_large(&error) => backlog.part_size /= 2,
-                // Another node is probably releasing the same backlog.
-                Some(Err(error)) if error == contention_error() => {}
-                Some(Err(error)) if size == BudgetSize::Large && error == queue_timeout_error() => {
-                }
-                _ => return false,
+                _ => return,
             }
-            size = BudgetSize::Large;
         }
-        false
     }
 }

@@ -232,7 +232,8 @@ mod tests {
                 guards,
                 disconnect,
                 permit: jeton_server_base::admission::Permit::internal(),
-                deadline: Instant::now().into(),
+                queued_at: Instant::now(),
+                is_limiter: false,
                 relay_term: None,
                 has_fallback: false,
             })

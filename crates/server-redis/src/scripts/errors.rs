@@ -11,7 +11,12 @@ pub(crate) fn may_succeed_in_parts(error: &RedisError) -> bool {
 
 /// Returns whether `error` reports an exceeded limit on size, work or processor time.
 pub(crate) fn is_too_large(error: &RedisError) -> bool {
-    error.limit().is_some_and(|limit| limit != reason::OVERLOADED) && !has_missed_turn(error)
+    error.limit().is_some() && !is_overloaded(error) && !has_missed_turn(error)
+}
+
+/// Returns whether a log entry was declined because too many, or too costly ones, are waiting.
+pub(super) fn is_overloaded(error: &RedisError) -> bool {
+    error.limit() == Some(reason::OVERLOADED)
 }
 
 /// Returns whether other scripts or writes have held up a script until it gave up.

@@ -21,19 +21,21 @@ use jeton_server_base::calls::local_state::catch_up;
 use jeton_server_base::services::Services;
 use jeton_storage::background;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::batch::BatchOutcome;
-use super::errors::{contention_error, may_succeed_in_parts, not_run_error, queue_timeout_error};
+use super::errors::{contention_error, is_overloaded, not_run_error, queue_timeout_error};
 use super::threads::ThreadPermit;
-use super::{QueueKey, QueuedJobs, SCRIPT_WAIT_MAX, ScriptJob, Scripts};
+use super::{QueueKey, ScriptJob, Scripts};
 use crate::channels::Channels;
 use crate::errors::{count_refusal, failure_to_error, refusal_to_error};
 use crate::lua::BudgetSize;
-use crate::proposal::{COMMAND_TIMEOUT, GuardedResult, check_not_stalled, cluster_level, propose};
+use crate::proposal::{COMMAND_TIMEOUT, GuardedResult, cluster_level, propose};
 
 /// Wall-clock timeout for a script thread, which may get little CPU time on a busy machine.
 const THREAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause before a rate limiter's script runs again, after its log entry was declined.
+const OVERLOAD_PAUSE: Duration = Duration::from_millis(250);
 /// The stack size of a script thread. It is enough for Lua's limit of 200 nested C calls.
 const STACK_BYTES: usize = 16 * 1024 * 1024;
 /// The maximum number of scripts and transactions that share one log entry.
@@ -120,9 +122,11 @@ impl KeyWorker {
         while let Some(NextBatch { jobs, may_relay }) = self.next_jobs() {
             let results = self.run_batch(&jobs, may_relay, BudgetSize::Ordinary).await;
             let results = results.unwrap_or_else(|error| vec![Err(error); jobs.len()]);
-            is_second_attempt =
-                !is_second_attempt && self.prepare_second_attempt(&jobs[0], &results).await;
-            if is_second_attempt {
+            if !std::mem::take(&mut is_second_attempt)
+                && let Some(Err(error)) = results.first()
+                && self.release_backlogs(&jobs[0], error).await
+            {
+                is_second_attempt = true;
                 continue;
             }
             let mut results = results.into_iter();
@@ -141,41 +145,13 @@ impl KeyWorker {
         }
     }
 
-    /// Releases the [backlog](super::backlog) of a batch's first job, if that has failed. Returns
-    /// whether the batch should run again.
-    async fn prepare_second_attempt(&self, job: &ScriptJob, results: &[GuardedResult]) -> bool {
-        let Some(Err(error)) = results.first() else { return false };
-        let started = Instant::now();
-        if !self.release_backlogs(job, error).await {
-            return false;
-        }
-
-        if check_not_stalled(&self.services.node, started).is_ok() {
-            self.renew_deadlines();
-        }
-        may_succeed_in_parts(error)
-    }
-
-    /// Lets the queued jobs begin their wait again, unless their client or the node that forwarded
-    /// them may have given up.
-    fn renew_deadlines(&self) {
-        let queues = self.scripts.queues.lock();
-        let Some(queue) = queues.get(&self.queue_key) else { return };
-        for job in queue.iter().flat_map(|queued| &queued.jobs) {
-            if job.relay_term.is_none() && !job.disconnect.is_disconnected() {
-                *job.deadline.lock() = Instant::now() + SCRIPT_WAIT_MAX;
-            }
-        }
-    }
-
     /// Returns the jobs for the next batch, or removes the queue if it is empty. Jobs stay in the
     /// queue until they have results.
     fn next_jobs(&self) -> Option<NextBatch> {
         let mut queues = self.scripts.queues.lock();
         let queue = queues.get_mut(&self.queue_key)?;
-        let now = Instant::now();
-        let has_expired = |queued: &QueuedJobs| queued.jobs[0].deadline() <= now;
-        while let Some(expired) = queue.pop_front_if(|first| has_expired(first)) {
+        let node = &self.services.node;
+        while let Some(expired) = queue.pop_front_if(|first| first.jobs[0].has_expired(node)) {
             let _ = expired.result_sender.send(vec![Err(queue_timeout_error())]);
         }
 
@@ -184,10 +160,7 @@ impl KeyWorker {
             return None;
         };
 
-        // A job whose deadline was renewed may be ahead of one that has expired.
-        let waiting = queue.iter().take_while(|queued| !has_expired(queued));
-        let next_batch_jobs =
-            || waiting.clone().flat_map(|queued| &queued.jobs).take(BATCH_JOBS_MAX);
+        let next_batch_jobs = || queue.iter().flat_map(|queued| &queued.jobs).take(BATCH_JOBS_MAX);
         // A batch is proposed on behalf of its first job's caller. So a job that must appear in the
         // audit log runs alone, to be recorded with its own caller.
         let batch_size = next_batch_jobs().take_while(|job| !job.permit.is_audited()).count();
@@ -251,6 +224,12 @@ impl KeyWorker {
             if jobs.iter().any(|job| job.is_outdated(&self.services.node)) {
                 return Ok(Vec::new());
             }
+            if first_job.is_limiter {
+                // Its long wait must not carry other jobs beyond their deadlines.
+                let others =
+                    jobs[1..].iter().take_while(|job| !job.has_expired(&self.services.node));
+                jobs = jobs[..=others.count()].into();
+            }
 
             let now = now.plus(DurationMs(wait_started.elapsed().as_millis() as u64));
             let BatchOutcome {
@@ -303,6 +282,14 @@ impl KeyWorker {
                     jobs = jobs[..replies.len() / 2].into();
                     continue;
                 }
+                Err(error)
+                    if is_overloaded(&error)
+                        && first_job.is_limiter
+                        && !first_job.has_expired(&self.services.node) =>
+                {
+                    sleep(OVERLOAD_PAUSE).await;
+                    continue;
+                }
                 Err(error) => error,
             };
 
@@ -312,7 +299,7 @@ impl KeyWorker {
     }
 
     fn handle_conflict(&self, jobs: &[Arc<ScriptJob>], may_relay: bool) -> ConflictAction {
-        if Instant::now() >= jobs[0].deadline() || jobs[0].has_fallback {
+        if jobs[0].has_expired(&self.services.node) || jobs[0].has_fallback {
             return ConflictAction::GiveUp;
         }
 

@@ -15,14 +15,15 @@ use jeton_core::codec;
 use jeton_core::command::RedisKeyGuard;
 use jeton_core::ids::TenantId;
 use jeton_core::reply::RedisReply;
-use jeton_raft::ProposeError;
 use jeton_raft::peer::MESSAGE_BYTES_MAX;
+use jeton_raft::{Node, ProposeError};
 use jeton_server_base::access::Caller;
 use jeton_server_base::admission::{Action, LimitPolicy};
 use jeton_server_base::calls::failures;
+use jeton_server_base::calls::local_state::catch_up;
 use jeton_server_base::services::Services;
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Item, QueueKey, SCRIPT_WAIT_MAX, ScriptJob, Scripts};
 use crate::errors::failure_to_error;
@@ -65,9 +66,15 @@ pub(super) async fn send_to_leader(
         return None;
     }
 
-    let deadline = Instant::now() + SCRIPT_WAIT_MAX + COMMAND_TIMEOUT;
-    let response =
-        services.node.run_at_leader([CALL_HEADER, &call].concat().into(), deadline).await;
+    let wait_max = jobs.iter().map(|job| job.deadline() - job.queued_at).max()?;
+    let deadline = Instant::now() + wait_max + COMMAND_TIMEOUT;
+    let call = [CALL_HEADER, &call].concat().into();
+    let response = tokio::select! {
+        response = services.node.run_at_leader(call, deadline) => response,
+        () = loss_of_leader(&services.node) => {
+            Err(ProposeError::Unknown { why: "the leader did not answer" })
+        }
+    };
 
     let error = match response {
         Ok(None) => return None,
@@ -81,6 +88,21 @@ pub(super) async fn send_to_leader(
     };
     let error = failure_to_error(failures::from_propose_error(&error, None));
     Some(vec![Err(error); jobs.len()])
+}
+
+/// Completes once the leader has been replaced or is out of reach, but no sooner than an ordinary
+/// script times out. It ends the longer wait of a rate limiter's script.
+async fn loss_of_leader(node: &Node) {
+    let leader = failures::leader_address(node);
+    loop {
+        sleep(SCRIPT_WAIT_MAX).await;
+        let deadline = Instant::now() + COMMAND_TIMEOUT;
+        let is_connected = catch_up(node, deadline).await.is_ok();
+        sleep_until(deadline).await;
+        if !is_connected || failures::leader_address(node) != leader {
+            return;
+        }
+    }
 }
 
 /// Returns whether a relayed call is meant for [`handle_call`].

@@ -4,8 +4,7 @@
 use super::Redis;
 use crate::test_server::TestServer;
 
-const BOTTLENECK: &str =
-    "job_expirations_key = KEYS[3] client_running_key = KEYS[5] process_tick(now";
+const BOTTLENECK: &str = "job_expirations_key = KEYS[3] client_running_key = KEYS[5]";
 const BOTTLENECK_CALL: &str = "8 settings weights backlog owners loads 6 7 8 100";
 
 /// Runs a script that counts its runs, but exceeds its budget unless `backlog` has few members.
