@@ -22,6 +22,7 @@ use jeton_core::command::{RedisCommand, RedisError, RedisKeyGuard};
 use jeton_core::redis::Draft;
 use jeton_core::reply::RedisReply;
 
+use super::backlog::restore_error_text;
 use super::batch_state::BatchState;
 use super::errors::not_run_error;
 use super::{Item, ScriptJob};
@@ -184,6 +185,7 @@ fn run_job(
             Item::Script(script) => {
                 state.borrow_mut().begin_script(script.only_reads);
                 let reply = interpreter.run(script);
+                let reply = if job.is_limiter { restore_error_text(reply) } else { reply };
                 state.borrow_mut().finish_script(reply)
             }
         };

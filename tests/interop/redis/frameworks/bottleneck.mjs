@@ -49,6 +49,8 @@ const nodes = readFileSync(join(directory, 'nodes'), 'utf8').split('\n')
 await Promise.all(nodes.map((node) => startLimiter({ ...address, port: Number(node.split(':')[1]) })))
 assert.equal(await limiter.running(), lastingJobs.length)
 console.log(`Bottleneck: released ${JOBS} jobs in ${Date.now() - startedAt} ms`)
+// Limiters remove the registration of one that has waited for more than `clientTimeout`.
+await redis.del('b_old_client_last_seen')
 assert.equal(await limiter.schedule(async () => 'done'), 'done')
 writeFileSync(join(directory, `warm-${process.pid}`), '')
 

@@ -14,7 +14,11 @@ async fn call_limiter(redis: &mut Redis, markers: &str, arguments: &str) -> Stri
          for i = 1, redis.call('ZCARD', 'backlog') do redis.call('SET', 0, ('x'):rep(200000)) end \
          return runs"
     );
-    let words: Vec<&str> = ["EVAL", &script].into_iter().chain(arguments.split(' ')).collect();
+    eval(redis, &script, arguments).await
+}
+
+async fn eval(redis: &mut Redis, script: &str, arguments: &str) -> String {
+    let words: Vec<&str> = ["EVAL", script].into_iter().chain(arguments.split(' ')).collect();
     redis.execute(&words).await
 }
 
@@ -71,6 +75,24 @@ async fn expired_permits_of_redisson_become_available() {
             format!("RateLimiter is not initialized 'Bc0I' 0, tonumber({time}) - interval");
         assert_eq!(call_limiter(&mut redis, &markers, arguments).await, "1");
         redis.assert_replies(&[("GET available", "16"), ("ZCOUNT backlog 4 5", "2")]).await;
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_bottleneck_gets_its_errors_without_a_prefix() {
+    let server = TestServer::start().await;
+    let mut redis = Redis::log_in(&server).await;
+    for code in ["UNKNOWN_CLIENT", "SETTINGS_KEY_NOT_FOUND"] {
+        for (markers, has_prefix) in [(BOTTLENECK, false), ("another library", true)] {
+            let script = format!("--[[ {markers} ]] return redis.error_reply('{code}')");
+            let reply = eval(&mut redis, &script, BOTTLENECK_CALL).await;
+            assert_eq!(
+                (reply.contains("ERR"), reply.ends_with(code)),
+                (has_prefix, true),
+                "{reply}"
+            );
+        }
     }
     server.stop().await;
 }
