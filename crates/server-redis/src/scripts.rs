@@ -20,6 +20,7 @@
 mod backlog;
 mod batch;
 mod batch_state;
+mod bottleneck;
 mod cache;
 mod contended;
 pub(crate) mod errors;

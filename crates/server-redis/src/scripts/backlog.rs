@@ -97,16 +97,6 @@ pub(super) fn is_limiter(item: &Item) -> bool {
     matches!(item, Item::Script(script) if Backlog::of(script).is_some())
 }
 
-/// Removes the prefix that Redis 7 adds to two errors of Bottleneck's scripts. Bottleneck registers
-/// again only after their exact text, and its registration can expire while it waits for a release.
-pub(super) fn restore_error_text(reply: RedisReply) -> RedisReply {
-    let RedisReply::Error(RedisError::Message(text)) = &reply else { return reply };
-    match text.strip_prefix("ERR ") {
-        Some(code @ ("UNKNOWN_CLIENT" | "SETTINGS_KEY_NOT_FOUND")) => RedisError::new(code).into(),
-        _ => reply,
-    }
-}
-
 impl KeyWorker {
     /// Releases the backlogs of a job that has failed with `error`. Returns whether the job should
     /// run again.

@@ -22,8 +22,8 @@ use jeton_core::command::{RedisCommand, RedisError, RedisKeyGuard};
 use jeton_core::redis::Draft;
 use jeton_core::reply::RedisReply;
 
-use super::backlog::restore_error_text;
 use super::batch_state::BatchState;
+use super::bottleneck::restore_error_text;
 use super::errors::not_run_error;
 use super::{Item, ScriptJob};
 use crate::lua::{

@@ -25,6 +25,7 @@ use jeton_server_base::services::Services;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::bottleneck::is_repeatable;
 use super::{Item, QueueKey, SCRIPT_WAIT_MAX, ScriptJob, Scripts};
 use crate::errors::failure_to_error;
 use crate::lua::DisconnectFlag;
@@ -48,7 +49,7 @@ struct Call {
 }
 
 /// Forwards scripts and transactions to the leader, which may run only the first few. Returns one
-/// result for each job that the leader ran, or `None` if it ran none.
+/// result for each job that the leader ran, or `None` if this node should run the jobs.
 pub(super) async fn send_to_leader(
     scripts: &Scripts,
     services: &Services,
@@ -86,6 +87,9 @@ pub(super) async fn send_to_leader(
         }
         Err(error) => error,
     };
+    if jobs.iter().all(|job| is_repeatable(job)) {
+        return None;
+    }
     let error = failure_to_error(failures::from_propose_error(&error, None));
     Some(vec![Err(error); jobs.len()])
 }
