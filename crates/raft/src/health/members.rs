@@ -15,7 +15,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::HealthMonitor;
 use super::status::MemberStatus;
 use super::symptoms::MemberObservation;
-use crate::peer::handler::{CallError, Candidacy, ClusterHealth, MemberHealth, ReportResponse};
+use crate::peer::handler::{
+    BrokenLink, CallError, Candidacy, ClusterHealth, MemberHealth, ReportResponse,
+};
 use crate::types::alarm::Alarm;
 use crate::types::leadership::{Leadership, NotLeader};
 use crate::types::{Member, NodeId};
@@ -167,7 +169,7 @@ impl HealthMonitor {
         };
 
         let members = leadership.members.iter().map(|(id, member)| {
-            let (reachable, health) = match member_health(*id) {
+            let (reachable, mut health) = match member_health(*id) {
                 Some(health) => (Some(health.silent_ms.is_none()), health),
                 // No leader has reported this member's health, so use the results of this node's
                 // own requests to the member.
@@ -177,6 +179,7 @@ impl HealthMonitor {
                     (reachable, MemberHealth { silent_ms, ..MemberHealth::default() })
                 }
             };
+            self.apply_packet_tests(leadership, *id, &mut health);
 
             let member = member.clone();
             let name = self.member_names.get(*id);
@@ -192,6 +195,35 @@ impl HealthMonitor {
             }
         });
         members.collect()
+    }
+
+    /// Completes the broken links of `member` from this node's own tests. A link that loses large
+    /// packets may also lose the leader's measurements, or interrupt and so restart them.
+    fn apply_packet_tests(
+        &self,
+        leadership: &Leadership,
+        member: NodeId,
+        health: &mut MemberHealth,
+    ) {
+        let own_id = self.replica.id();
+        if member == own_id && health.symptoms.is_none() {
+            for &(node_id, _) in leadership.members.iter() {
+                if leadership.is_voter(node_id)
+                    && self.replica.loses_large_packets_since(node_id).is_some()
+                {
+                    let link = BrokenLink { node_id, broken_ms: 0 };
+                    health.symptoms.get_or_insert_default().broken_links.push(link);
+                }
+            }
+        }
+
+        let links = health.symptoms.iter_mut().flat_map(|symptoms| &mut symptoms.broken_links);
+        for link in links.filter(|link| member == own_id || link.node_id == own_id) {
+            let peer = if member == own_id { link.node_id } else { member };
+            if let Some(since) = self.replica.loses_large_packets_since(peer) {
+                link.broken_ms = link.broken_ms.max(millis(since.elapsed()));
+            }
+        }
     }
 
     /// Returns the problems that members have reported about themselves, starting with this node's.

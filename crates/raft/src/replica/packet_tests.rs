@@ -26,15 +26,26 @@ const ROUTINE_TEST_INTERVAL: Duration = Duration::from_secs(3);
 /// A link counts as cut after this many consecutive failed tests.
 const FAILED_TESTS_MAX: u32 = 3;
 
-/// For each member, the number of failed tests since the last successful one.
+/// For each member, the failed tests since the last successful one.
 #[derive(Default)]
-pub(super) struct PacketTestFailures(Mutex<BTreeMap<NodeId, u32>>);
+pub(super) struct PacketTestFailures(Mutex<BTreeMap<NodeId, FailedTests>>);
+
+#[derive(Default)]
+struct FailedTests {
+    count: u32,
+    /// When the count reached [`FAILED_TESTS_MAX`].
+    cut_since: Option<Instant>,
+}
 
 impl Replica {
     /// Whether the link to `node` loses large packets in either direction.
     pub(super) fn loses_large_packets(&self, node: NodeId) -> bool {
-        let failures = self.packet_test_failures.0.lock();
-        failures.get(&node).is_some_and(|count| *count >= FAILED_TESTS_MAX)
+        self.loses_large_packets_since(node).is_some()
+    }
+
+    /// Since when the link to `node` is known to lose large packets.
+    pub(crate) fn loses_large_packets_since(&self, node: NodeId) -> Option<Instant> {
+        self.packet_test_failures.0.lock().get(&node)?.cut_since
     }
 
     /// Whether some links lose large packets, and the remaining ones reach no majority of `voters`.
@@ -78,9 +89,10 @@ impl Replica {
         if has_passed {
             failures.remove(&node);
         } else if small_round_trip.is_some() {
-            let count = failures.entry(node).or_default();
-            *count = count.saturating_add(1);
-            if *count == FAILED_TESTS_MAX {
+            let failed = failures.entry(node).or_default();
+            failed.count = failed.count.saturating_add(1);
+            if failed.count == FAILED_TESTS_MAX {
+                failed.cut_since = Some(Instant::now());
                 tracing::warn!(
                     node,
                     peer = member.peer_addr,
