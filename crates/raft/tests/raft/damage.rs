@@ -116,10 +116,15 @@ async fn corrupt_base_file_is_rebuilt_on_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn log_is_retained_for_briefly_stopped_follower() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_steady(3).await;
     let mut family = create_tenant_and_family(&cluster.nodes[0]).await;
     let leader = cluster.leader().await;
     let stopped_index = (leader + 1) % 3;
+    // The leader knows a member's lag only after that member has acknowledged an entry.
+    let deadline = test_deadline();
+    while cluster.nodes[leader].status().members.iter().any(|m| m.health.lag_entries.is_none()) {
+        poll_delay(deadline).await;
+    }
     cluster.nodes[stopped_index].shutdown().await;
 
     for _ in 0..10 {

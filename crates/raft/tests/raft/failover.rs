@@ -76,7 +76,7 @@ async fn leader_transfers_leadership_before_shutdown() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_transfers_to_requested_node() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_steady(3).await;
     let leader = cluster.leader().await;
     let transfer_target = &cluster.nodes[(leader + 1) % 3];
     cluster.nodes[leader].transfer_leader(transfer_target.id(), test_deadline()).await.unwrap();

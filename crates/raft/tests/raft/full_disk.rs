@@ -17,8 +17,8 @@ use jeton_storage::disk::MemDisk;
 use tokio::time::Instant;
 
 use crate::harness::{
-    Family, NodeSlot, command, create_tenant, create_tenant_and_family, new_family, poll_delay,
-    propose_ok, propose_with_retry, read, test_deadline,
+    Family, NodeSlot, command, create_tenant, create_tenant_and_family, keep_leader, new_family,
+    poll_delay, propose_ok, propose_with_retry, read, test_deadline,
 };
 
 const KIB: u64 = 1 << 10;
@@ -67,6 +67,7 @@ impl MemDiskCluster {
         config.base_bytes_min = 256 * KIB;
         config.checkpoint_bytes = 128 << 10;
         config.overlay_bytes_max = 1 << 20;
+        keep_leader(&mut config);
         config
     }
 
@@ -173,6 +174,12 @@ async fn a_node_on_a_full_disk_serves_reads_and_revocations_also_after_a_restart
         let node = &cluster.nodes[0];
         assert!(read(node, &family, Consistency::Linearizable).await.is_ok());
         propose_ok(node, revoke_family_command(other)).await;
+
+        // After a start, a background thread finds out that the disk is full.
+        let deadline = test_deadline();
+        while node.status().disk_full.is_none() {
+            poll_delay(deadline).await;
+        }
         let propose_error = node.propose(put_record(0), test_deadline()).await.unwrap_err();
         assert!(propose_error.to_string().contains("disk of node"), "{propose_error}");
         assert!(node.status().ready(), "{:?}", node.status());

@@ -92,6 +92,15 @@ impl Cluster {
         cluster
     }
 
+    /// Starts a cluster for a test that relies on one node remaining the leader.
+    pub async fn start_steady(count: usize) -> Self {
+        let cluster = Self::start_with_config(count, |_, config, _| keep_leader(config)).await;
+        for node in &cluster.nodes {
+            wait_for_latest_level(node).await;
+        }
+        cluster
+    }
+
     pub async fn start_with_dependencies(
         count: usize,
         adjust: impl Fn(usize, &mut NodeDependencies),
@@ -205,11 +214,28 @@ impl Cluster {
     }
 }
 
+/// Makes a leader's lease outlast a short stall of the machine.
+pub fn keep_leader(config: &mut NodeConfig) {
+    config.timers.election_min = Duration::from_millis(1_800);
+    config.timers.election_max = Duration::from_secs(2);
+}
+
 /// Waits until the latest level is in force. Raising the level adds a log entry, which would
 /// disturb tests that count entries.
-async fn wait_for_latest_level(node: &Node) {
+pub async fn wait_for_latest_level(node: &Node) {
     let deadline = test_deadline();
     while node.status().level < Level::KNOWN {
+        poll_delay(deadline).await;
+    }
+}
+
+/// Builds a base file with all earlier writes, and waits until the log no longer has their entries.
+pub async fn purge_log(node: &Node) {
+    node.wait_ready(test_deadline()).await.unwrap();
+    node.compact_log().await.unwrap();
+    let (base_index, _) = node.status().base.unwrap();
+    let deadline = test_deadline();
+    while node.status().first_log <= base_index {
         poll_delay(deadline).await;
     }
 }

@@ -148,7 +148,7 @@ async fn nodes_stay_ready_during_ordinary_failover() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_learns_of_its_removal_despite_downtime_and_leader_change() {
-    let mut cluster = Cluster::start(4).await;
+    let mut cluster = Cluster::start_steady(4).await;
     let leader = cluster.leader().await;
     let [first, second, transfer_target] = [1, 2, 3].map(|next| (leader + next) % 4);
     let id = |index: usize| cluster.nodes[index].id();

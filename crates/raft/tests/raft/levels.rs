@@ -10,7 +10,7 @@ use jeton_raft::{Member, MembershipError, Node, NodeDependencies, NodeHealth, St
 use tokio::time::Instant;
 
 use crate::harness::{
-    Cluster, NodeSlot, TEST_TIMEOUT, create_tenant_and_family, poll_delay, test_deadline,
+    Cluster, NodeSlot, TEST_TIMEOUT, create_tenant_and_family, poll_delay, purge_log, test_deadline,
 };
 
 /// Long enough for the leader to collect all members' levels and reevaluate the cluster's level.
@@ -94,8 +94,10 @@ async fn level_rises_once_all_members_support_it_and_persists() {
         assert_eq!(cluster.nodes[index].status().level, Level(3));
     }
 
-    let leader = cluster.leader().await;
-    cluster.nodes[leader].compact_log().await.unwrap();
+    // Any voter may lead by the time the new node joins.
+    for node in &cluster.nodes {
+        purge_log(node).await;
+    }
     let (slot, startup) = start_empty_node(3).await;
     add_learner(&cluster, &slot).await.unwrap();
     let new_node = startup.await.unwrap();

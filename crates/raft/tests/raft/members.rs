@@ -9,7 +9,7 @@ use jeton_raft::{
 
 use crate::harness::{
     Cluster, NodeSlot, TEST_TIMEOUT, create_tenant, create_tenant_and_family, poll_delay,
-    propose_ok, propose_with_retry, read, test_deadline,
+    propose_ok, propose_with_retry, purge_log, read, test_deadline,
 };
 use crate::network::Network;
 
@@ -47,13 +47,9 @@ async fn learner_catches_up_from_base_file_and_is_promoted() {
         family.head = next;
     }
 
-    // Purge the leader's log, so that the new node can only catch up from a base file.
-    let leader = cluster.leader().await;
-    cluster.nodes[leader].compact_log().await.unwrap();
-    assert!(cluster.nodes[leader].status().base.is_some());
-    let deadline = test_deadline();
-    while cluster.nodes[leader].status().first_log <= 1 {
-        poll_delay(deadline).await;
+    // Purge all logs, so that the new node can only catch up from a base file.
+    for node in &cluster.nodes {
+        purge_log(node).await;
     }
 
     let (slot, startup) = start_empty_node().await;
@@ -65,7 +61,7 @@ async fn learner_catches_up_from_base_file_and_is_promoted() {
     assert!(node.status().base.is_some(), "the learner must have received a base file");
 
     let deadline = test_deadline();
-    while cluster.nodes[leader].promote(id, test_deadline()).await.is_err() {
+    while cluster.nodes[cluster.leader().await].promote(id, test_deadline()).await.is_err() {
         poll_delay(deadline).await;
     }
     let is_voter = |node: &Node| node.status().members.iter().any(|m| m.id == id && m.voter);
@@ -90,11 +86,7 @@ async fn learner_receives_a_new_base_file_only_if_the_log_is_long() {
         .await;
         let leader = &cluster.nodes[0];
         let mut family = create_tenant_and_family(leader).await;
-        leader.compact_log().await.unwrap();
-        let deadline = test_deadline();
-        while leader.status().first_log <= 1 {
-            poll_delay(deadline).await;
-        }
+        purge_log(leader).await;
 
         let before = leader.status();
         while leader.status().log.bytes - before.log.bytes < LOG_BYTES_MAX * log_percent / 100 {
@@ -145,7 +137,7 @@ async fn voter_count(cluster: &Cluster) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_that_would_stop_the_cluster_is_refused_before_it_is_written() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_steady(3).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
     let leader_index = cluster.leader().await;
     let leader = &cluster.nodes[leader_index];
@@ -177,7 +169,7 @@ async fn a_change_that_would_stop_the_cluster_is_refused_before_it_is_written() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_transfer_to_unreachable_node_is_refused() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_steady(3).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
     let leader_index = cluster.leader().await;
     let leader = &cluster.nodes[leader_index];
@@ -190,7 +182,16 @@ async fn leadership_transfer_to_unreachable_node_is_refused() {
 
     propose_with_retry(leader, family.rotate().0).await;
     assert_eq!(leader.status().term, term, "the leader must not change");
-    assert_eq!(leader.transfer_target().await, Ok(cluster.nodes[(leader_index + 2) % 3].id()));
+
+    // A voter qualifies only if it responds within two heartbeat intervals.
+    let deadline = test_deadline();
+    let target = loop {
+        match leader.transfer_target().await {
+            Err(MembershipError::NoTransferTarget) => poll_delay(deadline).await,
+            result => break result,
+        }
+    };
+    assert_eq!(target, Ok(cluster.nodes[(leader_index + 2) % 3].id()));
     cluster.stop().await;
 }
 
@@ -212,7 +213,9 @@ async fn new_leader_completes_interrupted_membership_change() {
     let removal_task =
         tokio::spawn(async move { leader.remove(removed_id, test_deadline()).await });
     let deadline = test_deadline();
-    while !other_indexes.iter().any(|other| cluster.nodes[*other].status().members.len() == 3) {
+    // A voter that remains must have the change, so that the next leader can complete it.
+    let has_change = |node: &Node| node.id() != removed_id && node.status().members.len() == 3;
+    while !other_indexes.iter().any(|other| has_change(&cluster.nodes[*other])) {
         poll_delay(deadline).await;
     }
 

@@ -8,7 +8,7 @@ use jeton_storage::disk::{Disk as _, RealDisk};
 use jeton_storage::state::StateEngine;
 
 use crate::harness::{
-    Cluster, NodeSlot, create_tenant_and_family, poll_delay, propose_with_retry, read,
+    Cluster, NodeSlot, create_tenant_and_family, poll_delay, propose_with_retry, purge_log, read,
     start_single_node, test_deadline,
 };
 
@@ -16,12 +16,8 @@ use crate::harness::{
 async fn leader_repairs_the_base_file_that_a_new_member_refuses() {
     let (slot, leader) = start_single_node().await;
     let family = create_tenant_and_family(&leader).await;
-    leader.compact_log().await.unwrap();
+    purge_log(&leader).await;
     let (base_index, base_bytes) = leader.status().base.unwrap();
-    let deadline = test_deadline();
-    while leader.status().first_log <= base_index {
-        poll_delay(deadline).await;
-    }
     let base = slot.config().data_dir.join(format!("state/base-{base_index:020}"));
     RealDisk.open(&base).unwrap().write_at(b"damage", base_bytes - 100).unwrap();
 
@@ -46,8 +42,12 @@ async fn leader_repairs_the_base_file_that_a_new_member_refuses() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_fails_when_its_data_directory_is_emptied() {
     let (slot, node) = start_single_node().await;
-    RealDisk.remove_dir_all(&slot.config().data_dir).unwrap();
     let deadline = test_deadline();
+    while let Err(error) = RealDisk.remove_dir_all(&slot.config().data_dir) {
+        // The node may create a file during the deletion.
+        assert_eq!(error.kind(), std::io::ErrorKind::DirectoryNotEmpty);
+        poll_delay(deadline).await;
+    }
     while !matches!(node.status().health, NodeHealth::Failed(_)) {
         poll_delay(deadline).await;
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use jeton_core::command::{Operation, RevokeFamily};
 use jeton_core::ids::Generation;
@@ -13,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::harness::{
     Cluster, TEST_TIMEOUT, command, create_tenant_and_family, new_family, propose_ok, read,
-    start_single_node, start_single_node_with_dependencies, test_deadline,
+    start_single_node, test_deadline, wait_for_latest_level,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -112,10 +113,15 @@ impl ReplySink for ReplyChannel {
 async fn identical_rotations_are_proposed_only_once_while_the_first_is_pending() {
     const CALLERS: u64 = 1_000;
     let barrier = Arc::new(BlockingEventSink::default());
-    let (_slot, node) = start_single_node_with_dependencies(|dependencies| {
-        dependencies.events = Some(Arc::clone(&barrier) as _)
+    // Digests and sweeps would count as proposed commands.
+    let cluster = Cluster::start_with_config(1, |_, config, dependencies| {
+        config.digest_interval = Duration::ZERO;
+        config.sweep_interval = Duration::ZERO;
+        dependencies.events = Some(Arc::clone(&barrier) as _);
     })
     .await;
+    let node = cluster.nodes[0].clone();
+    wait_for_latest_level(&node).await;
     let family = create_tenant_and_family(&node).await;
     let other_family = new_family(&node).await;
     let status_before = node.status();

@@ -214,6 +214,10 @@ async fn tls_can_be_required_only_after_all_members_present_certificates() {
             new_family(&cluster.nodes[index]).await;
         }
         wait_for_member_names(&cluster).await;
+        // Each node looks for the names in its own state when it starts.
+        for node in &cluster.nodes {
+            node.wait_ready(test_deadline()).await.unwrap();
+        }
     }
 
     // A node can't change its certificate's name while TLS is required.
