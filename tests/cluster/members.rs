@@ -231,8 +231,7 @@ async fn a_node_that_lost_its_disk_is_refused_and_can_be_replaced() -> Result<()
     load.wait_for_rotations(100).await?;
 
     // Follow the logged advice: remove the member, and add the node again as a voter.
-    let admin = world.cluster.client(leader)?.admin();
-    admin.remove_member(id, CALL_TIMEOUT).await?;
+    world.clients[leader].admin().remove_member(id, CALL_TIMEOUT).await?;
     world.cluster.restart(damaged_node)?;
     let new_id = world.cluster.join_as_voter(damaged_node).await?;
     ensure!(new_id != id, "node id {id} was reused");
@@ -295,7 +294,7 @@ async fn node_that_lost_its_log_and_state_is_refused_and_can_be_replaced() -> Re
 
     // Follow the logged advice: remove the member, and add the emptied node again as a voter.
     let (leader, _) = leader_status(&world).await?;
-    world.cluster.client(leader)?.admin().remove_member(id, CALL_TIMEOUT).await?;
+    world.clients[leader].admin().remove_member(id, CALL_TIMEOUT).await?;
     std::fs::remove_dir_all(&data)?;
     world.cluster.restart(damaged_node)?;
     let new_id = world.cluster.join_as_voter(damaged_node).await?;

@@ -6,9 +6,19 @@ use jeton_harness::cluster::{Cluster, ClusterSpec};
 
 use super::{TEST_TIMEOUT, cluster, exit_code, jeton, json};
 
+/// Starts three nodes that keep their leader on a busy machine.
+async fn steady_cluster(flags: &[&str]) -> Cluster {
+    let timers = ["--election-min-ms", "1200", "--election-max-ms", "1500"];
+    let mut spec = ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), 3);
+    spec.flags = timers.iter().chain(flags).map(Into::into).collect();
+    let mut cluster = Cluster::start(spec).expect("nodes start");
+    cluster.wait_ready(TEST_TIMEOUT).await.expect("nodes get ready");
+    cluster
+}
+
 #[tokio::test]
 async fn three_nodes_bootstrap_and_transfer_leadership() {
-    let cluster = cluster(3).await;
+    let cluster = steady_cluster(&[]).await;
     let endpoints = cluster.endpoints().join(",");
 
     let (status, exit) = json("cluster status", &endpoints).await;
@@ -27,7 +37,8 @@ async fn three_nodes_bootstrap_and_transfer_leadership() {
     let (transfer, exit) = json(&args, follower).await;
     assert_eq!((transfer["leader_id"].as_u64(), exit), (new_leader_id, 0), "{args}");
 
-    let table = jeton("cluster status", &endpoints).await;
+    // The old leader knows its successor by now, but the third node may not.
+    let table = jeton("cluster status", &cluster.endpoints()[leader_index]).await;
     let text = String::from_utf8(table.stdout.clone()).unwrap();
     assert_eq!(exit_code(&table), 0);
     assert!(text.starts_with("NODE") && text.contains("leader"), "{text}");
@@ -78,7 +89,7 @@ async fn server_rejects_directory_or_port_in_use() {
 
 #[tokio::test]
 async fn cluster_check_and_cluster_status_report_nodes_that_are_down() {
-    let mut cluster = cluster(3).await;
+    let mut cluster = steady_cluster(&[]).await;
     let endpoints = cluster.endpoints();
     let all_endpoints = endpoints.join(",");
     let (healthy, exit) = wait_for_result(&all_endpoints, "OK").await;
@@ -280,20 +291,12 @@ const CANARIES: [&str; 3] = ["cGxhbnRlZCBrZXkgb2YgdGhpcnR5", "5ec4e75ec4e7", "al
 #[tokio::test]
 async fn diagnostics_bundle_has_the_nodes_reports_but_no_secrets_or_user_names() {
     let [key, hash, user] = CANARIES;
-    let mut spec = ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), 3);
     let hash = format!("{hash:e<64}");
     let client =
         format!(r#"[{{ id = "web", tenant = "acme", secret_sha256 = "{hash}", revoke = "own" }}]"#);
-    spec.flags = [
-        "--encryption-keys",
-        &format!("command:echo {key}LXR3byBieXRlcw=="),
-        "--gateway-clients",
-        &client,
-    ]
-    .map(Into::into)
-    .to_vec();
-    let mut cluster = Cluster::start(spec).expect("nodes start");
-    cluster.wait_ready(TEST_TIMEOUT).await.expect("nodes get ready");
+    let keys = format!("command:echo {key}LXR3byBieXRlcw==");
+    let flags = ["--encryption-keys", &keys, "--gateway-clients", &client];
+    let mut cluster = steady_cluster(&flags).await;
     let endpoints = cluster.endpoints();
 
     json("tenant create acme", &endpoints[0]).await;
