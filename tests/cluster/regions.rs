@@ -1,14 +1,19 @@
-//! Tests Redis scripts on nodes in three regions, with round-trip times of 65, 80 and 140 ms.
+//! Tests of nodes in three regions, with round-trip times of 65, 80 and 140 ms.
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::try_join_all;
-use jeton_client::RedisConnection;
-use jeton_core::ids::TenantId;
-use jeton_core::reply::RedisReply;
+use jeton_client::admin::{OauthClient, SettingsChange};
+use jeton_client::{Consistency, NewRecord, OauthReach, OauthSecret, OsEntropy, RedisConnection};
+use jeton_core::ids::{KeyDigest, TenantId};
+use jeton_core::reply::{RedisReply, Refusal};
+use jeton_core::token::opaque_digest;
 use jeton_harness::cluster::ClusterSpec;
+use tokio::process::Command;
 use tokio::time::{Duration, Instant, sleep};
 
-use crate::world::{STARTUP_TIMEOUT, TENANT, TestWorld, binary, wait_for_latest_level};
+use crate::world::{
+    CALL_TIMEOUT, STARTUP_TIMEOUT, TENANT, TestWorld, binary, wait_for_latest_level,
+};
 
 const INCREMENT_SCRIPT: &str =
     "local n = redis.call('INCR', KEYS[1]) redis.call('PEXPIRE', KEYS[1], 600000) return n";
@@ -144,5 +149,46 @@ async fn script_queued_at_a_frozen_leader_does_not_run_after_later_commands() ->
     world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
     let counts = increment(&mut connect_redis(&world, leader).await?, &["shared"]).await?;
     ensure!(counts == [1001], "{counts:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn lagging_node_revokes_a_reference_token_whose_kind_it_does_not_know_yet() -> Result<()> {
+    const TOKEN: &str = "at-3f1c8a52b7d94e60a1c5d2e8";
+    let world = start_multi_region(&[]).await?;
+    let leader = world.cluster.leader(STARTUP_TIMEOUT).await?;
+    // Node 0 is the centre, so it leads or is about to.
+    let follower = if leader == 2 { 1 } else { 2 };
+    let admin = world.cluster.client(leader)?.admin();
+    let tenant = world.cluster.client(follower)?.tenant(TENANT)?;
+
+    let secret = OauthSecret::random(&OsEntropy)?;
+    let mut support = OauthClient::new(TENANT, "support");
+    support.revoke = OauthReach::Any;
+    admin.set_oauth_client(&support, Some((secret.hash(), None)), CALL_TIMEOUT).await?;
+    let key = KeyDigest(opaque_digest(TOKEN).context("the token is too short")?.0);
+    let record = NewRecord::new("at", key).value(r#"{"client_id":"web"}"#);
+    tenant.put_record(record.lifetime(Duration::from_secs(600)), CALL_TIMEOUT).await?;
+    tenant.get_record("at", key, Consistency::Linearizable, CALL_TIMEOUT).await?;
+
+    // The follower misses the only client that names the token's kind.
+    world.cluster.cut_off(Some(follower))?;
+    let mut web = OauthClient::new(TENANT, "web");
+    web.introspect = OauthReach::Own;
+    web.access_token_kind = Some("at".to_owned());
+    admin.set_oauth_client(&web, Some((secret.hash(), None)), CALL_TIMEOUT).await?;
+
+    let url = format!("{}/oauth2/revoke", world.cluster.endpoints()[follower]);
+    let form = format!("token={TOKEN}&client_id=support&client_secret={}", secret.reveal());
+    let mut revocation =
+        Command::new("curl").args(["-sS", "--fail-with-body", "--data", &form, &url]).spawn()?;
+    // The partition lasts for one more commit, during which the request arrives.
+    admin.create_tenant("other", SettingsChange::new(), CALL_TIMEOUT).await?;
+    world.cluster.cut_off(None)?;
+    ensure!(revocation.wait().await?.success(), "the revocation failed");
+
+    let result = tenant.get_record("at", key, Consistency::Linearizable, CALL_TIMEOUT).await;
+    let error = result.err().context("the record was not deleted")?;
+    ensure!(error.refusal() == Some(&Refusal::NotFound), "{error}");
     Ok(())
 }
