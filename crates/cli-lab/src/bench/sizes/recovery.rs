@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use jeton_client::Client;
 use jeton_harness::cluster::Cluster;
 use tokio::time::{Instant, sleep};
 
@@ -39,6 +40,8 @@ pub async fn restart(cluster: &mut Cluster) -> Result<Option<Duration>> {
 /// cluster of three or more nodes, the new node replaces a follower.
 pub async fn join(cluster: &mut Cluster) -> Result<Option<JoinReport>> {
     let leader = cluster.leader(STEP_TIMEOUT).await?;
+    // This client follows redirects, because the leader may change under load.
+    let client = Client::connect(cluster.config(cluster.endpoints())).await?;
     let node = if cluster.len() < 3 {
         cluster.grow()?
     } else {
@@ -52,7 +55,7 @@ pub async fn join(cluster: &mut Cluster) -> Result<Option<JoinReport>> {
 
     let started_at = Instant::now();
     let address = cluster.peer_address(node);
-    let admin = cluster.client(leader)?.admin();
+    let admin = client.admin();
 
     let as_voter = false;
     // Retry, because the node may not be listening yet.
