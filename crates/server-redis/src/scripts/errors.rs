@@ -34,8 +34,8 @@ pub(super) fn not_run_error() -> RedisError {
 
 pub(super) fn queue_timeout_error() -> RedisError {
     let message = format!(
-        "TRYAGAIN the script has waited {} s for other scripts, and was not run (SCRIPT_WAIT_MAX): \
-         send this tenant's slow scripts less often, or use another node",
+        "TRYAGAIN the script has waited {} s or more for other scripts, and was not run \
+         (SCRIPT_WAIT_MAX): send this tenant's slow scripts less often, or use another node",
         SCRIPT_WAIT_MAX.as_secs()
     );
     RedisError::over_limit("SCRIPT_WAIT_MAX", &message)
