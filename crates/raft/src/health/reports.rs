@@ -13,7 +13,7 @@
 //! - Status: a member reports its disk state, its *alarms* (problems that it has detected), and
 //!   the highest feature *level* that it allows. It receives the health of all members.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,9 +41,18 @@ const DIGESTS_PER_REPORT: usize = 16;
 /// The members that the leader has logged as unreachable, so that it logs each of them only once.
 #[derive(Default)]
 struct AbsentMembers {
-    /// When this node became the leader.
-    leader_since: Option<Instant>,
+    /// Since when each member has had to report to this leader: its election, or the member's join.
+    expected_since: BTreeMap<NodeId, Instant>,
     nodes: BTreeSet<NodeId>,
+}
+
+impl AbsentMembers {
+    /// Returns whether the report of `node` is overdue. The first call for a node starts its time.
+    fn is_overdue(&mut self, node: NodeId, reported_at: Option<Instant>, now: Instant) -> bool {
+        let expected_since = *self.expected_since.entry(node).or_insert(now);
+        let silent_since = reported_at.map_or(expected_since, |at| at.max(expected_since));
+        now.saturating_duration_since(silent_since) >= MEMBER_ABSENCE_TIMEOUT
+    }
 }
 
 impl HealthMonitor {
@@ -139,18 +148,13 @@ impl HealthMonitor {
     /// Logs a warning when a member stops sending health reports, and a notice when it resumes.
     fn log_absent_members(&self, absent: &mut AbsentMembers) {
         let now = Instant::now();
-        let leader_since = *absent.leader_since.get_or_insert(now);
-        let members = self.replica.leadership().members;
-        absent.nodes.retain(|node| members.iter().any(|(id, _)| id == node));
+        let leadership = self.replica.leadership();
+        absent.nodes.retain(|node| leadership.has_member(*node));
+        absent.expected_since.retain(|node, _| leadership.has_member(*node));
 
-        for (node, member) in members.iter().filter(|(node, _)| *node != self.replica.id()) {
-            // Members send health reports only to the leader. So count a member's silence from this
-            // node's election at the earliest.
-            let last_contact = match self.replica.timestamp_source().reported_at(*node) {
-                Some(reported_at) => reported_at.max(leader_since),
-                None => leader_since,
-            };
-            let is_absent = now.saturating_duration_since(last_contact) >= MEMBER_ABSENCE_TIMEOUT;
+        for (node, member) in leadership.members.iter().filter(|(id, _)| *id != self.replica.id()) {
+            let reported_at = self.replica.timestamp_source().reported_at(*node);
+            let is_absent = absent.is_overdue(*node, reported_at, now);
             let was_absent = absent.nodes.contains(node);
 
             let peer = member.peer_addr.as_str();
@@ -296,5 +300,25 @@ impl HealthMonitor {
             self.replica
                 .fence(format!("its state at position {position} differs from a majority's"));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_member_gets_the_whole_timeout_for_its_first_report() {
+        let mut absent = AbsentMembers::default();
+        let elected_at = Instant::now();
+        assert!(!absent.is_overdue(2, None, elected_at));
+
+        let joined_at = elected_at + Duration::from_secs(60);
+        assert!(absent.is_overdue(2, None, joined_at));
+        assert!(!absent.is_overdue(3, None, joined_at));
+
+        let due_at = joined_at + MEMBER_ABSENCE_TIMEOUT;
+        assert!(absent.is_overdue(3, None, due_at));
+        assert!(!absent.is_overdue(3, Some(joined_at + REPORT_INTERVAL), due_at));
     }
 }
