@@ -20,6 +20,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const ATTEMPT_PAUSE: Duration = Duration::from_secs(2);
 const ADVICE: &str =
     "stop no node until the firewalls and the host names allow new connections between peer ports";
+const MTU_ADVICE: &str = "stop no node; that link loses large packets, so check its MTU";
 
 impl HealthMonitor {
     /// Connects to each member anew, and raises an alarm for each that responds only on the
@@ -78,7 +79,10 @@ impl HealthMonitor {
             if attempt == CONNECT_ATTEMPTS {
                 let description =
                     format!("it reaches node {node} only on connections that are open: {error}");
-                let alarm = Alarm::new(AlarmKind::ConnectionsFail, description, ADVICE);
+                // A TLS handshake needs large packets.
+                let loses_large_packets = self.replica.loses_large_packets_since(node).is_some();
+                let advice = if loses_large_packets { MTU_ADVICE } else { ADVICE };
+                let alarm = Alarm::new(AlarmKind::ConnectionsFail, description, advice);
                 return Some(Alarm { peer: Some(node), ..alarm });
             }
             attempt += 1;

@@ -289,7 +289,7 @@ impl HealthProblem {
             }
             Self::MemberNotReady(_) => "ask that node for the reason (jeton health)",
             Self::MemberCutOff { .. } => {
-                "check the network between their peer addresses, and their certificates"
+                "check the network between their peer addresses, its MTU, and their certificates"
             }
             Self::SettingsDiffer { .. } => {
                 "set the same value on all nodes, and restart the changed nodes one at a time"
