@@ -34,7 +34,10 @@ pub enum IdError {
         len: usize,
     },
     /// Control characters are refused, because they make log lines and tables ambiguous.
-    #[error("{what} contains a control character at byte {at}: remove it")]
+    #[error(
+        "{what} contains a control character at byte {at}: remove it, unless that makes two \
+         different names equal"
+    )]
     Control {
         /// The kind of identifier.
         what: &'static str,
