@@ -9,6 +9,8 @@
 
 #![allow(clippy::disallowed_methods)] // relays are not part of a node
 
+mod socket_owners;
+
 use std::fs::File;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -24,7 +26,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
+
+use socket_owners::SocketOwners;
 
 /// The longest round-trip time that can be simulated. The setting `timing = "regions"` supports
 /// only 200 ms between voters, but a learner may be further away.
@@ -113,6 +117,7 @@ struct SourceNode {
 pub(crate) struct Relays {
     round_trips: RoundTrips,
     sources: Arc<Mutex<Vec<SourceNode>>>,
+    socket_owners: Arc<SocketOwners>,
     shutdown_senders: Vec<oneshot::Sender<()>>,
     /// The partitioned node, whose messages are held back in both directions.
     pub cut_off: watch::Sender<Option<usize>>,
@@ -123,6 +128,7 @@ impl Relays {
         Self {
             round_trips,
             sources: Arc::default(),
+            socket_owners: Arc::default(),
             shutdown_senders: Vec::new(),
             cut_off: watch::Sender::default(),
         }
@@ -147,6 +153,7 @@ impl Relays {
             node_address,
             round_trips,
             sources,
+            socket_owners: Arc::clone(&self.socket_owners),
             cut_off,
         };
         self.sources.lock().push(SourceNode { ip: node_address.ip(), pid });
@@ -187,6 +194,7 @@ struct Relay {
     node_address: SocketAddr,
     round_trips: RoundTrips,
     sources: Arc<Mutex<Vec<SourceNode>>>,
+    socket_owners: Arc<SocketOwners>,
     cut_off: watch::Receiver<Option<usize>>,
 }
 
@@ -210,12 +218,12 @@ impl Relay {
         let ports = (address.port(), inbound.local_addr()?.port());
         let pids: Vec<u32> =
             self.sources.lock().iter().map(|source| source.pid.load(Ordering::Relaxed)).collect();
-        let find_owner =
-            move || pids.into_iter().position(|pid| has_connection(pid, ports) == Some(true));
-        Ok(tokio::task::spawn_blocking(find_owner).await?)
+        let owners = Arc::clone(&self.socket_owners);
+        tokio::task::spawn_blocking(move || owners.find(ports, &pids)).await?
     }
 
     async fn connect(self, inbound: TcpStream) -> io::Result<()> {
+        let accepted_at = Instant::now();
         // If no node process has this connection open, the source node has already closed it, so
         // there is nothing to relay.
         let Some(source_node) = self.find_source_node(&inbound).await? else {
@@ -223,8 +231,8 @@ impl Relay {
         };
         let round_trip = self.round_trips.between(source_node, self.node);
 
-        // Simulate the TCP handshake.
-        sleep(round_trip).await;
+        // Simulate the TCP handshake. The search for the source counts as a part of it.
+        sleep_until(accepted_at + round_trip).await;
         let node = TcpStream::connect(self.node_address).await?;
         inbound.set_nodelay(true).and(node.set_nodelay(true))?;
 
@@ -238,28 +246,6 @@ impl Relay {
         )
         .map(drop)
     }
-}
-
-/// Returns whether process `pid` owns a TCP connection from local port `from` to remote port `to`,
-/// or `None` if its entries in `/proc` can't be read.
-fn has_connection(pid: u32, (from, to): (u16, u16)) -> Option<bool> {
-    let table = std::fs::read_to_string(format!("/proc/{pid}/net/tcp")).ok()?;
-    let local_suffix = format!(":{from:04X}");
-    let remote_suffix = format!(":{to:04X}");
-    let mut sockets: Vec<String> = Vec::new();
-    for line in table.lines() {
-        let columns: Vec<&str> = line.split_whitespace().collect();
-        let [_, local, remote, _, _, _, _, _, _, inode, ..] = columns[..] else { continue };
-        if local.ends_with(&local_suffix) && remote.ends_with(&remote_suffix) {
-            sockets.push(format!("socket:[{inode}]"));
-        }
-    }
-
-    // The table covers the whole network namespace, so look for one of the matching sockets among
-    // the process's file descriptors.
-    let files = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten();
-    let mut targets = files.filter_map(|file| std::fs::read_link(file.path()).ok());
-    Some(targets.any(|target| sockets.iter().any(|socket| target == Path::new(socket))))
 }
 
 /// The simulated network link between two nodes.
