@@ -232,10 +232,16 @@ fn evaluate_without_status(failures: Vec<(String, StatusError)>) -> Evaluation {
     } else {
         CheckStatus::Critical
     };
-    let problems = failures
+    let mut problems: Vec<ProblemReport> = failures
         .into_iter()
-        .map(|(endpoint, failure)| no_response_problem("CRITICAL", &endpoint, failure));
-    Evaluation { result: check_status, problems: problems.collect(), source: None }
+        .map(|(endpoint, failure)| no_response_problem("CRITICAL", &endpoint, failure))
+        .collect();
+    // The profile from `jeton init` names only the first node.
+    if let (CheckStatus::Critical, [problem]) = (&check_status, &mut problems[..]) {
+        problem.advice += "; other members may still serve, so add them to your profile or \
+                           endpoints";
+    }
+    Evaluation { result: check_status, problems, source: None }
 }
 
 /// Returns whether `status` already reports that the member at `endpoint` doesn't respond.
@@ -464,6 +470,18 @@ mod tests {
 
         assert_eq!(evaluate(false), (2, "a:1 does not answer (why)".to_owned()));
         assert_eq!(evaluate(true), (3, "a:1 denies access to its status (why)".to_owned()));
+    }
+
+    #[test]
+    fn check_of_a_single_silent_endpoint_says_that_other_members_may_serve() {
+        let has_hint = |endpoints: &[&str]| {
+            let failure = || StatusError { reason: "why".to_owned(), is_access_denied: false };
+            let responses = endpoints.iter().map(|name| (name.to_string(), Err(failure())));
+            evaluate_statuses(responses.collect()).summary().contains("may still serve")
+        };
+
+        assert!(has_hint(&["a:1"]));
+        assert!(!has_hint(&["a:1", "b:1", "c:1"]));
     }
 
     #[test]
