@@ -199,6 +199,7 @@ fn run_job(
 mod tests {
     use bytes::Bytes;
     use jeton_core::ids::{Position, UnixMs};
+    use jeton_core::level::Level;
     use jeton_core::redis::{FoundKey, KeySource, PagesOrigin};
     use jeton_core::tables::TablesError;
     use tokio::time::Instant;
@@ -223,6 +224,10 @@ mod tests {
     }
 
     fn run_with_budget(texts: &[&str], size: BudgetSize) -> BatchOutcome {
+        run_at_level(texts, size, Level::KNOWN)
+    }
+
+    fn run_at_level(texts: &[&str], size: BudgetSize, level: Level) -> BatchOutcome {
         let make_job = |text: &&str| {
             let digest = sha1(text.as_bytes()).into();
             let text = text.to_string().into();
@@ -241,7 +246,8 @@ mod tests {
             })
         };
         let jobs: Vec<_> = texts.iter().map(make_job).collect();
-        BatchOutcome::run(Draft::new(NoKeys, UnixMs(1), Position::default()), &jobs, size)
+        let draft = Draft::new(NoKeys, UnixMs(1), Position::default()).at_level(level);
+        BatchOutcome::run(draft, &jobs, size)
     }
 
     fn exceeded_limits(batch: &BatchOutcome) -> Vec<Option<&str>> {
@@ -303,6 +309,19 @@ mod tests {
             assert_eq!(exceeded_limits(&costly_first), [Some(limit)]);
             assert!(costly_first.write_commands.is_empty() && costly_first.guards.is_empty());
         }
+    }
+
+    /// Redis and release 0.2.0 do the same with a command that they don't know. So a script that
+    /// revokes a token and then announces it still revokes during an upgrade.
+    #[test]
+    fn script_keeps_its_writes_before_a_command_that_the_level_lacks() {
+        let script = "redis.call('SET', 'revoked', 1) redis.call('PUBLISH', 'news', 1) \
+            redis.call('SET', 'announced', 1)";
+        let batch = run_at_level(&[script], BudgetSize::Ordinary, Level::OF_KEYS);
+
+        let error = RedisError::new(&RedisError::BeyondLevel.to_string());
+        assert_eq!(batch.replies, [Ok(Some(vec![error.into()]))]);
+        assert_eq!(batch.write_commands, run(&[script]).write_commands[..1]);
     }
 
     /// Gets a reply of 5 MB.

@@ -15,9 +15,12 @@ use crate::callers::{CALL_DELAY_MAX, CALL_TIMEOUT, Callers};
 use crate::world::choose;
 
 /// A script that atomically increments a counter and publishes its new value.
-pub(super) const PUBLISH_SCRIPT: &str = "local number = redis.call('INCR', KEYS[1])
+///
+/// It publishes first, because a cluster with an old member refuses `PUBLISH`, and a script that
+/// fails keeps its earlier writes. The counter would then count a message that was never sent.
+pub(super) const PUBLISH_SCRIPT: &str = "local number = (redis.call('GET', KEYS[1]) or 0) + 1
     redis.call('PUBLISH', KEYS[1], number)
-    return number";
+    return redis.call('INCR', KEYS[1])";
 /// The number of messages that each caller publishes.
 const MESSAGES_PER_CALLER: usize = 5;
 /// The number of RESP lines in a message. The last line is the payload.
