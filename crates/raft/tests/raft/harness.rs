@@ -85,16 +85,16 @@ pub struct Cluster {
 
 impl Cluster {
     pub async fn start(count: usize) -> Self {
-        let cluster = Self::start_with_dependencies(count, |_, _| {}).await;
-        for node in &cluster.nodes {
-            wait_for_latest_level(node).await;
-        }
-        cluster
+        Self::start_at_latest_level(count, |_| {}).await
     }
 
     /// Starts a cluster for a test that relies on one node remaining the leader.
     pub async fn start_steady(count: usize) -> Self {
-        let cluster = Self::start_with_config(count, |_, config, _| keep_leader(config)).await;
+        Self::start_at_latest_level(count, keep_leader).await
+    }
+
+    async fn start_at_latest_level(count: usize, adjust: fn(&mut NodeConfig)) -> Self {
+        let cluster = Self::start_with_config(count, |_, config, _| adjust(config)).await;
         for node in &cluster.nodes {
             wait_for_latest_level(node).await;
         }
