@@ -77,7 +77,7 @@ const LIKELY_SEEDS: [(PlantedFault, u64); 9] = [
     (PlantedFault::ShortWait, 1_000_020),
     (PlantedFault::UncountedVotes, 21),
     (PlantedFault::UnsyncedPromise, 1),
-    (PlantedFault::WallTimeLease, 3),
+    (PlantedFault::WallTimeLease, 6),
 ];
 /// The number of short simulations that run twice with the same seed, to check that they are
 /// deterministic.
