@@ -9,7 +9,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use jeton_server::config::Timing;
 use jeton_storage::disk::CrashLoss;
 use rand::Rng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
@@ -17,8 +16,9 @@ use turmoil::Sim;
 
 use crate::callers::CALL_TIMEOUT;
 use crate::control::{FaultControl, FaultRequest};
+use crate::held_messages::HeldMessages;
 use crate::invariants::liveness;
-use crate::node::{CALLERS_HOST, Machine, address};
+use crate::node::{CALLERS_HOST, ClusterConfig, Machine, address};
 use crate::work;
 use crate::world::{chance, choose, now, trace, with_independent_rng};
 
@@ -119,6 +119,7 @@ pub struct FaultInjector {
     next_recovery_at: Duration,
     scheduled_actions: Vec<(Duration, ScheduledAction)>,
     blocked_links: Vec<BlockedLink>,
+    held_messages: HeldMessages,
     /// The number of faults injected so far.
     injected_count: u64,
     /// The kinds of faults that are still to be injected before the list of all faults is shuffled
@@ -141,13 +142,13 @@ impl FaultInjector {
         machines: Vec<Rc<Machine>>,
         control: Rc<FaultControl>,
         starts_at: Duration,
-        timing: Timing,
+        cluster: ClusterConfig,
     ) -> Self {
         let scheduled_actions = Vec::new();
         let blocked_links = Vec::new();
         let remaining_fault_kinds = Vec::new();
         let counts = FaultCounts::default();
-        let recovery_window = liveness::recovery_timeout(timing);
+        let recovery_window = liveness::recovery_timeout(cluster.timing);
         let next_recovery_at = starts_at + CALL_TIMEOUT - recovery_window - FAULT_DURATION_MAX;
         let next_fault_at = starts_at;
         let injected_count = 0;
@@ -161,6 +162,7 @@ impl FaultInjector {
             next_recovery_at,
             scheduled_actions,
             blocked_links,
+            held_messages: HeldMessages::new(cluster.regions),
             injected_count,
             remaining_fault_kinds,
             is_disabled,
@@ -184,6 +186,7 @@ impl FaultInjector {
 
     /// Runs the scheduled actions that are due, and injects the next requested or random fault.
     pub fn step(&mut self, sim: &mut Sim<'_>) -> Result<()> {
+        self.held_messages.step(sim);
         self.restart_stopped_nodes(sim)?;
         while let Some(index) = self.scheduled_actions.iter().position(|(due, _)| *due <= now()) {
             let (_, action) = self.scheduled_actions.remove(index);
@@ -399,11 +402,11 @@ impl FaultInjector {
     fn freeze(&mut self, sim: &mut Sim<'_>, node: usize, ends_at: Duration) {
         self.record_event(format_args!("node {node} stands still"));
         self.machine(node).set_frozen(true);
-        self.other_hosts(node).for_each(|other| sim.hold(address(node), address(other)));
+        self.other_hosts(node).for_each(|other| self.held_messages.hold(sim, node, other));
         self.scheduled_actions.push((ends_at, ScheduledAction::Unfreeze(node)));
     }
 
-    fn other_hosts(&self, node: usize) -> impl Iterator<Item = usize> {
+    fn other_hosts(&self, node: usize) -> impl Iterator<Item = usize> + use<> {
         (1..=self.machines.len()).chain([CALLERS_HOST]).filter(move |other| *other != node)
     }
 
@@ -450,9 +453,12 @@ impl FaultInjector {
         for link in &links {
             match *link {
                 // As with TCP, the held messages arrive after the partition heals.
-                BlockedLink::Both(a, b) => sim.hold(address(a), address(b)),
+                BlockedLink::Both(a, b) => self.held_messages.hold(sim, a, b),
                 // The messages are lost, which breaks their connections.
-                BlockedLink::OneWay(from, to) => sim.partition_oneway(address(from), address(to)),
+                BlockedLink::OneWay(from, to) => {
+                    self.held_messages.flush(sim, from, to);
+                    sim.partition_oneway(address(from), address(to));
+                }
             }
         }
         self.blocked_links.extend(links);
@@ -468,8 +474,8 @@ impl FaultInjector {
                 .iter()
                 .any(|machine| [a, b].contains(&machine.number) && machine.is_frozen());
             match link {
-                _ if has_frozen_node => sim.hold(address(a), address(b)),
-                BlockedLink::Both(..) => sim.release(address(a), address(b)),
+                _ if has_frozen_node => self.held_messages.hold(sim, a, b),
+                BlockedLink::Both(..) => self.held_messages.release(sim, a, b),
                 BlockedLink::OneWay(..) => sim.repair_oneway(address(a), address(b)),
             }
         }
@@ -533,7 +539,8 @@ impl FaultInjector {
             }
             ScheduledAction::Unfreeze(node) => {
                 self.machine(node).set_frozen(false);
-                self.other_hosts(node).for_each(|other| sim.release(address(node), address(other)));
+                self.other_hosts(node)
+                    .for_each(|other| self.held_messages.release(sim, node, other));
                 self.record_event(format_args!("node {node} goes on"));
             }
             ScheduledAction::RepairDisk(node) => {

@@ -19,6 +19,7 @@
 mod callers;
 mod control;
 mod faults;
+mod held_messages;
 mod invariants;
 mod links;
 mod network;

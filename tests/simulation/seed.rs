@@ -142,8 +142,7 @@ fn simulate_short_faults(seed: u64) -> Result<Report> {
     });
     cluster.regions.inspect(|regions| regions.set_latencies(&sim, nodes));
 
-    let mut faults =
-        FaultInjector::new(machines, Rc::clone(&control), FIRST_FAULT_DELAY, cluster.timing);
+    let mut faults = FaultInjector::new(machines, Rc::clone(&control), FIRST_FAULT_DELAY, cluster);
     faults.has_random_freezes = seed >= FIRST_LONG_SEED;
 
     let report = run_to_end(seed, sim, faults, &control)?;
@@ -180,7 +179,7 @@ fn simulate_partial_failures(seed: u64) -> Result<Report> {
 
     let control = FaultControl::new();
     let mut faults =
-        FaultInjector::new(machines.clone(), Rc::clone(&control), Duration::ZERO, cluster.timing);
+        FaultInjector::new(machines.clone(), Rc::clone(&control), Duration::ZERO, cluster);
     faults.act_only_on_request();
 
     let callers_control = Rc::clone(&control);
