@@ -76,7 +76,7 @@ const LIKELY_SEEDS: [(PlantedFault, u64); 9] = [
     (PlantedFault::IgnoredPromise, 1),
     (PlantedFault::MissedShortcut, 1),
     (PlantedFault::ShortWait, 1_000_020),
-    (PlantedFault::UncountedVotes, 21),
+    (PlantedFault::UncountedVotes, 23),
     (PlantedFault::UnsyncedPromise, 1),
     (PlantedFault::WallTimeLease, 6),
 ];
