@@ -114,6 +114,8 @@ async fn node_with_rotated_token_on(
     let listen_address = "127.0.0.1:0".parse().unwrap();
     let mut config = NodeConfig::new(dir.path().join("data"), listen_address);
     config.sweep_interval = Duration::from_millis(10);
+    // Share the test's runtime, so that the test decides whether the node's tasks run in parallel.
+    config.runtime_threads = 0;
 
     let clock = Arc::new(ManualClock(AtomicU64::new(1_700_000_000_000)));
     // Run the node at an old level that doesn't detect clock jumps. Otherwise sweeps would be
