@@ -196,7 +196,7 @@ impl ImportReport {
                 ),
             ),
             ImportOutcome::Imported if *invalid > 0 && *imported == 0 => {
-                ("FAILED", nothing_imported(&failure_summary))
+                ("FAILED", format!("Nothing new was imported: {failure_summary}."))
             }
             ImportOutcome::Imported if *invalid > 0 => (
                 "INCOMPLETE",

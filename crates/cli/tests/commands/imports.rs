@@ -225,7 +225,11 @@ async fn empty_or_invalid_import_reports_failure() {
         ("$,7,60000.5\n$,7,20640304\n$,12", "FAILED", "3 of 3 rows are wrong"),
         ("$,7,2592000\n$,7,infinity\n", "INCOMPLETE", "1 of 2 rows are wrong"),
         // A second import adds nothing to the first.
-        ("$,7,2592000\n$,7,infinity\n", "FAILED", "1 of 2 rows are wrong"),
+        (
+            "$,7,2592000\n$,7,infinity\n",
+            "FAILED",
+            "Nothing new was imported: 1 of 2 rows are wrong",
+        ),
     ] {
         let table = format!("token,user_id,expires\n{}", rows.replace('$', &token(0)));
         let dir = tempfile::tempdir().unwrap();

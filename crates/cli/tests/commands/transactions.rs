@@ -41,6 +41,9 @@ async fn one_transaction_consumes_an_authorization_code_and_creates_a_family() {
         (exit_code(&repeat_output), parse_json_output(&repeat_output)["unmet"].as_u64()),
         (1, Some(0))
     );
+    let table_output = jeton_with_stdin("record transact -", &endpoints, exchange).await;
+    let table = String::from_utf8_lossy(&table_output.stdout);
+    assert!(table.contains("No operation ran") && !table.contains("Done"), "{table}");
 
     // If the record write is refused, the rotation in the same transaction has no effect.
     let rotation_document = |version: u64| {

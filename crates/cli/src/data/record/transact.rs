@@ -481,9 +481,14 @@ fn output(response: Transacted) -> anyhow::Result<CliOutput> {
             for (index, outcome) in operation_results.iter().enumerate() {
                 table = table.cells(format_row(index, outcome));
             }
+            let summary = if operation_results.is_empty() {
+                format!("No operation ran at position {position}.")
+            } else {
+                format!("Done at position {position}.")
+            };
             with_result(table, "DONE")
                 .json_if("performed", (!operation_results.is_empty()).then_some(operation_results))
-                .note(format!("Done at position {position}."))
+                .note(summary)
         }
         Err(stopped) => {
             let reason = match stopped.why {
