@@ -196,7 +196,11 @@ impl ImportReport {
                 ),
             ),
             ImportOutcome::Imported if *invalid > 0 && *imported == 0 => {
-                ("FAILED", format!("Nothing new was imported: {failure_summary}."))
+                if self.already_imported_count > 0 {
+                    ("FAILED", format!("Nothing new was imported: {failure_summary}."))
+                } else {
+                    ("FAILED", nothing_imported(&failure_summary))
+                }
             }
             ImportOutcome::Imported if *invalid > 0 => (
                 "INCOMPLETE",

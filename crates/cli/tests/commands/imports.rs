@@ -222,7 +222,11 @@ async fn empty_or_invalid_import_reports_failure() {
     for (rows, result, expected) in [
         ("", "EMPTY", "has no rows"),
         ("$,7,2020-01-01\n", "NONE_ACTIVE", "no active refresh token"),
-        ("$,7,60000.5\n$,7,20640304\n$,12", "FAILED", "3 of 3 rows are wrong"),
+        (
+            "$,7,60000.5\n$,7,20640304\n$,12",
+            "FAILED",
+            "Nothing was imported: 3 of 3 rows are wrong",
+        ),
         ("$,7,2592000\n$,7,infinity\n", "INCOMPLETE", "1 of 2 rows are wrong"),
         // A second import adds nothing to the first.
         (

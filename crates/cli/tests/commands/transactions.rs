@@ -45,6 +45,15 @@ async fn one_transaction_consumes_an_authorization_code_and_creates_a_family() {
     let table = String::from_utf8_lossy(&table_output.stdout);
     assert!(table.contains("No operation ran") && !table.contains("Done"), "{table}");
 
+    // A transaction whose conditions are met is done, even without an operation.
+    let check = r#"{
+        "when": [{"record_absent": {"kind": "consent", "key": "bob"}}],
+        "otherwise": [{"consume": {"kind": "consent", "key": "bob"}}]
+    }"#;
+    let check_output = jeton_with_stdin("record transact -", &endpoints, check).await;
+    let table = String::from_utf8_lossy(&check_output.stdout);
+    assert!(exit_code(&check_output) == 0 && table.contains("Done at position"), "{table}");
+
     // If the record write is refused, the rotation in the same transaction has no effect.
     let rotation_document = |version: u64| {
         format!(

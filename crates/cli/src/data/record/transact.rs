@@ -481,7 +481,7 @@ fn output(response: Transacted) -> anyhow::Result<CliOutput> {
             for (index, outcome) in operation_results.iter().enumerate() {
                 table = table.cells(format_row(index, outcome));
             }
-            let summary = if operation_results.is_empty() {
+            let summary = if response.unmet.is_some() && operation_results.is_empty() {
                 format!("No operation ran at position {position}.")
             } else {
                 format!("Done at position {position}.")
