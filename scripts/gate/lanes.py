@@ -165,6 +165,13 @@ LINT = [
     Part("rust-format", BUILD, "cargo fmt --all --check", needs="cargo"),
     Part("scripts-python-lint", BUILD, "scripts/lint-python"),
     Part("scripts-shell-lint", BUILD, "scripts/lint-shell", needs="micromamba", locks="conda"),
+    Part(
+        "scripts-c-lint",
+        BUILD,
+        "gcc -fanalyzer -Wall -Wextra -Wconversion -Werror -D_GNU_SOURCE -DSLOWDOWN=2 -DSTART_NS=1 "
+        "-S -o - scripts/lib/slow_clock.c >/dev/null",
+        needs="gcc",
+    ),
     Part("manual", BUILD, f"{conda_program('mdbook=0.5.2')}; scripts/site", locks="conda"),
     Part(
         "keycloak-extension",
@@ -437,7 +444,7 @@ LONG = [
     ),
     long_check(
         "instructions",
-        "cargo build --locked --profile profiling; scripts/bench/instructions --check --seconds 45",
+        "cargo build --locked --profile profiling; scripts/bench/instructions --check",
         needs="cargo valgrind",
     ),
     long_check("python", "packages/python/check"),
