@@ -548,7 +548,7 @@ def test_django_cycle_key_cannot_restore_a_user_that_another_request_has_removed
         assert SessionStore(session.session_key).load() == kept
 
 
-@pytest.mark.parametrize("event", ["own logout", "double click", "other logout"])
+@pytest.mark.parametrize("event", ["own logout", "double click", "other logout", "and a device"])
 def test_django_login_after_clear_fails_only_if_another_request_has_logged_out(
     nodes: Cluster, event: str
 ) -> None:
@@ -569,7 +569,9 @@ def test_django_login_after_clear_fails_only_if_another_request_has_logged_out(
         session = SessionStore(other.session_key)
         assert session[SESSION_KEY] == name
 
-        if event == "other logout":
+        if event == "and a device":
+            client.tenant("acme").revoke_where(subject=name, device="old")
+        if event in ("other logout", "and a device"):
             other.flush()
             with pytest.raises(SessionInterrupted):
                 log_in(session)

@@ -6,6 +6,9 @@
  * own logouts are exempt, because a password change logs the user out everywhere and then in again.
  */
 
+import { accepted } from "./refusal.js";
+import type { Tenant } from "./tenant.js";
+
 /** A position that precedes every logout. It is the origin of logins whose start is unknown. */
 export const BEFORE_ALL_LOGOUTS = 1n;
 
@@ -16,17 +19,21 @@ export const BEFORE_ALL_LOGOUTS = 1n;
 const PAGE_VIEW_TIMEOUT_MS = 2_000;
 
 /** The part of a tenant that an authentication needs. */
-interface PositionSource {
-  readonly name: string;
-  position(options?: { timeoutMs: number }): Promise<bigint>;
+type PositionSource = Pick<Tenant, "name" | "position" | "access">;
+
+/** The names of a login. Each is empty if the login has none, and unset if it is unknown. */
+interface Names {
+  readonly subject?: string | undefined;
+  readonly client?: string | undefined;
+  readonly device?: string | undefined;
 }
 
-/** A revocation that a request has made. */
-interface Logout {
+/** A revocation that a request has made. An empty or unset name matches every login. */
+interface Logout extends Names {
   readonly tenant: string;
-  /** The user, or `undefined` for a logout of all users. */
-  readonly subject: string | undefined;
   readonly position: bigint;
+  /** Whether the revocation has any criterion besides the subject. */
+  readonly isPartial: boolean;
 }
 
 /** For each framework in use, a function that returns the current request's authentication. */
@@ -78,24 +85,38 @@ export class Authentication {
     await this.begin();
   }
 
-  /** Returns the `authenticatedAt` for a login of `subject`. */
-  async positionFor(subject: string): Promise<bigint> {
+  /** Returns the start, or the position at which this request logged `subject` out everywhere. */
+  async startFor(subject: string): Promise<bigint> {
     this.#start ??= this.#tenant.position();
     let position = await this.#start;
     if (this.#earlierStart !== undefined && this.#earlierStart < position) {
       position = this.#earlierStart;
     }
-    for (const logout of this.#ownLogouts) {
-      if (logout.position > position && (logout.subject ?? subject) === subject) {
-        position = logout.position;
-      }
-    }
-    return position;
+    const logouts = this.#ownLogouts.filter((own) => !own.isPartial && mayEnd(own, { subject }));
+    return latest(position, logouts);
   }
 
-  /** Whether this request has made a revocation. */
-  get hasLoggedOut(): boolean {
-    return this.#ownLogouts.length > 0;
+  /** Returns the `authenticatedAt` for a login of `subject`. */
+  async positionFor(subject: string, names: Omit<Names, "subject"> = {}): Promise<bigint> {
+    const position = await this.startFor(subject);
+    const partial = this.#ownLogouts.filter(
+      (own) => own.position > position && mayEnd(own, { subject, ...names }),
+    );
+    if (partial.length === 0) {
+      return position;
+    }
+
+    // Moving past these logouts would also skip those of other requests, so look for them first.
+    // Omit the device if this request's own logout would deny the check by that name.
+    const hasDevice = names.device !== "" && !partial.some((own) => own.device);
+    const claims = { subject, position, device: hasDevice ? names.device : undefined };
+    const { answers } = accepted(await this.#tenant.access.check([claims]));
+    return answers[0]?.verdict === "active" ? latest(position, partial) : position;
+  }
+
+  /** Returns whether this request may itself have revoked a web session with these names. */
+  hasLoggedOut(session: Omit<Names, "client">): boolean {
+    return this.#ownLogouts.some((own) => mayEnd(own, { ...session, client: "" }));
   }
 
   /** Registers a function that returns the authentication of a framework's current request. */
@@ -112,4 +133,15 @@ export class Authentication {
       }
     }
   }
+}
+
+/** Returns false if a login's names rule out that a logout matches it. */
+function mayEnd(logout: Logout, login: Names): boolean {
+  return (["subject", "client", "device"] as const).every(
+    (name) => !logout[name] || (login[name] ?? logout[name]) === logout[name],
+  );
+}
+
+function latest(start: bigint, logouts: readonly Logout[]): bigint {
+  return logouts.reduce((last, { position }) => (position > last ? position : last), start);
 }

@@ -7,10 +7,12 @@ is still checking the password. That logout has a later position, so it also end
 from __future__ import annotations
 
 from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 from weakref import ref
 
 from jeton.errors import Error
+from jeton.model import Claims, unwrap
 
 if TYPE_CHECKING:
     from jeton.tenant import Tenant
@@ -41,6 +43,23 @@ thread that serves one request after another.
 """
 
 
+@dataclass(frozen=True, slots=True)
+class Logout:
+    """A revocation that a request has made. An empty name matches every login."""
+
+    position: int
+    subject: str
+    client: str = ""
+    device: str = ""
+    is_partial: bool = False
+    """Whether the revocation has any criterion besides the subject."""
+
+    def may_end(self, subject: str, client: str, device: str | None) -> bool:
+        """Returns False if a login's names rule out a match. None is an unknown name."""
+        pairs = ((self.subject, subject), (self.client, client), (self.device, device))
+        return all(name is None or revoked in ("", name) for revoked, name in pairs)
+
+
 class Authentication:
     """One request's check of a user's credentials. Never share it between requests."""
 
@@ -49,7 +68,7 @@ class Authentication:
         """A log position from before the credentials were checked, or None if not yet read."""
         self._tenant = tenant
         self._failure: Error | None = None
-        self._own_logouts: dict[str, int] = {}
+        self._own_logouts: set[Logout] = set()
         _running.set([ref(self), *_running.get([])][:_RUNNING_MAX])
 
     async def begin(self) -> None:
@@ -92,34 +111,56 @@ class Authentication:
                 self.position = min(self.position or earlier.position, earlier.position)
                 self._own_logouts = earlier._own_logouts | self._own_logouts
 
-    async def position_for(self, subject: str) -> int:
-        """Returns `authenticated_at` for a login of `subject`. Raises `Error` if a call failed."""
+    async def start(self) -> int:
+        """Returns `position`, and reads it if necessary. Raises `Error` if a call failed."""
         if self._failure is not None:
             raise self._failure
         self.position = self.position or await self._tenant.position()
-        # A request may log its user out everywhere and then log the user in again, as after a
-        # password change. Return at least the position of that logout, so that the logout doesn't
-        # end the new login.
-        return max(self.position, self._own_logouts.get(subject, 0), self._own_logouts.get("", 0))
+        return self.position
+
+    async def position_for(self, subject: str, *, client: str, device: str | None) -> int:
+        """Returns `authenticated_at` for a login. Raises `Error` if a call failed.
+
+        `client` and `device` are empty if the login has none. An unknown device is None.
+
+        A request may log its user out and in again, as after a password change. The position then
+        moves up to that logout, so that the logout doesn't end the new login.
+        """
+        start = await self.start()
+        logouts = [own for own in self._own_logouts if own.may_end(subject, client, device)]
+        start = max([start, *(own.position for own in logouts if not own.is_partial)])
+        partial = [own for own in logouts if own.position > start]
+        if not partial:
+            return start
+
+        # Moving up would also skip the revocations of other requests, so look for them first. Omit
+        # the names by which this request's own revocations would deny the check.
+        claims = Claims(
+            subject=subject,
+            client="" if any(own.client for own in partial) else client,
+            device="" if any(own.device for own in partial) else device or "",
+            position=start,
+        )
+        [access] = unwrap(await self._tenant.check_access([claims]))
+        return max(own.position for own in partial) if access else start
 
     async def position_for_unknown_user(self) -> int:
         """Returns `authenticated_at` for a login without an owner. Raises `Error` if a call failed.
 
-        The position is not before any of the request's own logouts, because each may name the user.
+        Each of the request's own logouts may name the user.
         """
-        return max([await self.position_for(""), *self._own_logouts.values()])
+        subjects = {own.subject for own in self._own_logouts} or {""}
+        return max([await self.position_for(each, client="", device=None) for each in subjects])
 
-    def has_logged_out(self, subject: str) -> bool:
-        """Returns whether this request has itself revoked logins of `subject`."""
-        return subject in self._own_logouts
+    def has_logged_out(self, subject: str, device: str | None) -> bool:
+        """Returns whether this request may itself have revoked a web session of `subject`."""
+        logouts = (own for own in self._own_logouts if own.subject == subject)
+        return any(own.may_end(subject, "", device) for own in logouts)
 
 
-def note_logout(tenant: str, subject: str, position: int) -> None:
-    """Records that the current request has made a revocation at the log position `position`.
-
-    `subject` is empty if the revocation names no user.
-    """
+def note_logout(tenant: str, logout: Logout) -> None:
+    """Records that the current request has made a revocation."""
     for reference in _running.get([]):
         authentication = reference()
         if authentication is not None and authentication._tenant.name == tenant:
-            authentication._own_logouts[subject] = position
+            authentication._own_logouts.add(logout)

@@ -394,8 +394,9 @@ class Sessions:
                 if merged is None or merged.parts:
                     return None
             return "" if await self.end(session.id) else None
+        roots = session.roots
         is_restarted = values.is_cleared or values.is_logged_in
-        if is_restarted and self.authentication.has_logged_out(session.roots.subject):
+        if is_restarted and self.authentication.has_logged_out(roots.subject, roots.device):
             # The request has logged its user out everywhere, and has then begun a new session.
             await self.end(session.id)
             return await self._start(parts)
@@ -559,7 +560,7 @@ class Sessions:
         else:
             origin = self.origin()
             roots = Roots(subject=owner, device=origin.device)
-            position = await self.authentication.position_for(owner)
+            position = await self.authentication.position_for(owner, client="", device=roots.device)
             login = RecordLogin(ip=origin.ip)
 
         lineage = self.lineage if stored is None else stored.lineage

@@ -412,10 +412,14 @@ class JetonProvider(
         if not subject and _attempt.get() is not None:
             raise invalid("subject", "is empty, so no logout could name it: pass the user's ID")
         attempt = _attempt.get() or _LoginAttempt(Authentication(self._tenant), Origin())
-        position = await attempt.authentication.position_for(subject)
+        # Fail before the request is consumed, so that the user can try again.
+        await attempt.authentication.start()
         login = await self._consume_request(request)
         if login is None:
             return None
+        position = await attempt.authentication.position_for(
+            subject, client=login.client_id, device=attempt.origin.device
+        )
 
         code = OpaqueToken().expose()
         granted = AuthorizationCode(

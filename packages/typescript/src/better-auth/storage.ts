@@ -277,7 +277,7 @@ export class JetonStorage {
   ): Promise<void> {
     const authenticatedAt =
       originOfRewrite(key, text) ??
-      (isAtPath("/sign-in/") ? afterOwnLogout(await call.positionFor("")) : undefined);
+      (isAtPath("/sign-in/") ? afterOwnLogout(await call.startFor("")) : undefined);
     // Create a new record, because a replaced record would keep the origin of the user's last code.
     accepted(await this.#records.recreate(key, text, { ...lifetime, authenticatedAt }));
   }
@@ -439,7 +439,7 @@ export class JetonStorage {
 
   /** Returns whether another request has ended all of the user's sessions since a sign-in began. */
   async #beganBeforeLogout(signIn: Authentication, userId: string): Promise<boolean> {
-    const start = await signIn.positionFor(userId);
+    const start = await signIn.startFor(userId);
     const latest = await this.#logouts.latest(userId);
     if (sessionOfPasswordChange() !== undefined) {
       // The change's own logout must not hide an earlier logout by another request.
@@ -463,7 +463,7 @@ export class JetonStorage {
     const isOwnLogout =
       own.logouts.has(userId) ||
       currentCall()?.sessions.get(token) === "deleted" ||
-      currentAuthentication()?.hasLoggedOut === true;
+      this.#sessions.isLoggedOutBy(currentAuthentication(), token);
     if (isOwnLogout || own.sessions.size > 0) {
       return;
     }

@@ -430,7 +430,8 @@ export class JetonStore extends Store {
       const authentication = this.#authenticationOf(session);
       const mayRestart =
         authentication !== undefined &&
-        (authentication.hasLoggedOut || (subject === undefined && found === undefined));
+        (this.#sessions.isLoggedOutBy(authentication, id) ||
+          (subject === undefined && found === undefined));
       const isExpected =
         stored === undefined
           ? isRegenerating && mayRestart

@@ -204,7 +204,13 @@ export class Revocations extends Operations {
     const response = await this.scope.send("revokeWhere", request, options);
     const endsUser = request.subject !== "" || request.allUsers || request.wholeTenant;
     if (endsUser && response.refusal === undefined) {
-      this.#recordLogout(request.subject || undefined, response.position);
+      const { subject, client, device } = request;
+      const logout = { subject, client, device, isPartial: isPartial(request) };
+      Authentication.recordLogout({
+        ...logout,
+        tenant: this.scope.tenant,
+        position: response.position,
+      });
     }
     return decodeOutcome(
       response,
@@ -306,7 +312,12 @@ export class Revocations extends Operations {
     const request = { subject, reason: options.reason ?? "" };
     const response = await this.scope.send("requireReauthentication", request, options);
     return decodeOutcome(response, ({ position }) => {
-      this.#recordLogout(subject, position);
+      Authentication.recordLogout({
+        tenant: this.scope.tenant,
+        subject,
+        position,
+        isPartial: false,
+      });
       return { outcome: "required", position };
     });
   }
@@ -361,10 +372,6 @@ export class Revocations extends Operations {
     return refusal ? refused(refusal, position) : { outcome: "sent", position };
   }
 
-  #recordLogout(subject: string | undefined, position: bigint): void {
-    Authentication.recordLogout({ tenant: this.scope.tenant, subject, position });
-  }
-
   #request(what: RevokeWhere, dryRun: boolean, reason?: string): RequestBody<"revokeWhere"> {
     const { where } = validated(what, "revocation");
     const criteria: Criteria =
@@ -393,6 +400,16 @@ export class Revocations extends Operations {
       allUsers: false,
     };
   }
+}
+
+/** Returns whether a revocation has any criterion besides the subject. */
+function isPartial(request: RequestBody<"revokeWhere">): boolean {
+  const { client, device, session, grant, region, ip, attributes, createdBeforeUnixMs } = request;
+  return (
+    [client, device, session, grant, region, ip].some((name) => name !== "") ||
+    attributes.size > 0 ||
+    createdBeforeUnixMs !== undefined
+  );
 }
 
 function revocationOf(progress: WireRevocation): Revocation {

@@ -253,8 +253,9 @@ export class ReadSessions {
     expected?: StoredValue,
   ): Promise<Put | Refused> {
     const subject = this.subjectOf(text);
+    const names = { client: "", device: origin.device ?? "" };
     const authenticatedAt =
-      subject === undefined ? undefined : await authentication.positionFor(subject);
+      subject === undefined ? undefined : await authentication.positionFor(subject, names);
     const writeOptions = { ...this.#withOwner(lifetime, subject, origin), authenticatedAt };
     const put = await this.#records.recreate(id, text, writeOptions, expected);
     if (put.outcome === "put") {
@@ -269,6 +270,13 @@ export class ReadSessions {
       });
     }
     return put;
+  }
+
+  /** Returns whether a request may itself have revoked the session that it has read. */
+  isLoggedOutBy(request: Authentication | undefined, id: string): boolean {
+    const read = this.lastRead(id);
+    const names = read ? { subject: read.subject, device: read.device ?? "" } : {};
+    return request?.hasLoggedOut(names) ?? false;
   }
 
   /** Returns the options with which a session's record keeps its owner, device and origin. */

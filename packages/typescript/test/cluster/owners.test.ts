@@ -395,7 +395,7 @@ test("better-auth: a request can log its user out everywhere, and then in again"
 
 test("if a GET request can't read the log position, its login counts as older than every logout", async () => {
   const position = (): Promise<bigint> => Promise.reject(new Error("timeout"));
-  const authentication = new Authentication({ name: "owners", position });
+  const authentication = new Authentication({ name: "owners", position, access: tenant.access });
   await authentication.beginPageView();
   assert.equal(await authentication.positionFor("alice"), BEFORE_ALL_LOGOUTS);
 });

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from jeton._authentication import note_logout
+from jeton._authentication import Logout, note_logout
 from jeton._operations.base import (
     RequestSender,
     consistency,
@@ -216,7 +216,7 @@ class Revocations(RequestSender):
         if response.refusal is not None:
             return Refusal.of(response.refusal)
         if not request.dry_run:
-            note_logout(self.name, request.subject, response.position)
+            note_logout(self.name, _to_logout(request, response.position))
         return Cutoff(
             position=response.position,
             matched=None if response.matched is None else _parse_match_count(response.matched),
@@ -291,7 +291,7 @@ class Revocations(RequestSender):
         request = m.RequireReauthenticationRequest(subject=subject, reason=reason)
         response = await self._request(m.REQUIRE_REAUTHENTICATION, request, timeout, request_id)
         if response.refusal is None:
-            note_logout(self.name, subject, response.position)
+            note_logout(self.name, Logout(response.position, subject))
         return result_or_refusal(response, lambda: Done(response.position))
 
     @with_criteria
@@ -487,6 +487,13 @@ def _parse_match_count(message: m.MatchCount) -> Matched:
         message.redis_keys,
         message.others_exact,
     )
+
+
+def _to_logout(request: m.RevokeWhereRequest, position: int) -> Logout:
+    names = (request.client, request.device, request.session, request.grant)
+    filters = (request.region, request.ip, request.attributes)
+    is_partial = any(names) or any(filters) or request.created_before_unix_ms is not None
+    return Logout(position, request.subject, request.client, request.device, is_partial)
 
 
 def _parse_access(message: m.Access) -> Access:

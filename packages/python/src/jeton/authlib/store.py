@@ -159,10 +159,12 @@ class Store:
             raise invalid("user", "has an empty ID, which no logout could name: check `user_id`")
         return subject
 
-    def _authenticated_at(self, user: str, request: Any = None) -> int:
+    def _authenticated_at(
+        self, user: str, client: str, device: str | None = None, request: Any = None
+    ) -> int:
         authentication = _authentication.get() or Authentication(self._tenant._inner)
         authentication.include_session(getattr(request, "_request", None))
-        return run(authentication.position_for(user))
+        return run(authentication.position_for(user, client=client, device=device))
 
     def _request_origin(self, request: Any) -> Origin:
         return origin_of(self._origin, getattr(request, "_request", None))
@@ -228,13 +230,15 @@ class Store:
     ) -> None:
         """Consumes the request's code, if it has one, and stores the tokens of a new login."""
         source = self._source(request)
-        # A login that is made from a code inherits the log position of the user's authentication
-        # from that code. So read the position only if the request has no code.
-        position = self._authenticated_at(user, request) if user and source is None else None
         if isinstance(request.authorization_code, AuthorizationCode):
             origin = request.authorization_code.origin
         else:
             origin = self._request_origin(request)
+        # A login that is made from a code inherits the log position of the user's authentication
+        # from that code. So read the position only if the request has no code.
+        position = None
+        if user and source is None:
+            position = self._authenticated_at(user, client, origin.device, request)
 
         if "refresh_token" in token and user is not None:
             created = self._tenant.create_family(
@@ -429,6 +433,7 @@ class Store:
         client = request.client.get_client_id()
         user = self._subject_of(request.user)
         data = request.payload.data
+        origin = self._request_origin(request)
         value = {
             "client": client,
             "user": user,
@@ -442,7 +447,7 @@ class Store:
             "auth_time": getattr(request, "auth_time", int(time())),
             "acr": getattr(request, "acr", None),
             "amr": list(getattr(request, "amr", None) or ()),
-            "origin": asdict(self._request_origin(request)),
+            "origin": asdict(origin),
         }
 
         put = self._put(
@@ -452,7 +457,7 @@ class Store:
             lifetime=self._code_lifetime,
             roots=Roots(subject=user, client=client, grant=random_bytes(16).hex()),
             preconditions={"client": client},
-            authenticated_at=self._authenticated_at(user, request),
+            authenticated_at=self._authenticated_at(user, client, origin.device, request),
         )
 
         if documents.result_or_none(put) is None:
@@ -597,7 +602,7 @@ class Store:
                     expires_at=waiting.expires_at,
                     roots=waiting.roots,
                     preconditions={"client": value["client"]},
-                    authenticated_at=self._authenticated_at(result["user"]),
+                    authenticated_at=self._authenticated_at(result["user"], value["client"]),
                 ),
             ]
         return isinstance(self._tenant.transact(*steps), Transacted)

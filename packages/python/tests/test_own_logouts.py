@@ -1,0 +1,106 @@
+"""Tests that a request's own revocation neither ends its login nor hides another request's."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from contextvars import Context
+from secrets import token_hex
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+from nodes import Cluster
+
+from jeton import Origin
+from jeton.sync import Client, Tenant
+
+pytest.importorskip("authlib")
+
+import flask
+from authlib.oauth2 import OAuth2Error
+
+from jeton.authlib import Store
+from jeton.flask import JetonSessions
+
+pytestmark = [pytest.mark.always, pytest.mark.xdist_group("adapters")]
+
+ORIGIN = Origin(ip="192.0.2.7", device="phone")
+CRITERIA = {
+    "user": {},
+    "this device": {"device": ORIGIN.device},
+    "this address": {"ip": ORIGIN.ip},
+    "this client": {"client": "web"},
+    "old device": {"device": "old"},
+    "other client of all users": {"subject": None, "client": "retired"},
+}
+PARTIAL = [name for name in CRITERIA if name != "user"]
+
+
+@pytest.fixture
+def acme(nodes: Cluster) -> Iterator[Tenant]:
+    with Client(nodes.endpoints, timeout=60) as client:
+        yield client.tenant("acme").strict()
+
+
+def authlib_login(acme: Tenant, name: str, check_password: Callable[[], None]) -> bool:
+    user = SimpleNamespace(id=name)
+    store = Store(acme, load_user=lambda _: user, origin=lambda _: ORIGIN)
+    request = SimpleNamespace(
+        client=Mock(get_client_id=lambda: "web"),
+        user=user,
+        refresh_token=None,
+        authorization_code=None,
+        credential=None,
+        _request=object(),
+    )
+    token = {"access_token": token_hex(), "expires_in": 600, "token_type": "Bearer"}
+    with store.authenticating():
+        check_password()
+        with suppress(OAuth2Error):
+            store.save_token(token, request)
+            return True
+    return False
+
+
+def flask_login(acme: Tenant, name: str, check_password: Callable[[], None]) -> bool:
+    app = flask.Flask("tests")
+    app.testing = True
+    app.session_interface = JetonSessions(acme, user=True, origin=lambda _: ORIGIN)
+
+    @app.route("/", methods=["GET", "POST"])
+    def page() -> str:
+        if flask.request.method == "POST":
+            check_password()
+            flask.session["user_id"] = name
+        return flask.session.get("user_id", "")
+
+    browser = app.test_client()
+    browser.post("/")
+    return browser.get("/").text == name
+
+
+@pytest.mark.parametrize("log_in", [authlib_login, flask_login])
+@pytest.mark.parametrize(
+    ("other", "own"),
+    [
+        *((None, own) for own in CRITERIA),
+        *(("user", own) for own in PARTIAL),
+        ("this device", "old device"),
+        ("this device", "this address"),
+        ("this address", "old device"),
+    ],
+)
+def test_login_fails_only_after_the_revocation_of_another_request(acme, log_in, other, own) -> None:
+    name = token_hex()
+
+    def revoke(criteria: str) -> None:
+        given = {"subject": name} | CRITERIA[criteria]
+        assert acme.revoke_where(**{key: value for key, value in given.items() if value})
+
+    def check_password() -> None:
+        if other:
+            Context().run(revoke, other)
+        revoke(own)
+
+    assert log_in(acme, name, check_password) == (other is None)
