@@ -31,6 +31,8 @@ CRITERIA = {
     "this device": {"device": ORIGIN.device},
     "this address": {"ip": ORIGIN.ip},
     "this client": {"client": "web"},
+    "this device of all users": {"subject": None, "device": ORIGIN.device},
+    "this address of all users": {"subject": None, "ip": ORIGIN.ip},
     "old device": {"device": "old"},
     "other client of all users": {"subject": None, "client": "retired"},
 }
@@ -63,7 +65,9 @@ def authlib_login(acme: Tenant, name: str, check_password: Callable[[], None]) -
     return False
 
 
-def flask_login(acme: Tenant, name: str, check_password: Callable[[], None]) -> bool:
+def flask_login(acme: Tenant, name: str, *checks: Callable[[], None]) -> bool:
+    """Logs one browser in once for each check, and returns whether it is then logged in."""
+    remaining = iter(checks)
     app = flask.Flask("tests")
     app.testing = True
     app.session_interface = JetonSessions(acme, user=True, origin=lambda _: ORIGIN)
@@ -71,16 +75,22 @@ def flask_login(acme: Tenant, name: str, check_password: Callable[[], None]) -> 
     @app.route("/", methods=["GET", "POST"])
     def page() -> str:
         if flask.request.method == "POST":
-            check_password()
+            next(remaining)()
+            flask.session.clear()
             flask.session["user_id"] = name
         return flask.session.get("user_id", "")
 
     browser = app.test_client()
-    browser.post("/")
+    for _ in checks:
+        browser.post("/")
     return browser.get("/").text == name
 
 
-@pytest.mark.parametrize("log_in", [authlib_login, flask_login])
+def second_flask_login(acme: Tenant, name: str, check_password: Callable[[], None]) -> bool:
+    return flask_login(acme, name, lambda: None, check_password)
+
+
+@pytest.mark.parametrize("log_in", [authlib_login, flask_login, second_flask_login])
 @pytest.mark.parametrize(
     ("other", "own"),
     [

@@ -109,7 +109,11 @@ export class Authentication {
     // Moving past these logouts would also skip those of other requests, so look for them first.
     // Omit the device if this request's own logout would deny the check by that name.
     const hasDevice = names.device !== "" && !partial.some((own) => own.device);
-    const claims = { subject, position, device: hasDevice ? names.device : undefined };
+    const claims = {
+      position,
+      ...(subject !== "" && { subject }),
+      ...(hasDevice && { device: names.device }),
+    };
     const { answers } = accepted(await this.#tenant.access.check([claims]));
     return answers[0]?.verdict === "active" ? latest(position, partial) : position;
   }

@@ -154,8 +154,7 @@ class Authentication:
 
     def has_logged_out(self, subject: str, device: str | None) -> bool:
         """Returns whether this request may itself have revoked a web session of `subject`."""
-        logouts = (own for own in self._own_logouts if own.subject == subject)
-        return any(own.may_end(subject, "", device) for own in logouts)
+        return any(own.may_end(subject, "", device) for own in self._own_logouts)
 
 
 def note_logout(tenant: str, logout: Logout) -> None:

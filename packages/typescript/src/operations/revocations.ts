@@ -202,8 +202,9 @@ export class Revocations extends Operations {
     options?: ReasonOptions,
   ): Promise<RevokedWhere | Refused> {
     const response = await this.scope.send("revokeWhere", request, options);
-    const endsUser = request.subject !== "" || request.allUsers || request.wholeTenant;
-    if (endsUser && response.refusal === undefined) {
+    // A session or a grant names an existing login, so its revocation can't end a new one.
+    const mayEndNewLogin = request.session === "" && request.grant === "";
+    if (mayEndNewLogin && response.refusal === undefined) {
       const { subject, client, device } = request;
       const logout = { subject, client, device, isPartial: isPartial(request) };
       Authentication.recordLogout({
@@ -404,9 +405,9 @@ export class Revocations extends Operations {
 
 /** Returns whether a revocation has any criterion besides the subject. */
 function isPartial(request: RequestBody<"revokeWhere">): boolean {
-  const { client, device, session, grant, region, ip, attributes, createdBeforeUnixMs } = request;
+  const { client, device, region, ip, attributes, createdBeforeUnixMs } = request;
   return (
-    [client, device, session, grant, region, ip].some((name) => name !== "") ||
+    [client, device, region, ip].some((name) => name !== "") ||
     attributes.size > 0 ||
     createdBeforeUnixMs !== undefined
   );

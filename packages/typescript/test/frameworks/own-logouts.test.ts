@@ -20,6 +20,8 @@ const criteria = {
   user: {},
   "this device": { device: origin.device },
   "this address": { ip: origin.ip },
+  "every user's device": { device: origin.device },
+  "every user's address": { ip: origin.ip },
   "old device": { device: "old" },
   "other user": { subject: "mallory" },
   client: { client: "web" },
@@ -44,7 +46,8 @@ after(async () => {
 async function staysLoggedIn(other: OtherRequest, own: Revocation): Promise<boolean> {
   const subject = randomUUID();
   const revoke = async (name: Revocation): Promise<void> => {
-    const { outcome } = await tenant.revocations.revoke({ where: { subject, ...criteria[name] } });
+    const where = name.startsWith("every user") ? criteria[name] : { subject, ...criteria[name] };
+    const { outcome } = await tenant.revocations.revoke({ where });
     assert.equal(outcome, "revoked");
   };
   const store = new JetonStore(tenant, { secret, subject: true, origin: () => origin });
@@ -55,7 +58,7 @@ async function staysLoggedIn(other: OtherRequest, own: Revocation): Promise<bool
   app.addHook("onRequest", store.trackLogins);
   app.get("/in", (request) => (request.session.user = subject));
   app.get("/out", (request) => request.session.destroy());
-  app.get("/me", (request) => request.session.user ?? "");
+  app.get("/me", (request) => request.session.user || "");
   app.get("/again", async (request) => {
     if (other === "this session") {
       await outsideRequest(visit, "/out");
@@ -83,6 +86,7 @@ async function staysLoggedIn(other: OtherRequest, own: Revocation): Promise<bool
 const cases: [OtherRequest, Revocation[]][] = [
   ["nothing", Object.keys(criteria) as Revocation[]],
   ["user", ["this device", "this address", "old device", "client"]],
+  ["user", ["every user's device", "every user's address"]],
   ["this device", ["this address", "old device"]],
   ["this address", ["old device"]],
   ["this session", ["old device", "other user"]],

@@ -215,7 +215,8 @@ class Revocations(RequestSender):
         response = await self._request(m.REVOKE_WHERE, request, timeout, request_id)
         if response.refusal is not None:
             return Refusal.of(response.refusal)
-        if not request.dry_run:
+        # A session or a grant names an existing login, so its revocation can't end a new one.
+        if not (request.dry_run or request.session or request.grant):
             note_logout(self.name, _to_logout(request, response.position))
         return Cutoff(
             position=response.position,
@@ -490,9 +491,8 @@ def _parse_match_count(message: m.MatchCount) -> Matched:
 
 
 def _to_logout(request: m.RevokeWhereRequest, position: int) -> Logout:
-    names = (request.client, request.device, request.session, request.grant)
-    filters = (request.region, request.ip, request.attributes)
-    is_partial = any(names) or any(filters) or request.created_before_unix_ms is not None
+    criteria = (request.client, request.device, request.region, request.ip, request.attributes)
+    is_partial = any(criteria) or request.created_before_unix_ms is not None
     return Logout(position, request.subject, request.client, request.device, is_partial)
 
 
