@@ -14,6 +14,7 @@ import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from time import monotonic, sleep
 from typing import Any, TypeVar
 
@@ -67,6 +68,11 @@ class Shelter:
         self._runtime.start(run_and_report, "jeton-shelter", shielded=True)
         try:
             await done.wait(seconds)
+        except BaseException:
+            # The caller was cancelled. If the work has just succeeded, nobody else has its result.
+            if late is not None and not outcome.cancel() and outcome.exception() is None:
+                self._runtime.start(partial(late, outcome.result()), "jeton-late", shielded=True)
+            raise
         finally:
             # Try to cancel the future `outcome`. The cancellation succeeds only if the work has no
             # result yet. The work then keeps running, and passes its result to the callback `late`.
