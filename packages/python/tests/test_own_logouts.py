@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from contextvars import Context
+from datetime import datetime, timezone
 from secrets import token_hex
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -26,6 +27,14 @@ from jeton.flask import JetonSessions
 pytestmark = [pytest.mark.always, pytest.mark.xdist_group("adapters")]
 
 ORIGIN = Origin(ip="192.0.2.7", device="phone")
+UNRELATED = {
+    "old device": {"device": "old"},
+    "other client of all users": {"subject": None, "client": "retired"},
+    "other network of all users": {"subject": None, "ip": "198.51.100.0/24"},
+    "IPv6 network": {"ip": "2001:db8::/32"},
+    "region": {"region": "eu"},
+    "attribute": {"attributes": {"plan": "trial"}},
+}
 CRITERIA = {
     "user": {},
     "this device": {"device": ORIGIN.device},
@@ -33,8 +42,10 @@ CRITERIA = {
     "this client": {"client": "web"},
     "this device of all users": {"subject": None, "device": ORIGIN.device},
     "this address of all users": {"subject": None, "ip": ORIGIN.ip},
-    "old device": {"device": "old"},
-    "other client of all users": {"subject": None, "client": "retired"},
+    "this network": {"ip": "192.0.2.0/24"},
+    "this network in IPv6": {"ip": "::ffff:192.0.2.0/120"},
+    "older logins": {"created_before": datetime(2020, 1, 1, tzinfo=timezone.utc)},
+    **UNRELATED,
 }
 PARTIAL = [name for name in CRITERIA if name != "user"]
 
@@ -98,7 +109,7 @@ def second_flask_login(acme: Tenant, name: str, check_password: Callable[[], Non
         *(("user", own) for own in PARTIAL),
         ("this device", "old device"),
         ("this device", "this address"),
-        ("this address", "old device"),
+        *(("this address", own) for own in UNRELATED),
     ],
 )
 def test_login_fails_only_after_the_revocation_of_another_request(acme, log_in, other, own) -> None:

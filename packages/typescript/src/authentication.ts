@@ -6,6 +6,8 @@
  * own logouts are exempt, because a password change logs the user out everywhere and then in again.
  */
 
+import { BlockList, isIPv6, type IPVersion } from "node:net";
+
 import { accepted } from "./refusal.js";
 import type { Tenant } from "./tenant.js";
 
@@ -26,6 +28,8 @@ interface Names {
   readonly subject?: string | undefined;
   readonly client?: string | undefined;
   readonly device?: string | undefined;
+  /** An IP address. A revocation may have a range in CIDR notation. */
+  readonly ip?: string | undefined;
 }
 
 /** A revocation that a request has made. An empty or unset name matches every login. */
@@ -33,7 +37,7 @@ interface Logout extends Names {
   readonly tenant: string;
   readonly position: bigint;
   /** Whether the revocation has any criterion besides the subject. */
-  readonly isPartial: boolean;
+  readonly isPartial?: boolean;
 }
 
 /** For each framework in use, a function that returns the current request's authentication. */
@@ -141,9 +145,23 @@ export class Authentication {
 
 /** Returns false if a login's names rule out that a logout matches it. */
 function mayEnd(logout: Logout, login: Names): boolean {
+  if (logout.ip && login.ip !== undefined && !contains(logout.ip, login.ip)) {
+    return false;
+  }
   return (["subject", "client", "device"] as const).every(
     (name) => !logout[name] || (login[name] ?? logout[name]) === logout[name],
   );
+}
+
+function contains(range: string, ip: string): boolean {
+  const [network = "", prefix = isIPv6(network) ? 128 : 32] = range.split("/");
+  const addresses = new BlockList();
+  addresses.addSubnet(network, Number(prefix), versionOf(network));
+  return ip !== "" && addresses.check(ip, versionOf(ip));
+}
+
+function versionOf(ip: string): IPVersion {
+  return isIPv6(ip) ? "ipv6" : "ipv4";
 }
 
 function latest(start: bigint, logouts: readonly Logout[]): bigint {

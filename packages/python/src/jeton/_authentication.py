@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from contextvars import ContextVar
 from dataclasses import dataclass
+from ipaddress import ip_address, ip_network
 from typing import TYPE_CHECKING
 from weakref import ref
 
 from jeton.errors import Error
-from jeton.model import Claims, unwrap
+from jeton.model import Claims, Origin, unwrap
 
 if TYPE_CHECKING:
     from jeton.tenant import Tenant
@@ -51,6 +52,8 @@ class Logout:
     subject: str
     client: str = ""
     device: str = ""
+    network: str = ""
+    """An IP address or a range in CIDR notation."""
     is_partial: bool = False
     """Whether the revocation has any criterion besides the subject."""
 
@@ -58,6 +61,19 @@ class Logout:
         """Returns False if a login's names rule out a match. None is an unknown name."""
         pairs = ((self.subject, subject), (self.client, client), (self.device, device))
         return all(name is None or revoked in ("", name) for revoked, name in pairs)
+
+    def may_refuse(self, subject: str, client: str, origin: Origin | None) -> bool:
+        """Returns False if a new login can't match. None is an unknown origin."""
+        if origin is None:
+            return self.may_end(subject, client, None)
+        return self.may_end(subject, client, origin.device) and self._covers(origin.ip)
+
+    def _covers(self, ip: str) -> bool:
+        if not self.network or not ip:
+            return not self.network
+        # A range may be written with IPv4-mapped addresses.
+        spellings = [ip] if ":" in ip else [ip, f"::ffff:{ip}"]
+        return any(ip_address(each) in ip_network(self.network) for each in spellings)
 
 
 class Authentication:
@@ -111,23 +127,23 @@ class Authentication:
                 self.position = min(self.position or earlier.position, earlier.position)
                 self._own_logouts = earlier._own_logouts | self._own_logouts
 
-    async def start(self) -> int:
+    async def _start(self) -> int:
         """Returns `position`, and reads it if necessary. Raises `Error` if a call failed."""
         if self._failure is not None:
             raise self._failure
         self.position = self.position or await self._tenant.position()
         return self.position
 
-    async def position_for(self, subject: str, *, client: str, device: str | None) -> int:
+    async def position_for(self, subject: str, *, client: str, origin: Origin | None) -> int:
         """Returns `authenticated_at` for a login. Raises `Error` if a call failed.
 
-        `client` and `device` are empty if the login has none. An unknown device is None.
+        `client` is empty if the login has none. An unknown origin is None.
 
         A request may log its user out and in again, as after a password change. The position then
         moves up to that logout, so that the logout doesn't end the new login.
         """
-        start = await self.start()
-        logouts = [own for own in self._own_logouts if own.may_end(subject, client, device)]
+        start = await self._start()
+        logouts = [own for own in self._own_logouts if own.may_refuse(subject, client, origin)]
         start = max([start, *(own.position for own in logouts if not own.is_partial)])
         partial = [own for own in logouts if own.position > start]
         if not partial:
@@ -138,7 +154,7 @@ class Authentication:
         claims = Claims(
             subject=subject,
             client="" if any(own.client for own in partial) else client,
-            device="" if any(own.device for own in partial) else device or "",
+            device="" if origin is None or any(own.device for own in partial) else origin.device,
             position=start,
         )
         [access] = unwrap(await self._tenant.check_access([claims]))
@@ -150,7 +166,7 @@ class Authentication:
         Each of the request's own logouts may name the user.
         """
         subjects = {own.subject for own in self._own_logouts} or {""}
-        return max([await self.position_for(each, client="", device=None) for each in subjects])
+        return max([await self.position_for(each, client="", origin=None) for each in subjects])
 
     def has_logged_out(self, subject: str, device: str | None) -> bool:
         """Returns whether this request may itself have revoked a web session of `subject`."""

@@ -560,7 +560,7 @@ class Sessions:
         else:
             origin = self.origin()
             roots = Roots(subject=owner, device=origin.device)
-            position = await self.authentication.position_for(owner, client="", device=roots.device)
+            position = await self.authentication.position_for(owner, client="", origin=origin)
             login = RecordLogin(ip=origin.ip)
 
         lineage = self.lineage if stored is None else stored.lineage

@@ -412,14 +412,15 @@ class JetonProvider(
         if not subject and _attempt.get() is not None:
             raise invalid("subject", "is empty, so no logout could name it: pass the user's ID")
         attempt = _attempt.get() or _LoginAttempt(Authentication(self._tenant), Origin())
-        # Fail before the request is consumed, so that the user can try again.
-        await attempt.authentication.start()
-        login = await self._consume_request(request)
+        login = await self.login_request(request)
         if login is None:
             return None
         position = await attempt.authentication.position_for(
-            subject, client=login.client_id, device=attempt.origin.device
+            subject, client=login.client_id, origin=attempt.origin
         )
+        # Consume the request only now, so that the user can try again if a read has failed.
+        if not await self._consume_request(request):
+            return None
 
         code = OpaqueToken().expose()
         granted = AuthorizationCode(
@@ -451,14 +452,12 @@ class JetonProvider(
 
     async def deny(self, request: str) -> str | None:
         """Denies a request. Returns the redirect URL, or None if it is no longer pending."""
-        login = await self._consume_request(request)
-        return None if login is None else _denial_url(login)
-
-    async def _consume_request(self, request: str) -> LoginRequest | None:
-        """Consumes a pending request, so that it can be decided only once."""
         login = await self.login_request(request)
-        consumed = await self._tenant.consume(_REQUEST_KIND, request)
-        return None if accepted(consumed) is None else login
+        return _denial_url(login) if login and await self._consume_request(request) else None
+
+    async def _consume_request(self, request: str) -> bool:
+        """Consumes a pending request. Returns False if it has expired or was already decided."""
+        return accepted(await self._tenant.consume(_REQUEST_KIND, request)) is not None
 
     # Authorization codes.
 

@@ -202,14 +202,15 @@ export class Revocations extends Operations {
     options?: ReasonOptions,
   ): Promise<RevokedWhere | Refused> {
     const response = await this.scope.send("revokeWhere", request, options);
-    // A session or a grant names an existing login, so its revocation can't end a new one.
-    const mayEndNewLogin = request.session === "" && request.grant === "";
-    if (mayEndNewLogin && response.refusal === undefined) {
-      const { subject, client, device } = request;
-      const logout = { subject, client, device, isPartial: isPartial(request) };
+    if (response.refusal === undefined && mayMatchAdapterLogin(request)) {
+      const { subject, client, device, ip, createdBeforeUnixMs } = request;
       Authentication.recordLogout({
-        ...logout,
         tenant: this.scope.tenant,
+        subject,
+        client,
+        device,
+        ip,
+        isPartial: Boolean(client || device || ip) || createdBeforeUnixMs !== undefined,
         position: response.position,
       });
     }
@@ -313,12 +314,7 @@ export class Revocations extends Operations {
     const request = { subject, reason: options.reason ?? "" };
     const response = await this.scope.send("requireReauthentication", request, options);
     return decodeOutcome(response, ({ position }) => {
-      Authentication.recordLogout({
-        tenant: this.scope.tenant,
-        subject,
-        position,
-        isPartial: false,
-      });
+      Authentication.recordLogout({ tenant: this.scope.tenant, subject, position });
       return { outcome: "required", position };
     });
   }
@@ -403,14 +399,10 @@ export class Revocations extends Operations {
   }
 }
 
-/** Returns whether a revocation has any criterion besides the subject. */
-function isPartial(request: RequestBody<"revokeWhere">): boolean {
-  const { client, device, region, ip, attributes, createdBeforeUnixMs } = request;
-  return (
-    [client, device, region, ip].some((name) => name !== "") ||
-    attributes.size > 0 ||
-    createdBeforeUnixMs !== undefined
-  );
+function mayMatchAdapterLogin(request: RequestBody<"revokeWhere">): boolean {
+  // A session or a grant names an earlier login, and adapters set no region and no attributes.
+  const { session, grant, region, attributes } = request;
+  return session === "" && grant === "" && region === "" && attributes.size === 0;
 }
 
 function revocationOf(progress: WireRevocation): Revocation {

@@ -253,7 +253,7 @@ export class ReadSessions {
     expected?: StoredValue,
   ): Promise<Put | Refused> {
     const subject = this.subjectOf(text);
-    const names = { client: "", device: origin.device ?? "" };
+    const names = { client: "", device: origin.device ?? "", ip: origin.ip ?? "" };
     const authenticatedAt =
       subject === undefined ? undefined : await authentication.positionFor(subject, names);
     const writeOptions = { ...this.#withOwner(lifetime, subject, origin), authenticatedAt };

@@ -16,15 +16,25 @@ import { Cluster } from "../support/nodes.js";
 const secret = randomBytes(32).toString("base64");
 const outsideRequest = AsyncLocalStorage.snapshot();
 const origin = { ip: "192.0.2.7", device: "phone" };
+const unrelated = {
+  "old device": { device: "old" },
+  "other user": { subject: "mallory" },
+  client: { client: "web" },
+  "every user's other network": { ip: "198.51.100.0/24" },
+  "IPv6 network": { ip: "2001:db8::/32" },
+  region: { region: "eu" },
+  attribute: { attributes: { plan: "trial" } },
+};
 const criteria = {
   user: {},
   "this device": { device: origin.device },
   "this address": { ip: origin.ip },
   "every user's device": { device: origin.device },
   "every user's address": { ip: origin.ip },
-  "old device": { device: "old" },
-  "other user": { subject: "mallory" },
-  client: { client: "web" },
+  "this network": { ip: "192.0.2.0/24" },
+  "this network in IPv6": { ip: "::ffff:192.0.2.0/120" },
+  "older logins": { createdBefore: new Date("2020-01-01") },
+  ...unrelated,
 };
 type Revocation = keyof typeof criteria;
 type OtherRequest = Revocation | "nothing" | "this session";
@@ -88,8 +98,8 @@ const cases: [OtherRequest, Revocation[]][] = [
   ["user", ["this device", "this address", "old device", "client"]],
   ["user", ["every user's device", "every user's address"]],
   ["this device", ["this address", "old device"]],
-  ["this address", ["old device"]],
-  ["this session", ["old device", "other user"]],
+  ["this address", Object.keys(unrelated) as Revocation[]],
+  ["this session", ["old device", "other user", "region", "attribute"]],
 ];
 for (const [other, revocations] of cases) {
   for (const own of revocations) {

@@ -215,8 +215,7 @@ class Revocations(RequestSender):
         response = await self._request(m.REVOKE_WHERE, request, timeout, request_id)
         if response.refusal is not None:
             return Refusal.of(response.refusal)
-        # A session or a grant names an existing login, so its revocation can't end a new one.
-        if not (request.dry_run or request.session or request.grant):
+        if not request.dry_run and _may_match_adapter_login(request):
             note_logout(self.name, _to_logout(request, response.position))
         return Cutoff(
             position=response.position,
@@ -490,10 +489,15 @@ def _parse_match_count(message: m.MatchCount) -> Matched:
     )
 
 
+def _may_match_adapter_login(request: m.RevokeWhereRequest) -> bool:
+    # A session or a grant names an earlier login, and adapters set no region and no attributes.
+    return not (request.session or request.grant or request.region or request.attributes)
+
+
 def _to_logout(request: m.RevokeWhereRequest, position: int) -> Logout:
-    criteria = (request.client, request.device, request.region, request.ip, request.attributes)
+    criteria = (request.client, request.device, request.ip)
     is_partial = any(criteria) or request.created_before_unix_ms is not None
-    return Logout(position, request.subject, request.client, request.device, is_partial)
+    return Logout(position, request.subject, *criteria, is_partial)
 
 
 def _parse_access(message: m.Access) -> Access:

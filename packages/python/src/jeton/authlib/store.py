@@ -160,11 +160,11 @@ class Store:
         return subject
 
     def _authenticated_at(
-        self, user: str, client: str, device: str | None = None, request: Any = None
+        self, user: str, client: str, origin: Origin | None = None, request: Any = None
     ) -> int:
         authentication = _authentication.get() or Authentication(self._tenant._inner)
         authentication.include_session(getattr(request, "_request", None))
-        return run(authentication.position_for(user, client=client, device=device))
+        return run(authentication.position_for(user, client=client, origin=origin))
 
     def _request_origin(self, request: Any) -> Origin:
         return origin_of(self._origin, getattr(request, "_request", None))
@@ -238,7 +238,7 @@ class Store:
         # from that code. So read the position only if the request has no code.
         position = None
         if user and source is None:
-            position = self._authenticated_at(user, client, origin.device, request)
+            position = self._authenticated_at(user, client, origin, request)
 
         if "refresh_token" in token and user is not None:
             created = self._tenant.create_family(
@@ -457,7 +457,7 @@ class Store:
             lifetime=self._code_lifetime,
             roots=Roots(subject=user, client=client, grant=random_bytes(16).hex()),
             preconditions={"client": client},
-            authenticated_at=self._authenticated_at(user, client, origin.device, request),
+            authenticated_at=self._authenticated_at(user, client, origin, request),
         )
 
         if documents.result_or_none(put) is None:
