@@ -3,12 +3,15 @@ package io.github.jetonstore;
 import io.github.jetonstore.json.JsonObject;
 import java.net.URI;
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
+import java.util.function.BiConsumer;
 import java.util.function.LongFunction;
 
 /** Sends requests, and retries them at other nodes under the same request id. */
@@ -24,6 +27,10 @@ final class Caller implements AutoCloseable {
 
   final Nodes nodes;
   final VaultRefreshes refreshes = new VaultRefreshes();
+
+  /** Each receives the tenant's name, and a revocation that this client has made in it. */
+  final List<BiConsumer<String, OwnRevocation>> revocationListeners = new CopyOnWriteArrayList<>();
+
   private final long attemptTimeoutMs;
   private final Pinger pinger;
   private final Semaphore holderPermits = new Semaphore(IN_FLIGHT_MAX, true);

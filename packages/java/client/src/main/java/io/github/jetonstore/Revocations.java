@@ -4,6 +4,7 @@ import io.github.jetonstore.RevocationSummary.Matched;
 import io.github.jetonstore.json.JsonObject;
 import java.time.Duration;
 import java.util.List;
+import java.util.function.Consumer;
 
 /** Revokes and suspends by criteria. A change is in force on every node when its call returns. */
 public final class Revocations {
@@ -34,8 +35,37 @@ public final class Revocations {
    * @throws JetonException if the request fails or times out
    */
   public Answer<RevocationSummary> revoke(RevokeWhere where) {
-    return scope.change(
-        "RevocationService/RevokeWhere", where.checked(scope), RevocationSummary::of);
+    JsonObject request = where.checked(scope);
+    return report(
+        request, scope.change("RevocationService/RevokeWhere", request, RevocationSummary::of));
+  }
+
+  /**
+   * Adds a listener for this client's logouts, revocations by criteria and forced reauthentications
+   * in this tenant. An adapter needs it to let a request log its user out everywhere and in again.
+   *
+   * @param listener runs on the revoking thread once the revocation is in force, and stays until
+   *     the client is closed. The revoking call throws the listener's exception
+   */
+  public void addListener(Consumer<OwnRevocation> listener) {
+    JsonObject.requireNonNull("listener", listener);
+    var listeners = scope.caller().revocationListeners;
+    listeners.add(
+        (tenant, revocation) -> {
+          if (tenant.equals(scope.tenant())) {
+            listener.accept(revocation);
+          }
+        });
+  }
+
+  private <T> Answer<T> report(JsonObject request, Answer<T> answer) {
+    if (answer instanceof Answer.Accepted) {
+      OwnRevocation revocation = OwnRevocation.of(answer.position(), request);
+      for (var listener : scope.caller().revocationListeners) {
+        listener.accept(scope.tenant(), revocation);
+      }
+    }
+    return answer;
   }
 
   /**
@@ -95,7 +125,9 @@ public final class Revocations {
    */
   public Answer<Done> requireReauthentication(String subject, String reason) {
     JsonObject request = new JsonObject().put("subject", subject).put("reason", reason);
-    return scope.change("RevocationService/RequireReauthentication", request, json -> Done.DONE);
+    return report(
+        request,
+        scope.change("RevocationService/RequireReauthentication", request, json -> Done.DONE));
   }
 
   /**

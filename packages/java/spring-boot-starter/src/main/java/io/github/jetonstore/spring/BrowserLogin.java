@@ -136,10 +136,19 @@ record BrowserLogin(
   }
 
   static Optional<Instant> firstFactorTime(Authentication authentication) {
+    return factorTimes(authentication).min(Instant::compareTo);
+  }
+
+  /** Returns when the user has presented each of her credentials. */
+  static Stream<Instant> factorTimes(Authentication authentication) {
     return actor(authentication).getAuthorities().stream()
         .filter(FactorGrantedAuthority.class::isInstance)
-        .map(factor -> ((FactorGrantedAuthority) factor).getIssuedAt())
-        .min(Instant::compareTo);
+        .map(factor -> ((FactorGrantedAuthority) factor).getIssuedAt());
+  }
+
+  /** Returns whether this login's position is earlier than the given one, or unknown. */
+  boolean isBefore(long position) {
+    return authenticatedAt.orElse(LoginGuard.OLDEST_POSITION) < position;
   }
 
   /** Replaces the session's login with this one. The caller holds the session's mutex. */

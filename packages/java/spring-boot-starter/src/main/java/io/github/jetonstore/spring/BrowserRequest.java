@@ -37,6 +37,13 @@ final class BrowserRequest extends HttpServletRequestWrapper {
     return view;
   }
 
+  @Override
+  public String changeSessionId() {
+    String id = super.changeSessionId();
+    guard.onSessionReplaced();
+    return id;
+  }
+
   private final class SessionView implements HttpSession {
     private final HttpSession session;
 
@@ -121,6 +128,7 @@ final class BrowserRequest extends HttpServletRequestWrapper {
     @Override
     public void invalidate() {
       session.invalidate();
+      guard.onSessionReplaced();
       guard.owned().ifPresent(OwnedSession::onChange);
     }
 

@@ -9,6 +9,7 @@ import java.util.Optional;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
 import org.springframework.beans.factory.ObjectProvider;
+import org.springframework.beans.factory.SmartInitializingSingleton;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnBean;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
@@ -83,6 +84,12 @@ public final class JetonAuthorizationServerAutoConfiguration {
                 ownsSessions
                     ? Optional.of(new SessionRecords(authorizations.getObject()))
                     : Optional.empty()));
+  }
+
+  @Bean
+  @ConditionalOnSingleCandidate(JetonOAuth2AuthorizationService.class)
+  SmartInitializingSingleton jetonOwnRevocations(JetonOAuth2AuthorizationService authorizations) {
+    return () -> LoginGuard.listenForRevocations(authorizations);
   }
 
   @Bean

@@ -288,7 +288,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     String client = registered.getClientId();
     String refreshToken = refresh == null ? null : refresh.getToken().getTokenValue();
     String address = address();
-    Optional<Long> authenticatedAt = authenticatedAt(authorization, readMark);
+    Optional<Long> authenticatedAt = authenticatedAt(authorization, client, readMark);
     Transaction steps = new Transaction();
     // Refuse a token exchange if the subject token's login has ended since Spring looked it up.
     Optional<OAuth2Authorization> subjectLogin = subjectLogin(authorization);
@@ -450,14 +450,15 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
    * Returns the position from before the user was authenticated. Later revocations end the
    * authorization.
    */
-  private Optional<Long> authenticatedAt(OAuth2Authorization authorization, ReadMark readMark) {
+  private Optional<Long> authenticatedAt(
+      OAuth2Authorization authorization, String client, ReadMark readMark) {
     boolean isStored = readMark.origin > 0;
     if (isStored && authorization.getAccessToken() != null) {
       return Optional.of(readMark.origin);
     }
 
     String user = authorization.getPrincipalName();
-    Optional<Long> ofRequest = LoginGuard.currentPosition(user);
+    Optional<Long> ofRequest = LoginGuard.currentPosition(user, client);
     if (isStored) {
       return Optional.of(Math.min(readMark.origin, ofRequest.orElse(readMark.origin)));
     }

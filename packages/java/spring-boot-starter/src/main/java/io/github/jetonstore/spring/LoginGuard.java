@@ -1,18 +1,23 @@
 package io.github.jetonstore.spring;
 
 import io.github.jetonstore.JetonException;
+import io.github.jetonstore.OwnRevocation;
 import io.github.jetonstore.spring.LoginCheck.Status;
 import jakarta.servlet.http.HttpServletRequest;
 import jakarta.servlet.http.HttpSession;
 import java.time.Instant;
+import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.HashSet;
+import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.BiFunction;
+import java.util.function.LongConsumer;
 import java.util.function.Supplier;
+import org.springframework.security.authentication.RememberMeAuthenticationToken;
 import org.springframework.security.core.Authentication;
 import org.springframework.security.core.context.SecurityContext;
 import org.springframework.web.util.WebUtils;
@@ -49,6 +54,21 @@ final class LoginGuard {
    * would overwrite the newer login.
    */
   private final Set<String> replacedUsers = new HashSet<>();
+
+  /**
+   * The users whose login comes from the session or a remember-me cookie, and whom this request has
+   * not logged in again. The request's own logout ends such a login, even if a filter saves it.
+   */
+  private final Set<String> continuedUsers = new HashSet<>();
+
+  /** Each stores a cookie that this request has set again, with a later position. */
+  private final List<LongConsumer> cookieRenewals = new ArrayList<>();
+
+  /** Null until the request makes a revocation. */
+  private OwnRevocations ownRevocations;
+
+  /** The user whom this request has logged in, or null. */
+  private String newUser;
 
   private HttpServletRequest request;
   private boolean isBeforeSpringSecurity = true;
@@ -95,10 +115,72 @@ final class LoginGuard {
 
   /** Returns the position after which revocations apply to what this thread stores for a user. */
   static Optional<Long> currentPosition(String user) {
-    return CurrentRequest.get()
-        .map(request -> (LoginGuard) request.getAttribute(ATTRIBUTE))
+    return currentPosition(user, "");
+  }
+
+  /** Like {@link #currentPosition(String)}, for what also belongs to an OAuth client. */
+  static Optional<Long> currentPosition(String user, String client) {
+    return current()
         .filter(guard -> guard.firstPosition != null)
-        .map(guard -> guard.positionFor(user));
+        .map(guard -> guard.positionFor(user, client));
+  }
+
+  private static Optional<LoginGuard> current() {
+    return CurrentRequest.get().map(request -> (LoginGuard) request.getAttribute(ATTRIBUTE));
+  }
+
+  /** Passes each revocation that a request makes to that request's guard. */
+  static void listenForRevocations(JetonOAuth2AuthorizationService authorizations) {
+    authorizations
+        .tenant()
+        .revocations()
+        .addListener(
+            revocation ->
+                current().ifPresent(guard -> guard.onRevocation(authorizations, revocation)));
+  }
+
+  private void onRevocation(
+      JetonOAuth2AuthorizationService authorizations, OwnRevocation revocation) {
+    lock.lock();
+    try {
+      if (ownRevocations == null) {
+        ownRevocations = new OwnRevocations(authorizations.tenant(), authorizations.address());
+      }
+      ownRevocations.add(revocation);
+      if (newUser != null) {
+        BrowserLogin.find(known.session()).ifPresent(login -> renew(login.session()));
+      }
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  /**
+   * Stores the request's new login again, because Spring calls a success handler only after it has
+   * saved the login. A revocation in that handler would otherwise end it.
+   */
+  private void renew(HttpSession session) {
+    long position = positionFor(newUser, "");
+    synchronized (WebUtils.getSessionMutex(session)) {
+      BrowserLogin login = BrowserLogin.find(session).orElse(null);
+      if (login != null && login.user().equals(newUser) && login.isBefore(position)) {
+        store(session, login.context());
+        cookieRenewals.forEach(renewal -> renewal.accept(position));
+      }
+    }
+  }
+
+  /** Registers how to store a user's new cookie again, in case the request then revokes her. */
+  static void onNewCookie(String user, LongConsumer renewal) {
+    current()
+        .filter(guard -> user.equals(guard.newUser))
+        .ifPresent(guard -> guard.cookieRenewals.add(renewal));
+  }
+
+  /** Notes that the request has replaced the session or its id, as Spring does for each login. */
+  void onSessionReplaced() {
+    continuedUsers.clear();
+    cookieRenewals.clear();
   }
 
   Optional<OwnedSession> owned() {
@@ -164,11 +246,22 @@ final class LoginGuard {
 
   private void store(HttpSession session, SecurityContext context) {
     Authentication actor = BrowserLogin.actor(context.getAuthentication());
-    if (replacedUsers.contains(actor.getName())) {
+    String user = actor.getName();
+    if (replacedUsers.contains(user)) {
       return;
     }
+    if (actor instanceof RememberMeAuthenticationToken || isFromEarlierRequest(actor)) {
+      continuedUsers.add(user);
+    } else if (BrowserLogin.factorTimes(actor).anyMatch(requestStartedAt::isBefore)) {
+      continuedUsers.remove(user);
+    }
+    newUser = continuedUsers.contains(user) ? null : user;
+
     Optional<Long> position =
-        isFromEarlierRequest(actor) ? Optional.empty() : Optional.of(positionFor(actor.getName()));
+        isFromEarlierRequest(actor) ? Optional.empty() : Optional.of(positionFor(user, ""));
+    if (newUser != null && position.filter(at -> skipsOwnRevocation(user, at)).isPresent()) {
+      owned.ifPresent(OwnedSession::discardRecord);
+    }
     Optional<String> recordId =
         position.flatMap(at -> owned.map(login -> login.onSave(session, actor, at)));
     known = new BrowserLogin(session, context, context.getAuthentication(), position, recordId);
@@ -230,7 +323,23 @@ final class LoginGuard {
         && BrowserLogin.firstFactorTime(actor).filter(requestStartedAt::isAfter).isPresent();
   }
 
-  private long positionFor(String user) {
+  /** Returns whether a new position is past an own revocation that the known login precedes. */
+  private boolean skipsOwnRevocation(String user, long position) {
+    return known != null && known.isBefore(position) && position > startFor(user);
+  }
+
+  private long positionFor(String user, String client) {
+    long position = startFor(user);
+    if (ownRevocations == null) {
+      return position;
+    }
+    if (!continuedUsers.contains(user)) {
+      position = ownRevocations.skipLogouts(position, user);
+    }
+    return ownRevocations.skipPartial(position, user, client);
+  }
+
+  private long startFor(String user) {
     return Optional.ofNullable(positions.get(user)).orElseGet(firstPosition);
   }
 
@@ -268,6 +377,7 @@ final class LoginGuard {
               ? result.position().get()
               : login.authenticatedAt().orElse(OLDEST_POSITION);
       login.users().forEach(user -> positions.put(user, position));
+      continuedUsers.addAll(login.users());
     }
   }
 }

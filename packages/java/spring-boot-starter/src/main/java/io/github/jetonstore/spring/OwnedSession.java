@@ -123,6 +123,12 @@ final class OwnedSession {
     }
   }
 
+  /** Lets the next save create a new record, because the request has revoked the current one. */
+  void discardRecord() {
+    onChange();
+    recordId = null;
+  }
+
   void onTimeoutChange(HttpSession session) {
     if (recordId != null) {
       records.renew(recordId, session);

@@ -172,6 +172,9 @@ final class RevocableRememberMe implements RememberMeServices {
         if (!logins.store(id(cookie), user.getName(), position, lifetime(cookie), null)) {
           return false;
         }
+        LoginGuard.onNewCookie(
+            user.getName(),
+            later -> logins.store(id(cookie), user.getName(), later, lifetime(cookie), null));
       }
       Cookie presented = WebUtils.getCookie(request, cookieName);
       if (presented != null && (isDeleted || !id(presented).equals(id(cookie)))) {

@@ -148,12 +148,17 @@ final class Login {
    * Restarts the browser with only these cookies, and returns the user at the pages below a path.
    */
   String userAfterRestart(String path, List<HttpCookie> kept) throws Exception {
+    restart(kept);
+    return open(path + "/pages/me").body();
+  }
+
+  /** Restarts the browser with only these cookies. */
+  void restart(List<HttpCookie> kept) {
     cookies.getCookieStore().removeAll();
     for (HttpCookie cookie : kept) {
       cookie.setVersion(0);
       cookies.getCookieStore().add(server, cookie);
     }
-    return open(path + "/pages/me").body();
   }
 
   /** Opens a page in the browser. */

@@ -9,6 +9,7 @@ import java.io.IOException;
 import java.security.Principal;
 import java.time.Instant;
 import java.util.List;
+import java.util.concurrent.CompletableFuture;
 import java.util.stream.Stream;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.boot.web.error.ErrorPage;
@@ -109,13 +110,14 @@ class LoginPages {
   }
 
   /**
-   * Logs a user in with a GET request. If the parameter "overtaken" is present, she is logged out
-   * everywhere just before the login is saved.
+   * Logs a user in with a GET request. If the parameter "overtaken" is present, another thread logs
+   * her out everywhere just before the login is saved.
    */
   private static ServerResponse logIn(ServerRequest request, Tenant tenant) {
     String user = request.param("user").orElseThrow();
     if (request.param("overtaken").isPresent()) {
-      tenant.logOut(user);
+      CompletableFuture.runAsync(() -> tenant.logOut(user), task -> new Thread(task).start())
+          .join();
     }
     var login = UsernamePasswordAuthenticationToken.authenticated(user, null, List.of());
     request.session().setAttribute("SPRING_SECURITY_CONTEXT", new SecurityContextImpl(login));

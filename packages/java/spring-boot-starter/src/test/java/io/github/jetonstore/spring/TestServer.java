@@ -50,7 +50,8 @@ class TestServer {
   }
 
   private static ConfigurableApplicationContext startWith(String... settings) {
-    return new SpringApplicationBuilder(TestServer.class, StoryServer.class, LoginPages.class)
+    return new SpringApplicationBuilder(
+            TestServer.class, StoryServer.class, LoginPages.class, RevokingHandlers.class)
         .properties("server.address=127.0.0.1", "server.port=0")
         .properties(settings)
         .run();
