@@ -32,6 +32,7 @@ UNRELATED = {
     "other client of all users": {"subject": None, "client": "retired"},
     "other network of all users": {"subject": None, "ip": "198.51.100.0/24"},
     "IPv6 network": {"ip": "2001:db8::/32"},
+    "older logins": {"created_before": datetime(2020, 1, 1, tzinfo=timezone.utc)},
     "region": {"region": "eu"},
     "attribute": {"attributes": {"plan": "trial"}},
 }
@@ -44,7 +45,6 @@ CRITERIA = {
     "this address of all users": {"subject": None, "ip": ORIGIN.ip},
     "this network": {"ip": "192.0.2.0/24"},
     "this network in IPv6": {"ip": "::ffff:192.0.2.0/120"},
-    "older logins": {"created_before": datetime(2020, 1, 1, tzinfo=timezone.utc)},
     **UNRELATED,
 }
 PARTIAL = [name for name in CRITERIA if name != "user"]

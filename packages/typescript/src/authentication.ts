@@ -36,8 +36,8 @@ interface Names {
 interface Logout extends Names {
   readonly tenant: string;
   readonly position: bigint;
-  /** Whether the revocation has any criterion besides the subject. */
-  readonly isPartial?: boolean;
+  /** Whether the revocation has `createdBefore`, which no later login matches. */
+  readonly isForOlderLogins?: boolean;
 }
 
 /** For each framework in use, a function that returns the current request's authentication. */
@@ -96,16 +96,13 @@ export class Authentication {
     if (this.#earlierStart !== undefined && this.#earlierStart < position) {
       position = this.#earlierStart;
     }
-    const logouts = this.#ownLogouts.filter((own) => !own.isPartial && mayEnd(own, { subject }));
-    return latest(position, logouts);
+    return latest(position, this.#logoutsOf({ subject, client: "", device: "", ip: "" }));
   }
 
   /** Returns the `authenticatedAt` for a login of `subject`. */
   async positionFor(subject: string, names: Omit<Names, "subject"> = {}): Promise<bigint> {
     const position = await this.startFor(subject);
-    const partial = this.#ownLogouts.filter(
-      (own) => own.position > position && mayEnd(own, { subject, ...names }),
-    );
+    const partial = this.#logoutsOf({ subject, ...names }).filter((own) => own.position > position);
     if (partial.length === 0) {
       return position;
     }
@@ -125,6 +122,11 @@ export class Authentication {
   /** Returns whether this request may itself have revoked a web session with these names. */
   hasLoggedOut(session: Omit<Names, "client">): boolean {
     return this.#ownLogouts.some((own) => mayEnd(own, { ...session, client: "" }));
+  }
+
+  /** Returns this request's revocations that may match a new login. */
+  #logoutsOf(login: Names): Logout[] {
+    return this.#ownLogouts.filter((own) => !own.isForOlderLogins && mayEnd(own, login));
   }
 
   /** Registers a function that returns the authentication of a framework's current request. */

@@ -9,6 +9,7 @@ from __future__ import annotations
 from contextvars import ContextVar
 from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
+from time import time
 from typing import TYPE_CHECKING
 from weakref import ref
 
@@ -33,6 +34,11 @@ _PAGE_VIEW_TIMEOUT = 2.0
 
 The page may not need the cluster at all, so an outage must not delay it for long.
 """
+_NEW_LOGIN_AGE_MAX = 60.0
+"""For how many seconds a new login's record may already exist, including the clocks' difference.
+
+Django, for example, creates the record in `login`, and stores its user at the end of the request.
+"""
 
 _running: ContextVar[list[ref[Authentication]]] = ContextVar("jeton.authentications")
 """The authentications of the current request. A request has one for each adapter that it uses."""
@@ -54,8 +60,13 @@ class Logout:
     device: str = ""
     network: str = ""
     """An IP address or a range in CIDR notation."""
-    is_partial: bool = False
-    """Whether the revocation has any criterion besides the subject."""
+    created_before: float | None = None
+    """A Unix time, in seconds."""
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether the revocation has any criterion besides the subject."""
+        return bool(self.client or self.device or self.network) or self.created_before is not None
 
     def may_end(self, subject: str, client: str, device: str | None) -> bool:
         """Returns False if a login's names rule out a match. None is an unknown name."""
@@ -64,6 +75,8 @@ class Logout:
 
     def may_refuse(self, subject: str, client: str, origin: Origin | None) -> bool:
         """Returns False if a new login can't match. None is an unknown origin."""
+        if self.created_before is not None and self.created_before < time() - _NEW_LOGIN_AGE_MAX:
+            return False
         if origin is None:
             return self.may_end(subject, client, None)
         return self.may_end(subject, client, origin.device) and self._covers(origin.ip)

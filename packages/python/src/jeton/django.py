@@ -179,7 +179,8 @@ class SessionStore(SessionBase):
             self.create()
             return
 
-        if user and HASH_SESSION_KEY in data and self._has_logged_out(user):
+        may_be_revoked = user and HASH_SESSION_KEY in data and self._has_logged_out(user)
+        if may_be_revoked and (not key or run(self._sessions.has_ended(key))):
             # This request has logged its own user out everywhere, which revoked this session. Start
             # a new session, but without the password hash. Django accepts a login only if its
             # session has that hash. So the user stays logged in only if `update_session_auth_hash`

@@ -210,7 +210,7 @@ export class Revocations extends Operations {
         client,
         device,
         ip,
-        isPartial: Boolean(client || device || ip) || createdBeforeUnixMs !== undefined,
+        isForOlderLogins: createdBeforeUnixMs !== undefined,
         position: response.position,
       });
     }

@@ -22,6 +22,7 @@ const unrelated = {
   client: { client: "web" },
   "every user's other network": { ip: "198.51.100.0/24" },
   "IPv6 network": { ip: "2001:db8::/32" },
+  "older logins": { createdBefore: new Date("2020-01-01") },
   region: { region: "eu" },
   attribute: { attributes: { plan: "trial" } },
 };
@@ -33,7 +34,6 @@ const criteria = {
   "every user's address": { ip: origin.ip },
   "this network": { ip: "192.0.2.0/24" },
   "this network in IPv6": { ip: "::ffff:192.0.2.0/120" },
-  "older logins": { createdBefore: new Date("2020-01-01") },
   ...unrelated,
 };
 type Revocation = keyof typeof criteria;

@@ -495,9 +495,9 @@ def _may_match_adapter_login(request: m.RevokeWhereRequest) -> bool:
 
 
 def _to_logout(request: m.RevokeWhereRequest, position: int) -> Logout:
-    criteria = (request.client, request.device, request.ip)
-    is_partial = any(criteria) or request.created_before_unix_ms is not None
-    return Logout(position, request.subject, *criteria, is_partial)
+    before_ms = request.created_before_unix_ms
+    before = None if before_ms is None else before_ms / 1000
+    return Logout(position, request.subject, request.client, request.device, request.ip, before)
 
 
 def _parse_access(message: m.Access) -> Access:

@@ -3,6 +3,8 @@ package io.github.jetonstore.spring;
 import io.github.jetonstore.AccessClaims;
 import io.github.jetonstore.OwnRevocation;
 import io.github.jetonstore.Tenant;
+import java.time.Duration;
+import java.time.Instant;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -17,6 +19,9 @@ final class OwnRevocations {
   /** The only criteria that a new login of the starter can match. */
   private static final Set<String> MATCHABLE =
       Set.of("subject", "client", "ip", "createdBeforeUnixMs");
+
+  /** For how long a new login's record may already exist, including the clocks' difference. */
+  private static final Duration NEW_LOGIN_AGE_MAX = Duration.ofMinutes(1);
 
   private final Tenant tenant;
   private final String address;
@@ -65,7 +70,12 @@ final class OwnRevocations {
     return MATCHABLE.containsAll(criteria.keySet())
         && criteria.getOrDefault("subject", user).equals(user)
         && criteria.getOrDefault("client", client).equals(client)
-        && (!(criteria.get("ip") instanceof String range) || mayContainAddress(range));
+        && (!(criteria.get("ip") instanceof String range) || mayContainAddress(range))
+        && (!(criteria.get("createdBeforeUnixMs") instanceof String time) || isRecent(time));
+  }
+
+  private static boolean isRecent(String unixMs) {
+    return Long.parseLong(unixMs) >= Instant.now().minus(NEW_LOGIN_AGE_MAX).toEpochMilli();
   }
 
   private boolean mayContainAddress(String range) {

@@ -75,6 +75,7 @@ class OwnRevocationsTest {
         "other:user client logout login",
         "other:user stranger logout login",
         "other:address network logout login",
+        "other:address older logout login",
         "other:address device logout login",
         "logout login other:user address"
       })
