@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from contextvars import Context
-from datetime import datetime, timezone
 from secrets import token_hex
+from time import time
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -32,7 +32,7 @@ UNRELATED = {
     "other client of all users": {"subject": None, "client": "retired"},
     "other network of all users": {"subject": None, "ip": "198.51.100.0/24"},
     "IPv6 network": {"ip": "2001:db8::/32"},
-    "older logins": {"created_before": datetime(2020, 1, 1, tzinfo=timezone.utc)},
+    "older logins": {"created_before": time() - 5},
     "region": {"region": "eu"},
     "attribute": {"attributes": {"plan": "trial"}},
 }
@@ -125,3 +125,15 @@ def test_login_fails_only_after_the_revocation_of_another_request(acme, log_in, 
         revoke(own)
 
     assert log_in(acme, name, check_password) == (other is None)
+
+
+@pytest.mark.parametrize("own", UNRELATED)
+def test_unrelated_revocation_does_not_let_a_request_restart_an_ended_session(acme, own) -> None:
+    name = token_hex()
+
+    def end_session_and_revoke() -> None:
+        [cookie] = flask.request.cookies.values()
+        assert acme.delete_record("web/session", cookie).existed
+        assert acme.revoke_where(**(UNRELATED[own] | {"subject": name}))
+
+    assert not second_flask_login(acme, name, end_session_and_revoke)

@@ -318,6 +318,27 @@ def test_django_cycle_key_keeps_a_login_unless_its_own_revocation_has_matched(
         assert (HASH_SESSION_KEY in SessionStore(session.session_key)) == bool(criteria)
 
 
+@pytest.mark.parametrize("criteria", [{"ip": "198.51.100.0/24"}, {"created_before": 1.6e9}])
+def test_django_cycle_key_cannot_restore_a_session_after_an_unrelated_revocation(
+    nodes: Cluster, criteria: dict[str, Any]
+) -> None:
+    with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
+        django_app(client.tenant("acme"))
+        from jeton.django import SessionStore
+
+        name = jeton.OpaqueToken().expose()
+        login = SessionStore()
+        login.update({SESSION_KEY: name, HASH_SESSION_KEY: "hash"})
+        login.create()
+        slow = SessionStore(login.session_key)
+        assert slow[SESSION_KEY] == name
+
+        jeton.unwrap(client.tenant("acme").revoke_where(subject=name, **criteria))
+        login.flush()
+        with pytest.raises(SessionInterrupted):
+            slow.cycle_key()
+
+
 @pytest.mark.parametrize("was_replaced", [False, True])
 def test_django_cycle_key_cannot_restore_a_session_of_a_revoked_subject(
     nodes: Cluster, was_replaced: bool

@@ -34,11 +34,6 @@ _PAGE_VIEW_TIMEOUT = 2.0
 
 The page may not need the cluster at all, so an outage must not delay it for long.
 """
-_NEW_LOGIN_AGE_MAX = 60.0
-"""For how many seconds a new login's record may already exist, including the clocks' difference.
-
-Django, for example, creates the record in `login`, and stores its user at the end of the request.
-"""
 
 _running: ContextVar[list[ref[Authentication]]] = ContextVar("jeton.authentications")
 """The authentications of the current request. A request has one for each adapter that it uses."""
@@ -68,18 +63,17 @@ class Logout:
         """Whether the revocation has any criterion besides the subject."""
         return bool(self.client or self.device or self.network) or self.created_before is not None
 
-    def may_end(self, subject: str, client: str, device: str | None) -> bool:
-        """Returns False if a login's names rule out a match. None is an unknown name."""
-        pairs = ((self.subject, subject), (self.client, client), (self.device, device))
-        return all(name is None or revoked in ("", name) for revoked, name in pairs)
-
-    def may_refuse(self, subject: str, client: str, origin: Origin | None) -> bool:
-        """Returns False if a new login can't match. None is an unknown origin."""
-        if self.created_before is not None and self.created_before < time() - _NEW_LOGIN_AGE_MAX:
-            return False
-        if origin is None:
-            return self.may_end(subject, client, None)
-        return self.may_end(subject, client, origin.device) and self._covers(origin.ip)
+    def matches(
+        self, subject: str, client: str, device: str | None, ip: str | None, created_at: float
+    ) -> bool:
+        """Returns whether a login matches. None is an unknown value, which always matches."""
+        return (
+            self.subject in ("", subject)
+            and self.client in ("", client)
+            and (device is None or self.device in ("", device))
+            and (ip is None or self._covers(ip))
+            and (self.created_before is None or created_at < self.created_before)
+        )
 
     def _covers(self, ip: str) -> bool:
         if not self.network or not ip:
@@ -95,6 +89,8 @@ class Authentication:
     def __init__(self, tenant: Tenant, position: int | None = None) -> None:
         self.position = position
         """A log position from before the credentials were checked, or None if not yet read."""
+        self.began_at = time()
+        """The earliest Unix time at which this request can have created a record."""
         self._tenant = tenant
         self._failure: Error | None = None
         self._own_logouts: set[Logout] = set()
@@ -156,7 +152,9 @@ class Authentication:
         moves up to that logout, so that the logout doesn't end the new login.
         """
         start = await self._start()
-        logouts = [own for own in self._own_logouts if own.may_refuse(subject, client, origin)]
+        device, ip = (None, None) if origin is None else (origin.device, origin.ip)
+        login = (subject, client, device, ip, self.began_at)
+        logouts = [own for own in self._own_logouts if own.matches(*login)]
         start = max([start, *(own.position for own in logouts if not own.is_partial)])
         partial = [own for own in logouts if own.position > start]
         if not partial:
@@ -167,7 +165,7 @@ class Authentication:
         claims = Claims(
             subject=subject,
             client="" if any(own.client for own in partial) else client,
-            device="" if origin is None or any(own.device for own in partial) else origin.device,
+            device="" if any(own.device for own in partial) else device or "",
             position=start,
         )
         [access] = unwrap(await self._tenant.check_access([claims]))
@@ -181,9 +179,11 @@ class Authentication:
         subjects = {own.subject for own in self._own_logouts} or {""}
         return max([await self.position_for(each, client="", origin=None) for each in subjects])
 
-    def has_logged_out(self, subject: str, device: str | None) -> bool:
-        """Returns whether this request may itself have revoked a web session of `subject`."""
-        return any(own.may_end(subject, "", device) for own in self._own_logouts)
+    def has_logged_out(
+        self, subject: str, device: str | None, ip: str | None, created_at: float
+    ) -> bool:
+        """Returns whether one of this request's revocations matches such a web session."""
+        return any(own.matches(subject, "", device, ip, created_at) for own in self._own_logouts)
 
 
 def note_logout(tenant: str, logout: Logout) -> None:

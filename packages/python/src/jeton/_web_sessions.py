@@ -90,6 +90,8 @@ class Session:
     A "remember me" login, for example, can have several sessions. The tuple is empty for a login
     that can have only one.
     """
+    created_at: float
+    """The Unix time of the record's creation, or an earlier time if this request has created it."""
 
     @property
     def location(self) -> tuple[str, str]:
@@ -173,7 +175,7 @@ class Sessions:
         self.made_from_owner = ""
         """The subject that owns the login in `made_from`, or "" if there is none."""
         self.origin = origin
-        """A function that returns the request's IP address and device, called only for a login."""
+        """A function that returns the request's IP address and device. Page views don't call it."""
         self.authentication = Authentication(self._tenant)
         self.current: Session | None = None
         """The session that `open` has read, or that `save` has created."""
@@ -207,6 +209,22 @@ class Sessions:
     async def has_ended(self, id: str) -> bool:
         """Returns whether a session has ended. Suspension doesn't count as an end."""
         return await self._find(_KIND, id) is None
+
+    def has_revoked(self, session: Session) -> bool:
+        """Returns whether one of this request's own revocations matches its session.
+
+        The cluster doesn't return a session's address, so the request's address stands for it.
+        """
+        roots = session.roots
+        # Call the application's `origin` only if there is a revocation to compare it with.
+        return self.may_have_revoked(roots.subject, session) and self.authentication.has_logged_out(
+            roots.subject, roots.device, self.origin().ip, session.created_at
+        )
+
+    def may_have_revoked(self, subject: str, session: Session | None) -> bool:
+        """Like `has_revoked`, but any address matches. Use it only after a fresh login."""
+        device, created_at = (session.roots.device, session.created_at) if session else (None, 0)
+        return self.authentication.has_logged_out(subject, device, None, created_at)
 
     async def open_guest(self, cookie: str) -> dict[str, Any]:
         """Returns the values of the anonymous session that stands in for a cookie's session.
@@ -258,7 +276,13 @@ class Sessions:
             parts = documents.open_document(self._tenant, _KIND, id, record, Secret(id))
             owner = self._owners.find(self.decode(parts))
             session = Session(
-                id, record.version, parts, record.roots, record.origin_position, record.index_keys
+                id,
+                record.version,
+                parts,
+                record.roots,
+                record.origin_position,
+                record.index_keys,
+                record.created_at.timestamp(),
             )
             if not owner or owner == record.roots.subject:
                 return session
@@ -394,9 +418,8 @@ class Sessions:
                 if merged is None or merged.parts:
                     return None
             return "" if await self.end(session.id) else None
-        roots = session.roots
-        is_restarted = values.is_cleared or values.is_logged_in
-        if is_restarted and self.authentication.has_logged_out(roots.subject, roots.device):
+        is_new_login = values.is_logged_in and self.may_have_revoked(self.owner, session)
+        if is_new_login or (values.is_cleared and self.has_revoked(session)):
             # The request has logged its user out everywhere, and has then begun a new session.
             await self.end(session.id)
             return await self._start(parts)
@@ -580,7 +603,9 @@ class Sessions:
         )
         if isinstance(written, Refusal):
             return written
-        return Session(id, written.version, parts, roots, position or written.position, lineage)
+        position = position or written.position
+        created_at = self.authentication.began_at if stored is None else stored.created_at
+        return Session(id, written.version, parts, roots, position, lineage, created_at)
 
 
 def _guest_id(cookie: str) -> str:

@@ -173,13 +173,13 @@ class SessionStore(SessionBase):
         key = None if self._is_guest else self.session_key
         user = "" if self._loaded_session is None else self._loaded_session.roots.subject
         if key and (login := self._abandoned_login(data)):
-            if not self._has_logged_out(user) and not run(self._sessions.is_reserved(key)):
+            if not self._has_revoked_session() and not run(self._sessions.is_reserved(key)):
                 raise SessionInterrupted("the session has ended meanwhile")
             run(self._sessions.retire_login(login))
             self.create()
             return
 
-        may_be_revoked = user and HASH_SESSION_KEY in data and self._has_logged_out(user)
+        may_be_revoked = user and HASH_SESSION_KEY in data and self._has_revoked_session()
         if may_be_revoked and (not key or run(self._sessions.has_ended(key))):
             # This request has logged its own user out everywhere, which revoked this session. Start
             # a new session, but without the password hash. Django accepts a login only if its
@@ -235,10 +235,9 @@ class SessionStore(SessionBase):
         if self.session_key and self._loaded_session is None and not self._is_guest:
             self.load()
 
-    def _has_logged_out(self, user: str) -> bool:
-        """Returns whether this request may itself have revoked its session of `user`."""
-        device = None if self._loaded_session is None else self._loaded_session.roots.device
-        return self._sessions.authentication.has_logged_out(user, device)
+    def _has_revoked_session(self) -> bool:
+        """Returns whether one of this request's own revocations matches its session."""
+        return self._loaded_session is not None and self._sessions.has_revoked(self._loaded_session)
 
     def _abandoned_login(self, data: dict[str, Any]) -> Session | None:
         """Returns the stored session if this request has removed or replaced its user."""
@@ -354,6 +353,6 @@ def _restart_after_own_logout(request: HttpRequest | None = None, **_: object) -
     session = getattr(request, "session", None)
     if not isinstance(session, SessionStore) or session.session_key is None:
         return
-    if session._has_logged_out(session.get(SESSION_KEY, "")):
+    if session._sessions.may_have_revoked(session.get(SESSION_KEY, ""), session._loaded_session):
         session.delete()
         session.create()

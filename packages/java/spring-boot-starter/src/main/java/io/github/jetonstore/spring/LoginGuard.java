@@ -144,7 +144,8 @@ final class LoginGuard {
     lock.lock();
     try {
       if (ownRevocations == null) {
-        ownRevocations = new OwnRevocations(authorizations.tenant(), authorizations.address());
+        ownRevocations =
+            new OwnRevocations(authorizations.tenant(), authorizations.address(), requestStartedAt);
       }
       ownRevocations.add(revocation);
       if (newUser != null) {

@@ -3,7 +3,6 @@ package io.github.jetonstore.spring;
 import io.github.jetonstore.AccessClaims;
 import io.github.jetonstore.OwnRevocation;
 import io.github.jetonstore.Tenant;
-import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
 import java.util.Map;
@@ -20,17 +19,16 @@ final class OwnRevocations {
   private static final Set<String> MATCHABLE =
       Set.of("subject", "client", "ip", "createdBeforeUnixMs");
 
-  /** For how long a new login's record may already exist, including the clocks' difference. */
-  private static final Duration NEW_LOGIN_AGE_MAX = Duration.ofMinutes(1);
-
   private final Tenant tenant;
   private final String address;
+  private final Instant requestStartedAt;
   private final List<OwnRevocation> revocations = new CopyOnWriteArrayList<>();
 
   /** The address is the one that the request's logins are stored with, and may be empty. */
-  OwnRevocations(Tenant tenant, String address) {
+  OwnRevocations(Tenant tenant, String address, Instant requestStartedAt) {
     this.tenant = tenant;
     this.address = address;
+    this.requestStartedAt = requestStartedAt;
   }
 
   void add(OwnRevocation revocation) {
@@ -71,11 +69,11 @@ final class OwnRevocations {
         && criteria.getOrDefault("subject", user).equals(user)
         && criteria.getOrDefault("client", client).equals(client)
         && (!(criteria.get("ip") instanceof String range) || mayContainAddress(range))
-        && (!(criteria.get("createdBeforeUnixMs") instanceof String time) || isRecent(time));
+        && (!(criteria.get("createdBeforeUnixMs") instanceof String time) || isAfterStart(time));
   }
 
-  private static boolean isRecent(String unixMs) {
-    return Long.parseLong(unixMs) >= Instant.now().minus(NEW_LOGIN_AGE_MAX).toEpochMilli();
+  private boolean isAfterStart(String unixMs) {
+    return Long.parseLong(unixMs) >= requestStartedAt.toEpochMilli();
   }
 
   private boolean mayContainAddress(String range) {

@@ -114,7 +114,7 @@ class RevokingHandlers {
           case "address" -> revocations.revoke(ofUser.ip("127.0.0.0/8"));
           case "network" -> revocations.revoke(ofUser.ip("2001:db8::/32"));
           case "client" -> revocations.revoke(ofUser.client("web"));
-          case "older" -> revocations.revoke(ofUser.createdBefore(Instant.now().minusSeconds(600)));
+          case "older" -> revocations.revoke(ofUser.createdBefore(Instant.now().minusSeconds(40)));
           case "device" -> revocations.revoke(ofUser.device("old"));
           case "stranger" -> revocations.revoke(new RevokeWhere().subject("stranger"));
           default -> throw new IllegalArgumentException(step);
