@@ -164,9 +164,15 @@ final class LoginGuard {
     long position = positionFor(newUser, "");
     synchronized (WebUtils.getSessionMutex(session)) {
       BrowserLogin login = BrowserLogin.find(session).orElse(null);
-      if (login != null && login.user().equals(newUser) && login.isBefore(position)) {
+      if (login == null || !login.user().equals(newUser)) {
+        return;
+      }
+      if (login.isBefore(position)) {
         store(session, login.context());
         cookieRenewals.forEach(renewal -> renewal.accept(position));
+      } else if (login.isSameAs(known)) {
+        // The revocation may have matched the record of this session's earlier login.
+        store(session, login.context());
       }
     }
   }
@@ -253,7 +259,7 @@ final class LoginGuard {
     }
     if (actor instanceof RememberMeAuthenticationToken || isFromEarlierRequest(actor)) {
       continuedUsers.add(user);
-    } else if (BrowserLogin.factorTimes(actor).anyMatch(requestStartedAt::isBefore)) {
+    } else if (hasNewFactor(actor)) {
       continuedUsers.remove(user);
     }
     newUser = continuedUsers.contains(user) ? null : user;
@@ -262,6 +268,8 @@ final class LoginGuard {
         isFromEarlierRequest(actor) ? Optional.empty() : Optional.of(positionFor(user, ""));
     if (newUser != null && position.filter(at -> skipsOwnRevocation(user, at)).isPresent()) {
       owned.ifPresent(OwnedSession::discardRecord);
+    } else if (newUser != null && hasNewFactor(actor)) {
+      owned.filter(login -> login.hasEnded(session)).ifPresent(OwnedSession::discardRecord);
     }
     Optional<String> recordId =
         position.flatMap(at -> owned.map(login -> login.onSave(session, actor, at)));
@@ -322,6 +330,11 @@ final class LoginGuard {
     return isBeforeSpringSecurity
         && !positions.containsKey(actor.getName())
         && BrowserLogin.firstFactorTime(actor).filter(requestStartedAt::isAfter).isPresent();
+  }
+
+  /** Returns whether this request has checked one of the user's credentials. */
+  private boolean hasNewFactor(Authentication actor) {
+    return BrowserLogin.factorTimes(actor).anyMatch(requestStartedAt::isBefore);
   }
 
   /** Returns whether a new position is past an own revocation that the known login precedes. */

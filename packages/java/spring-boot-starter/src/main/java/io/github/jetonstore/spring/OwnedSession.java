@@ -123,7 +123,12 @@ final class OwnedSession {
     }
   }
 
-  /** Lets the next save create a new record, because the request has revoked the current one. */
+  /** Returns whether the login has a record that has ended. */
+  boolean hasEnded(HttpSession session) {
+    return recordId != null && !records.renew(recordId, session);
+  }
+
+  /** Lets the next save create a new record, because the current one has ended. */
   void discardRecord() {
     onChange();
     recordId = null;

@@ -4,6 +4,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 
 import io.github.jetonstore.DevNode;
 import io.github.jetonstore.Tenant;
+import java.time.Instant;
 import java.util.List;
 import java.util.UUID;
 import org.junit.jupiter.api.AfterAll;
@@ -98,6 +99,20 @@ class OwnRevocationsTest {
       assertFormLoginEndsOnlyOthers(unowned, "", "before");
       assertFormLoginEndsOnlyOthers(unowned, "", "after");
     }
+  }
+
+  @ParameterizedTest
+  @CsvSource({"earlier logout login, true", "logout login earlier, true", "earlier save, false"})
+  void newLoginOutlastsARevocationThatMatchesOnlyTheOldOne(String steps, boolean staysLoggedIn)
+      throws Exception {
+    Login login = new Login(server, user, "web");
+    // These requests keep the time apart from both logins.
+    login.tokens();
+    String time = Instant.now().toString();
+    login.tokens();
+    assertEquals(
+        200, login.open("/pages/steps", "username", user, "steps", steps, "time", time).status());
+    assertEquals(staysLoggedIn ? user : "nobody", login.user());
   }
 
   @Test

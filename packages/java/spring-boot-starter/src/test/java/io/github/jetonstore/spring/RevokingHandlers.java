@@ -99,6 +99,10 @@ class RevokingHandlers {
     beans.getBean(OAuth2AuthorizationService.class).save(authorization);
   }
 
+  private static Instant requestedTime() {
+    return Instant.parse(CurrentRequest.get().orElseThrow().getParameter("time"));
+  }
+
   private void revoke(String step, String user) {
     if (step.startsWith("other:")) {
       Runnable revocation = () -> revoke(step.substring("other:".length()), user);
@@ -115,6 +119,7 @@ class RevokingHandlers {
           case "network" -> revocations.revoke(ofUser.ip("2001:db8::/32"));
           case "client" -> revocations.revoke(ofUser.client("web"));
           case "older" -> revocations.revoke(ofUser.createdBefore(Instant.now().minusSeconds(40)));
+          case "earlier" -> revocations.revoke(ofUser.createdBefore(requestedTime()));
           case "device" -> revocations.revoke(ofUser.device("old"));
           case "stranger" -> revocations.revoke(new RevokeWhere().subject("stranger"));
           default -> throw new IllegalArgumentException(step);
