@@ -81,7 +81,9 @@ def flask_login(acme: Tenant, name: str, *checks: Callable[[], None]) -> bool:
     remaining = iter(checks)
     app = flask.Flask("tests")
     app.testing = True
-    app.session_interface = JetonSessions(acme, user=True, origin=lambda _: ORIGIN)
+    app.session_interface = JetonSessions(
+        acme, user=True, origin=lambda _: flask.g.get("origin", ORIGIN)
+    )
 
     @app.route("/", methods=["GET", "POST"])
     def page() -> str:
@@ -137,3 +139,16 @@ def test_unrelated_revocation_does_not_let_a_request_restart_an_ended_session(ac
         assert acme.revoke_where(**(UNRELATED[own] | {"subject": name}))
 
     assert not second_flask_login(acme, name, end_session_and_revoke)
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_login_from_a_new_address_outlasts_the_revocation_of_the_old_one(acme, has_ended) -> None:
+    name = token_hex()
+
+    def move_and_revoke() -> None:
+        flask.g.origin = Origin(ip="198.51.100.1")
+        if has_ended:
+            assert acme.delete_record("web/session", flask.request.cookies["session"]).existed
+        assert acme.revoke_where(subject=name, ip=ORIGIN.ip)
+
+    assert second_flask_login(acme, name, move_and_revoke) != has_ended

@@ -61,6 +61,9 @@ def open_browser(acme: Tenant, **options: Any) -> Any:
         if "new_password" in flask.request.args:
             acme.log_out(name)
             flask.session.clear()
+        if "again" in flask.request.args:
+            app.config.pop("meanwhile", lambda: None)()
+            flask_login.logout_user()
         if "only_here" in flask.request.args:
             acme.log_out(name)
         if "concurrent_logout" in flask.request.args:
@@ -453,3 +456,44 @@ def test_login_without_an_owner_is_dated_from_the_start_of_its_request_or_its_ow
 
     browser.application.session_interface = JetonSessions(acme, user=True)
     assert browser.get("/me").text == (name if query == "new_password" else "")
+
+
+def copy_of(browser: Any, cookie: str) -> Any:
+    copy = browser.application.test_client()
+    copy.set_cookie(cookie, browser.get_cookie(cookie).value)
+    return copy
+
+
+def test_logout_ends_copied_cookies_even_if_its_request_logs_the_user_in_again(
+    acme: Tenant,
+) -> None:
+    name = token_hex()
+    browser = open_browser(acme, user=True)
+    browser.post(f"/login/{name}?remember")
+    copies = [copy_of(browser, each) for each in ("session", "remember_token", "remember_token")]
+    assert copies[-1].get("/me").text == name
+
+    browser.post(f"/login/{name}?remember&again")
+    assert [copy.get("/me").text for copy in copies] == ["", "", ""]
+    assert copy_of(browser, "session").get("/me").text == name
+    assert copy_of(browser, "remember_token").get("/me").text == name
+
+
+@pytest.mark.parametrize("logs_out", [False, True])
+def test_double_clicked_second_login_succeeds_unless_the_first_click_has_logged_out(
+    acme: Tenant, logs_out: bool
+) -> None:
+    name = token_hex()
+    browser = open_browser(acme, user=True)
+    browser.post(f"/login/{name}")
+    first = copy_of(browser, "session")
+
+    def click_first() -> None:
+        first.post(f"/login/{name}?again")
+        if logs_out:
+            first.post("/logout")
+
+    with ThreadPoolExecutor(1) as pool:
+        browser.application.config["meanwhile"] = lambda: pool.submit(click_first).result()
+        browser.post(f"/login/{name}?again")
+    assert browser.get("/me").text == ("" if logs_out else name)

@@ -6,6 +6,8 @@ is still checking the password. That logout has a later position, so it also end
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
@@ -13,10 +15,13 @@ from time import time
 from typing import TYPE_CHECKING
 from weakref import ref
 
+from jeton._wire import messages as m
 from jeton.errors import Error
 from jeton.model import Claims, Origin, unwrap
+from jeton.tokens import digest
 
 if TYPE_CHECKING:
+    from jeton._operations.base import RequestSender
     from jeton.tenant import Tenant
 
 BEFORE_ALL_LOGOUTS = 1
@@ -91,6 +96,10 @@ class Authentication:
         """A log position from before the credentials were checked, or None if not yet read."""
         self.began_at = time()
         """The earliest Unix time at which this request can have created a record."""
+        self.session: tuple[str, str] | None = None
+        """The kind and key of the logged-in web session that the request has read."""
+        self.has_revoked_address = False
+        """Whether that session has ended during this request's revocation of an address."""
         self._tenant = tenant
         self._failure: Error | None = None
         self._own_logouts: set[Logout] = set()
@@ -186,9 +195,36 @@ class Authentication:
         return any(own.matches(subject, "", device, ip, created_at) for own in self._own_logouts)
 
 
+def _current(tenant: str) -> list[Authentication]:
+    alive = filter(None, (reference() for reference in _running.get([])))
+    return [authentication for authentication in alive if authentication._tenant.name == tenant]
+
+
 def note_logout(tenant: str, logout: Logout) -> None:
     """Records that the current request has made a revocation."""
-    for reference in _running.get([]):
-        authentication = reference()
-        if authentication is not None and authentication._tenant.name == tenant:
-            authentication._own_logouts.add(logout)
+    for authentication in _current(tenant):
+        authentication._own_logouts.add(logout)
+
+
+@asynccontextmanager
+async def revoking_address(tenant: RequestSender) -> AsyncIterator[None]:
+    """Wraps a revocation by address, and records whether it ends the request's web session.
+
+    The cluster doesn't return a session's address, so this reads the session before and after.
+    """
+    request = next((each for each in _current(tenant.name) if each.session), None)
+    session = request.session if request else None
+    was_active = session and await _exists(tenant, *session)
+    yield
+    if request and session and was_active and await _exists(tenant, *session) is False:
+        request.has_revoked_address = True
+
+
+async def _exists(tenant: RequestSender, kind: str, key: str) -> bool | None:
+    """Returns whether a record is active, or None after an error, which must not stop a logout."""
+    request = m.GetRecordRequest(kind=kind, key=digest(key))
+    try:
+        response = await tenant._request(m.GET_RECORD, request, _PAGE_VIEW_TIMEOUT)
+    except Error:
+        return None
+    return response.refusal is None

@@ -213,8 +213,11 @@ class Sessions:
     def has_revoked(self, session: Session) -> bool:
         """Returns whether one of this request's own revocations matches its session.
 
-        The cluster doesn't return a session's address, so the request's address stands for it.
+        A revocation of the request's own address always counts. After a double click, the other
+        request may have ended the session with the same revocation.
         """
+        if self.authentication.has_revoked_address:
+            return True
         roots = session.roots
         # Call the application's `origin` only if there is a revocation to compare it with.
         return self.may_have_revoked(roots.subject, session) and self.authentication.has_logged_out(
@@ -284,6 +287,8 @@ class Sessions:
                 record.index_keys,
                 record.created_at.timestamp(),
             )
+            if owner:
+                self.authentication.session = session.location
             if not owner or owner == record.roots.subject:
                 return session
 
@@ -423,6 +428,8 @@ class Sessions:
             # The request has logged its user out everywhere, and has then begun a new session.
             await self.end(session.id)
             return await self._start(parts)
+        if values.is_logged_out and self._is_logged_in_again(values):
+            return await self._log_in_again(session, parts)
         if parts == session.parts:
             return None
 
@@ -447,6 +454,41 @@ class Sessions:
 
         changed = await self.change(session, parts)
         return session.id if changed and renew else None
+
+    def _is_logged_in_again(self, values: Values) -> bool:
+        """Returns whether the request has removed the session's owner, and has set it again."""
+        if not self.owner or self._owners.find(values) != self.owner:
+            return False
+        return values.is_cleared or any(
+            key in values for key in values.removed & {*self._owners.keys}
+        )
+
+    async def _log_in_again(self, old: Session, parts: Parts) -> str | None:
+        """Replaces the session of a user who has logged out and in again, and returns the new ID.
+
+        Returns None if the login is refused, or another request has logged the browser out.
+        """
+        self.current = None
+        new = documents.result_or_none(await self.create(parts))
+        if new is None:
+            await self.end(old.id)
+            return None
+
+        step = self._tenant.step
+        done = await self._tenant.transact(
+            step.delete_record(_KIND, old.id),
+            step.put_record(_ROTATED_KIND, old.id, digest(new.id), lifetime=_REQUEST_DURATION_MAX),
+            when=[When.record_exists(_KIND, old.id)],
+        )
+        if unwrap(done).unmet is not None:
+            # After a double click, the other request has replaced the session. Its login must
+            # still be active.
+            rotated = await self._find(_ROTATED_KIND, old.id)
+            if not (rotated and rotated.value and await self._find(_KIND, rotated.value)):
+                await self.end(new.id)
+                return None
+        self.current = new
+        return new.id
 
     async def _save_without_session(self, values: Values, parts: Parts) -> str | None:
         """Saves the values of a request whose session is missing or suspended."""
@@ -514,7 +556,7 @@ class Sessions:
             await self.retire(self.cookie)
         return self.current.id
 
-    async def _find(self, kind: str, id: str) -> Record | None:
+    async def _find(self, kind: str, id: str | bytes) -> Record | None:
         """Returns a record even if it is suspended, so the result must never grant access."""
         found = await self._tenant.get_record(kind, id, include_suspended=True)
         return documents.result_or_none(found)

@@ -143,7 +143,8 @@ async def _save_with_flask_login(
     sessions = session.sessions
     header = remember_me.take_header(response)
     is_restored = session.is_restored and session.login_id == remember_me.user
-    if is_restored and (session.is_cleared or "_user_id" in session.removed):
+    has_logged_out = session.is_cleared or "_user_id" in session.removed
+    if is_restored and has_logged_out:
         # The request logged the user out, and then read `current_user`. That made Flask-Login log
         # the user in again from the "remember me" cookie, so undo that login.
         session.pop("_user_id", None)
@@ -159,10 +160,11 @@ async def _save_with_flask_login(
         await sessions.end(new)
         return None
 
+    is_other_user = session.login_id != remember_me.user
     if session.login_id is None:
-        if session.is_cleared or "_user_id" in session.removed:
+        if has_logged_out:
             await remember_me.end(response, with_sessions=True)
-    elif session.login_id != remember_me.user and (new or remember_me.user is not None):
+    elif has_logged_out or (is_other_user and (new or remember_me.user is not None)):
         await remember_me.end(response, with_sessions=True)
     elif remember_me.is_deleted_by(response):
         await remember_me.end(response, with_sessions=False)

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from jeton._authentication import Logout, note_logout
+from jeton._authentication import Logout, note_logout, revoking_address
 from jeton._operations.base import (
     RequestSender,
     consistency,
@@ -207,6 +207,9 @@ class Revocations(RequestSender):
             reason=reason,
             dry_run=dry_run,
         )
+        if ip and not dry_run:
+            async with revoking_address(self):
+                return await self._revoke(request, timeout, request_id)
         return await self._revoke(request, timeout, request_id)
 
     async def _revoke(
