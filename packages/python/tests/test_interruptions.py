@@ -271,7 +271,14 @@ def test_garbage_collected_watcher_closes_its_connection(harness: Harness) -> No
 
 
 FORKING_SCRIPT = """
-import asyncio, ctypes, os, sys, time, jeton, jeton.sync
+import os, sys
+
+# uWSGI forks without running Python's hooks. Don't call C's `fork` to imitate that: if another
+# thread is waiting for the interpreter's lock at that moment, CPython deadlocks in the child.
+if sys.argv[2] == "uWSGI":
+    os.register_at_fork = lambda **hooks: None
+
+import asyncio, time, jeton, jeton.sync
 
 claims = jeton.Claims("alice", "web", position=1)
 client = jeton.sync.Client(sys.argv[1])
@@ -285,7 +292,7 @@ async def made():
     return view
 
 other = asyncio.run(made())
-if child := eval(sys.argv[2])():
+if child := os.fork():
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
     time.sleep(0.6)
     view.fresh(timeout=10)
@@ -305,7 +312,7 @@ else:
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here")
-@pytest.mark.parametrize("fork", ["os.fork", "ctypes.PyDLL(None).fork"], ids=["Python", "uWSGI"])
+@pytest.mark.parametrize("fork", ["Python", "uWSGI"])
 def test_a_forked_process_has_a_view_and_connections_of_its_own(fork: str) -> None:
     with FakeNode() as node:
         command = [sys.executable, "-c", FORKING_SCRIPT, node.endpoint, fork]
