@@ -61,6 +61,11 @@ final class LoginGuard {
    */
   private final Set<String> continuedUsers = new HashSet<>();
 
+  /**
+   * The times of credentials that other requests have checked, perhaps by a clock that is ahead.
+   */
+  private final Set<Instant> storedFactors = new HashSet<>();
+
   /** Each stores a cookie that this request has set again, with a later position. */
   private final List<LongConsumer> cookieRenewals = new ArrayList<>();
 
@@ -334,7 +339,8 @@ final class LoginGuard {
 
   /** Returns whether this request has checked one of the user's credentials. */
   private boolean hasNewFactor(Authentication actor) {
-    return BrowserLogin.factorTimes(actor).anyMatch(requestStartedAt::isBefore);
+    return BrowserLogin.factorTimes(actor)
+        .anyMatch(time -> time.isAfter(requestStartedAt) && !storedFactors.contains(time));
   }
 
   /** Returns whether a new position is past an own revocation that the known login precedes. */
@@ -392,6 +398,7 @@ final class LoginGuard {
               : login.authenticatedAt().orElse(OLDEST_POSITION);
       login.users().forEach(user -> positions.put(user, position));
       continuedUsers.addAll(login.users());
+      BrowserLogin.factorTimes(login.authentication()).forEach(storedFactors::add);
     }
   }
 }

@@ -116,6 +116,15 @@ class OwnRevocationsTest {
   }
 
   @Test
+  void logoutEndsALoginFromAnInstanceWhoseClockIsAhead() throws Exception {
+    Login login = new Login(server, user, "web");
+    String ahead = Instant.now().plusSeconds(600).toString();
+    assertEquals(user, login.open("/pages/me", "early", user, "factor", ahead).body());
+    run(login, "save-again user");
+    assertEquals("nobody", login.user());
+  }
+
+  @Test
   void logoutEndsALoginThatItsRequestHasRestoredFromACookie() throws Exception {
     Login login = new Login(server, user, "web");
     login.submit("/login", "username", user, "password", Login.PASSWORD, "remember-me", "on");

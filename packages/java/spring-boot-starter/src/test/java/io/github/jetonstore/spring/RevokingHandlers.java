@@ -15,6 +15,7 @@ import org.springframework.security.authentication.UsernamePasswordAuthenticatio
 import org.springframework.security.authentication.event.AuthenticationSuccessEvent;
 import org.springframework.security.authentication.event.InteractiveAuthenticationSuccessEvent;
 import org.springframework.security.core.authority.FactorGrantedAuthority;
+import org.springframework.security.core.context.SecurityContextHolder;
 import org.springframework.security.core.context.SecurityContextImpl;
 import org.springframework.security.oauth2.core.AuthorizationGrantType;
 import org.springframework.security.oauth2.server.authorization.OAuth2Authorization;
@@ -71,6 +72,10 @@ class RevokingHandlers {
         case "new-id" -> request.changeSessionId();
         case "invalidate" -> request.getSession().invalidate();
         case "save" -> saveLogin(request, user);
+        case "save-again" ->
+            request
+                .getSession()
+                .setAttribute("SPRING_SECURITY_CONTEXT", SecurityContextHolder.getContext());
         case "code" -> saveCode(user);
         default -> revoke(step, user);
       }
