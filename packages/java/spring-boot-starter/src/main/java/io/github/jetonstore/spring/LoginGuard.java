@@ -141,7 +141,17 @@ final class LoginGuard {
         .revocations()
         .addListener(
             revocation ->
-                current().ifPresent(guard -> guard.onRevocation(authorizations, revocation)));
+                ofRunningRequest()
+                    .ifPresent(guard -> guard.onRevocation(authorizations, revocation)));
+  }
+
+  /** A background task may have inherited a request that the container has since recycled. */
+  private static Optional<LoginGuard> ofRunningRequest() {
+    try {
+      return current();
+    } catch (IllegalStateException recycled) {
+      return Optional.empty();
+    }
   }
 
   private void onRevocation(

@@ -7,6 +7,7 @@ import io.github.jetonstore.Tenant;
 import java.time.Instant;
 import java.util.List;
 import java.util.UUID;
+import org.apache.catalina.connector.RequestFacade;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Tag;
@@ -17,6 +18,8 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.web.context.request.RequestContextHolder;
+import org.springframework.web.context.request.ServletRequestAttributes;
 
 /** Tests that a request's own revocation spares its new login, and no other. */
 @Timeout(300)
@@ -121,6 +124,19 @@ class OwnRevocationsTest {
     String ahead = Instant.now().plusSeconds(600).toString();
     assertEquals(user, login.open("/pages/me", "early", user, "factor", ahead).body());
     run(login, "save-again user");
+    assertEquals("nobody", login.user());
+  }
+
+  @Test
+  void backgroundTaskCanLogOutAfterItsRequestHasEnded() throws Exception {
+    Login login = new Login(server, user, "web");
+    var recycled = new RequestFacade(null);
+    RequestContextHolder.setRequestAttributes(new ServletRequestAttributes(recycled));
+    try {
+      server.getBean(Tenant.class).logOut(user);
+    } finally {
+      RequestContextHolder.resetRequestAttributes();
+    }
     assertEquals("nobody", login.user());
   }
 
