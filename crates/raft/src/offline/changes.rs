@@ -92,8 +92,7 @@ pub(crate) fn write_changes(
     let encode_header = |marker: &StateMarker| {
         build_header(marker, path, identity, complete_until, 0).map(|header| header.encode())
     };
-    let drops_removals = is_fault_planted();
-    let keeps_removal = |key: &[u8]| !backup::omits(key) && !drops_removals;
+    let keeps_removal = |key: &[u8]| !backup::omits(key);
     let filter = ChangeFilter { value: &backup::strip, keeps_removal: &keeps_removal };
 
     let mut writer = BackupWriter::for_changes(path, file, key)?;
@@ -105,10 +104,4 @@ pub(crate) fn write_changes(
     writer.finish()?;
     let span = ChangeSpan { cluster: identity.cluster, to, from, complete_until };
     Ok(Some(WrittenChanges { span, rows }))
-}
-
-/// Returns whether a test wants change files without removals, to prove that its checks find such a
-/// bug. Release builds never have that bug.
-fn is_fault_planted() -> bool {
-    cfg!(debug_assertions) && std::env::var_os("PLANT_DROPPED_REMOVALS").is_some()
 }
