@@ -23,7 +23,7 @@
     <dependency>
       <groupId>io.github.jeton-store</groupId>
       <artifactId>jeton-spring-boot-starter</artifactId>
-      <version>0.4.0-dev</version>
+      <version>0.5.0-dev</version>
     </dependency>
   </dependencies>
 

@@ -5,7 +5,7 @@
 
   <groupId>io.github.jeton-store</groupId>
   <artifactId>jeton-parent</artifactId>
-  <version>0.4.0-dev</version>
+  <version>0.5.0-dev</version>
   <packaging>pom</packaging>
 
   <name>Jeton for Java</name>

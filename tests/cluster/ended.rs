@@ -67,8 +67,14 @@ async fn access_stays_ended_after_an_upgrade() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs the released binaries in JETON_RELEASES"]
+async fn access_stays_ended_after_an_upgrade_from_release_0_3() -> Result<()> {
+    check_matrix(Event::OldUpgrade, released::binary("0.3.0")?).await
+}
+
+#[tokio::test]
+#[ignore = "needs the released binaries in JETON_RELEASES"]
 async fn access_stays_ended_after_an_upgrade_from_release_0_2() -> Result<()> {
-    check_matrix(Event::Upgrade, released::binary("0.2.0")?).await
+    check_matrix(Event::OldUpgrade, released::binary("0.2.0")?).await
 }
 
 #[tokio::test]

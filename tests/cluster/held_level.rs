@@ -32,10 +32,6 @@ fn has_problem(status: &ClusterStatus, kind: &str) -> bool {
     status.problems.iter().any(|problem| problem.kind == kind)
 }
 
-fn has_released_level(status: &ClusterStatus) -> bool {
-    Level(status.level) == Level::RELEASE_0_3
-}
-
 #[tokio::test]
 async fn level_is_held_until_a_reload_removes_the_setting() -> Result<()> {
     let config = tempfile::NamedTempFile::new()?;
@@ -44,7 +40,7 @@ async fn level_is_held_until_a_reload_removes_the_setting() -> Result<()> {
     spec.flags = vec!["--config".into(), config.path().into()];
     let mut world = TestWorld::start(spec).await?;
 
-    wait_for_status(&world.cluster, has_released_level).await?;
+    wait_for_status(&world.cluster, |status| Level(status.level) == Level::RELEASE_0_3).await?;
     wait_for_status(&world.cluster, |status| has_problem(status, "level_held")).await?;
     let logout = world.tenant()?.log_out_all_users(None, CALL_TIMEOUT).await;
     let error = logout.err().context("a feature of level 14 is on")?;
@@ -66,27 +62,27 @@ async fn level_is_held_until_a_reload_removes_the_setting() -> Result<()> {
 #[ignore = "needs the released binaries in JETON_RELEASES"]
 async fn latest_release_opens_the_files_of_a_killed_node_that_held_the_level() -> Result<()> {
     let encrypted = r#"encryption_keys = ["command:echo only for this test and long enough"]"#;
-    for (settings, engine) in [("", "native"), ("", "sled"), (encrypted, "native")] {
-        let result = upgrade_and_return(settings, engine).await;
-        result
-            .with_context(|| format!("with the engine {engine} and the settings {settings:?}"))?;
+    for settings in ["", r#"state_engine = "sled""#, encrypted] {
+        let result = upgrade_and_return(settings).await;
+        result.with_context(|| format!("with the settings {settings:?}"))?;
     }
     Ok(())
 }
 
-async fn upgrade_and_return(settings: &str, engine: &str) -> Result<()> {
+async fn upgrade_and_return(settings: &str) -> Result<()> {
     let released_binary = released::binary(released::LATEST)?;
     let config = tempfile::NamedTempFile::new()?;
     std::fs::write(&config, settings)?;
     let mut spec = ClusterSpec::small(&released_binary, 1);
     spec.flags = vec!["--config".into(), config.path().into()];
     let mut world = TestWorld::start(spec).await?;
+    wait_for_status(&world.cluster, |status| Level(status.level) == released::LATEST_LEVEL).await?;
     let mut active = world.create_families("alice", 3).await?;
     let revoked = world.create_families("mallory", 3).await?;
 
-    std::fs::write(&config, format!("{settings}\nlevel_max = 13\nstate_engine = \"{engine}\""))?;
+    std::fs::write(&config, format!("{settings}\nlevel_max = {}", released::LATEST_LEVEL))?;
     restart_with(&mut world.cluster, 0, &binary()?).await?;
-    wait_for_status(&world.cluster, has_released_level).await?;
+    wait_for_status(&world.cluster, |status| has_problem(status, "level_held")).await?;
     // Leave logins in a base file, in a redo file, and in the log.
     for writes_base in [true, false] {
         world.clients[0].admin().checkpoint(writes_base, CALL_TIMEOUT).await?;

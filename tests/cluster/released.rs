@@ -7,11 +7,16 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
+use jeton_core::level::Level;
 
 /// The first release.
 pub const OLDEST: &str = "0.1.0";
 /// The latest release.
-pub const LATEST: &str = "0.3.0";
+pub const LATEST: &str = "0.4.0";
+/// The highest level that the latest release knows.
+pub const LATEST_LEVEL: Level = Level::RELEASE_0_4;
+/// All releases, the oldest first.
+pub const ALL: [&str; 4] = [OLDEST, "0.2.0", "0.3.0", LATEST];
 
 /// Returns the binary of a release. Fails if it is missing.
 pub fn binary(version: &str) -> Result<PathBuf> {

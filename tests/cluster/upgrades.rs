@@ -205,7 +205,7 @@ async fn the_oldest_release_is_upgraded_node_by_node_and_nothing_is_lost() -> Re
 #[tokio::test]
 #[ignore = "needs the released binaries in JETON_RELEASES"]
 async fn the_latest_release_is_upgraded_node_by_node_and_nothing_is_lost() -> Result<()> {
-    upgrade_with_a_rollback(released::LATEST, Level::RELEASE_0_3).await
+    upgrade_with_a_rollback(released::LATEST, released::LATEST_LEVEL).await
 }
 
 /// Upgrades from a release whose highest level is `old_level`, and rolls one node back midway.
@@ -390,7 +390,7 @@ async fn old_and_new_releases_accept_each_others_base_files() -> Result<()> {
 async fn data_directory_of_every_release_opens_with_both_storage_engines() -> Result<()> {
     let scratch = jeton_harness::scratch::ScratchDir::new()?;
     let config = scratch.path().join("jeton.toml");
-    for version in [released::OLDEST, "0.2.0", released::LATEST] {
+    for version in released::ALL {
         std::fs::write(&config, "")?;
         let mut spec = ClusterSpec::small(released::binary(version)?, 1);
         spec.flags = vec!["--config".into(), config.clone().into()];

@@ -1,5 +1,6 @@
 """Prints each place that names another version of a package than Cargo.toml has, and then fails.
 
+It does the same for the latest release, which is the last one in the manual's table.
 Run it in the repository's root.
 """
 
@@ -28,11 +29,28 @@ PLACES = [
     ("docs/**/*.md", MAVEN),
     ("docs/**/*.md", FILE_NAME),
 ]
+# Files, and the pattern whose first match names the latest release.
+RELEASE_PLACES = [
+    ("README.md", r"The latest release is (\d+\.\d+\.\d+)"),
+    ("CHANGELOG.md", r"(?m)^## (\d+\.\d+\.\d+)$"),
+    ("scripts/releases", r'echo "(\S+) \w+"\n}'),
+    ("tests/cluster/released.rs", r'LATEST: &str = "(.+)"'),
+]
+
+
+def find_outdated_releases() -> list[str]:
+    table = Path("docs/reference/releases.md").read_text()
+    latest = re.findall(r"(?m)^\| (\d+\.\d+\.\d+) \|", table)[-1]
+    return [
+        f"{path}: the latest release is not {latest}"
+        for path, pattern in RELEASE_PLACES
+        if re.findall(pattern, Path(path).read_text())[:1] != [latest]
+    ]
 
 
 def main() -> int:
     (version,) = re.findall(r'(?m)^version = "(.+)"$', Path("Cargo.toml").read_text())
-    faults = []
+    faults = find_outdated_releases()
     for files, pattern in PLACES:
         expected = version.replace("-dev", ".dev0") if files == PYTHON_FILE else version
         found = [

@@ -6,7 +6,7 @@
   <parent>
     <groupId>io.github.jeton-store</groupId>
     <artifactId>jeton-parent</artifactId>
-    <version>0.4.0-dev</version>
+    <version>0.5.0-dev</version>
   </parent>
   <artifactId>jeton-client</artifactId>
   <name>Jeton client</name>

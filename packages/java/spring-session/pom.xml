@@ -7,7 +7,7 @@
   <parent>
     <groupId>io.github.jeton-store</groupId>
     <artifactId>jeton-parent</artifactId>
-    <version>0.4.0-dev</version>
+    <version>0.5.0-dev</version>
   </parent>
   <artifactId>jeton-spring-session</artifactId>
   <name>Tests of Spring Session with Jeton</name>

@@ -81,7 +81,7 @@ async fn find_mismatches(node: &mut Node, event: Event) -> Result<Vec<String>> {
     // Releases before 0.4.0 can't log all users out.
     let methods = EndMethod::ALL
         .iter()
-        .filter(|method| (event, **method) != (Event::Upgrade, EndMethod::LogOutAllUsers));
+        .filter(|method| (event, **method) != (Event::OldUpgrade, EndMethod::LogOutAllUsers));
     let pairs = methods.map(|method| UserPair::log_in(node, *method, lifetime));
     let mut pairs = try_join_all(pairs).await?;
 
@@ -157,7 +157,7 @@ impl UserPair {
                 .contains(&access_kind);
             let is_bound = [AccessKind::Code, AccessKind::ReferenceToken].contains(&access_kind);
             // Releases before 0.4.0 store no address with a record.
-            let lacks_address = event == Event::Upgrade
+            let lacks_address = event == Event::OldUpgrade
                 && method == EndMethod::RevokeAddress
                 && matches!(access_kind, AccessKind::PythonSession | AccessKind::AuthJsSession);
             let has_ended =
@@ -181,7 +181,7 @@ impl UserPair {
             // After a logout, older releases block writes to the Redis session's key only for
             // `KEY_ENDED_REUSED`. Once that time has passed, a late write may recreate the session.
             let has_block_expired = (event, access_kind)
-                == (Event::Upgrade, AccessKind::RedisSession)
+                == (Event::OldUpgrade, AccessKind::RedisSession)
                 && self.ended_at.elapsed() >= Duration::from_millis(KEY_ENDED_REUSED.0);
             let may_be_revived = has_block_expired
                 || method.ends(access_kind) && access_kind.is_revived_by_late_write(method, event);
@@ -324,7 +324,7 @@ async fn trigger_event(node: &mut Node, pairs: &[UserPair], event: Event) -> Res
             ensure!(clock_jump.0 == 0, "the restart has repeated the jump: {clock_jump:?}");
         }
         Event::Import => drop(try_join_all(pairs.iter().map(|pair| pair.import(node))).await?),
-        Event::Upgrade => node.upgrade().await?,
+        Event::Upgrade | Event::OldUpgrade => node.upgrade().await?,
         Event::DaysPass => {
             advance_until_swept(node, DAY * 5, "family", 4 * pairs.len() as u64).await?
         }

@@ -111,9 +111,11 @@ pub enum Event {
     /// The user's tokens are imported from another token store. That store exported them before the
     /// user's access ended.
     Import,
-    /// The user's access is ended on a node that runs an earlier release. The node is then upgraded
+    /// The user's access is ended on a node that runs the latest release. The node is then upgraded
     /// to the current build.
     Upgrade,
+    /// Like [`Self::Upgrade`], but from a release before 0.4.0.
+    OldUpgrade,
     /// Days pass, so that the sweep removes cached replies and ended logins.
     DaysPass,
     /// Years pass, so that the sweep removes the revocations themselves.
@@ -168,7 +170,7 @@ impl AccessKind {
         match self {
             // When older releases erase a subject, they leave no tombstone for its Redis keys. So a
             // late write can recreate a key that was erased before the upgrade.
-            Self::RedisSession if method == EndMethod::Erase => event == Event::Upgrade,
+            Self::RedisSession if method == EndMethod::Erase => event == Event::OldUpgrade,
             Self::RedisSession => {
                 matches!(method, EndMethod::DeleteKey | EndMethod::Flush | EndMethod::Expire)
             }

@@ -151,7 +151,7 @@ async fn every_node_counts_the_subscribers_of_all_running_nodes() -> Result<()> 
 #[tokio::test]
 #[ignore = "needs the released binaries in JETON_RELEASES"]
 async fn upgraded_node_names_a_master_and_counts_subscribers_beside_older_members() -> Result<()> {
-    let spec = ClusterSpec::small(released::binary(released::LATEST)?, 3);
+    let spec = ClusterSpec::small(released::binary("0.3.0")?, 3);
     let mut cluster = TestWorld::start(spec).await?.cluster;
     let upgraded = (cluster.leader(CALL_TIMEOUT).await? + 1) % 3;
     restart_with(&mut cluster, upgraded, &binary()?).await?;

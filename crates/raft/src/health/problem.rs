@@ -37,11 +37,6 @@ const VOTERS_MIN: usize = 3;
 /// exceeds this duration.
 const PLANNED_STOP_MAX: DurationMs = DurationMs::from_secs(24 * 3_600);
 
-/// What a cluster lacks while it is held below [`Level::KNOWN`].
-const NEWEST_FEATURES: &str =
-    "the grace through outages, the logout of all users and the other features of level 14";
-const _: () = assert!(Level::KNOWN.0 == 14, "describe the new level in NEWEST_FEATURES");
-
 /// A problem of this node or its cluster. Its `Display` describes it from the node's point of view.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -112,8 +107,8 @@ pub enum HealthProblem {
     FewVoters { voters: usize, members: usize },
     /// The setting `level_max` of `nodes` keeps the cluster's level from rising.
     #[error(
-        "the setting level_max = {level_max} on {} holds the upgrade open, so {NEWEST_FEATURES} \
-         stay off",
+        "the setting level_max = {level_max} on {} holds the upgrade open, so the features and \
+         corrected rules of higher levels stay off",
         list_nodes(nodes)
     )]
     LevelHeld { level_max: Level, nodes: Vec<NodeId> },

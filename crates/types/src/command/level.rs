@@ -223,8 +223,12 @@ impl Level {
     /// From this level on, a resource server needs no record kind for reference access tokens.
     pub const OF_SIGNED_ONLY_CLIENTS: Self = Self::RELEASE_0_4;
 
+    /// The level of release 0.5.0. Each behaviour or row kind that is new in that release gets its
+    /// own constant with this value.
+    pub const RELEASE_0_5: Self = Self(15);
+
     /// The highest level that this release supports.
-    pub const KNOWN: Self = Self::RELEASE_0_4;
+    pub const KNOWN: Self = Self::RELEASE_0_5;
 
     /// Checks whether a release that supports levels up to `known` can work in a cluster at this
     /// level.
