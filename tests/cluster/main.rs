@@ -22,6 +22,7 @@ mod load;
 mod locks;
 mod members;
 mod merged_backups;
+mod newer_server;
 mod opaque;
 mod predicates;
 mod records;

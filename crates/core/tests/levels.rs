@@ -92,7 +92,7 @@ fn older_release_refuses_entry_and_state_of_a_newer_level() {
 }
 
 #[test]
-fn backup_preserves_the_cluster_level_and_is_refused_if_that_level_is_unsupported() {
+fn backup_preserves_the_cluster_level_and_rows_of_a_newer_level_are_not_decoded() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
 
@@ -107,12 +107,12 @@ fn backup_preserves_the_cluster_level_and_is_refused_if_that_level_is_unsupporte
     let mut tables = MemTables::new();
     apply(&mut newer_release_machine, &mut tables, 1, Operation::RaiseLevel(FUTURE_LEVEL)).unwrap();
 
-    // Add a row of an unknown kind. The level's row sorts first, so the error reports the
-    // unsupported level rather than the unreadable row.
+    // The level's row sorts first, so the row of an unknown kind is no error.
     tables.put(vec![0x3f, 0, 0], vec![9, 9, 9]);
-    let (key, value) = tables.rows().next().unwrap();
-    let error = BackupSummary::default().add(key, value).unwrap_err();
-    assert!(error.to_string().contains(&format!("level {FUTURE_LEVEL} is in force")), "{error}");
+    let mut newer_summary = BackupSummary::default();
+    tables.rows().for_each(|(key, value)| newer_summary.add(key, value).unwrap());
+    assert!(newer_summary.has_newer_level() && !backup_summary.has_newer_level());
+    assert_eq!(newer_summary.rows, tables.rows().count() as u64);
 }
 
 #[test]

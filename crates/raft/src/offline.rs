@@ -26,6 +26,7 @@ mod merge;
 mod pipe;
 #[cfg(test)]
 mod power_cut_tests;
+mod received;
 mod recover;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,10 +39,10 @@ use jeton_core::backup::{
 };
 use jeton_core::codec::DecodeError;
 use jeton_core::ids::{ClusterId, DurationMs, LogIndex, Position, TenantId, UnixMs};
-use jeton_core::level;
+use jeton_core::level::{self, Level};
 use jeton_storage::data_dir::{DataDir, DataDirError, ExpectedOwner, Incarnation};
 use jeton_storage::disk::{Disk, RealDisk};
-use jeton_storage::encrypted_backup::{EncryptedFileError, KeyId};
+use jeton_storage::encrypted_backup::EncryptedFileError;
 use jeton_storage::encryption::{self, EncryptionError};
 use jeton_storage::log::{LogError, LogOptions, RaftLog};
 use jeton_storage::ownership::{NodeDirs, OwnershipError};
@@ -56,7 +57,7 @@ use crate::time::clock::{Clock, SystemClock};
 use crate::types::encoding::{encode_log_id, encode_vote};
 use crate::types::{Member, NodeId, RaftMembership, Vote, log_id};
 use file::BackupInput;
-pub use jeton_storage::encrypted_backup::{ChangeKey, Passphrase};
+pub use jeton_storage::encrypted_backup::{ChangeKey, KeyId, Passphrase};
 pub use jeton_storage::encryption::OperatorKeys;
 
 pub(crate) use changes::write_changes;
@@ -65,6 +66,7 @@ pub(crate) use file::BackupWriter;
 pub use file::{BackupDownload, BackupSecret};
 pub use merge::BackupMerge;
 pub use pipe::BackupPipe;
+pub use received::{NewerBackup, ReceivedBackup};
 pub use recover::{RecoveryReport, recover};
 
 /// The first node of a restored cluster.
@@ -115,6 +117,12 @@ pub enum OfflineError {
     /// A row can't be read. Rows are counted from 1.
     #[error("row {row} of the backup ({kind}) can't be read: {reason}")]
     Row { row: u64, kind: &'static str, reason: String },
+    /// The backup's checksums match, but its rows have a level that this release doesn't know.
+    #[error(
+        "the backup is undamaged, but has level {}, and this release knows levels up to {}: use \
+         the release that made the backup, or a later one", .0.level, Level::KNOWN
+    )]
+    NewerLevel(Box<NewerBackup>),
     /// The number or the digest of the rows differs from the value that the backup records.
     #[error("the backup is damaged: its rows don't match the checksum in its header")]
     Digest,
@@ -195,6 +203,7 @@ impl OfflineError {
         match self {
             Self::Header(_)
             | Self::Row { .. }
+            | Self::NewerLevel(_)
             | Self::Digest
             | Self::Gap { .. }
             | Self::WrongTime { .. }
@@ -285,11 +294,10 @@ pub fn verify(
     read_and_verify(&BackupInput::open(&RealDisk, file, passphrase)?)
 }
 
-/// Reads all rows of a backup, and checks their number and their digest.
+/// Reads all rows of a backup, and checks their number and their digest. It checks those even if a
+/// newer release wrote the rows, before it fails with [`OfflineError::NewerLevel`].
 fn read_and_verify(source: &BackupInput) -> Result<VerifiedBackup, OfflineError> {
     let mut reader = source.open_reader()?;
-    let header = BackupHeader::decode(&reader.marker().opaque).map_err(OfflineError::Header)?;
-
     let mut summary = BackupSummary::default();
     while let Some(page) = reader.next_rows().map_err(OfflineError::File)? {
         for (key, value) in &page {
@@ -302,12 +310,25 @@ fn read_and_verify(source: &BackupInput) -> Result<VerifiedBackup, OfflineError>
     }
 
     // The marker's `rows` is the digest of the rows, whereas the header's `rows` is their number.
-    if summary.digest != reader.marker().rows || summary.rows != header.rows {
+    let header = BackupHeader::decode(&reader.marker().opaque);
+    let has_wrong_count = header.as_ref().is_ok_and(|header| header.rows != summary.rows);
+    if summary.digest != reader.marker().rows || has_wrong_count {
         return Err(OfflineError::Digest);
+    }
+    if summary.has_newer_level() {
+        return Err(OfflineError::NewerLevel(Box::new(NewerBackup {
+            level: summary.level,
+            header: header.ok(),
+            index: reader.marker().index,
+            rows: summary.rows,
+            digest: summary.digest,
+            encrypted: source.encrypted,
+            key: source.key,
+        })));
     }
 
     Ok(VerifiedBackup {
-        header,
+        header: header.map_err(OfflineError::Header)?,
         index: reader.marker().index,
         survey: summary,
         bytes: source.bytes,

@@ -8,32 +8,30 @@ use std::time::Duration;
 use clap::Subcommand;
 use jeton_core::ids::{DurationMs, TenantId, UnixMs};
 use jeton_server::offline::{
-    self, BackupDownload, BackupPipe, OfflineError, OperatorKeys, Passphrase, RestoreOptions,
-    RestoreReport, TenantRecords, VerifiedBackup,
+    self, OfflineError, Passphrase, RestoreOptions, RestoreReport, TenantRecords, VerifiedBackup,
 };
-use jeton_server::waiting::SlowCallGuard;
-use serde_json::Value;
 
 use crate::node::data_owner::DataOwner;
 use crate::node::disk_keys::DiskKeys;
 use crate::node::restore_report::{self, CredentialArgs};
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::{
-    ClusterScoped, ConnectionFlags, default_endpoint, default_peer,
-};
+use jeton_cli_base::input::flags::{ClusterScoped, default_endpoint, default_peer};
 use jeton_cli_base::input::parse::host_port;
 use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{CliOutput, OutputFormat, duration, print_stderr, progress, time};
-use jeton_cli_base::runtime::progress::ProgressBar;
 
+mod create;
 pub mod merge;
 mod passphrase;
 mod source;
+mod summary;
 mod tenant;
 
+use create::create;
 use merge::MergeArgs;
 use passphrase::PassphraseArgs;
 use source::{BackupSource, STDIO_PATH};
+use summary::output;
 use tenant::RecordSelection;
 
 /// The sentence that an operator must pass to `--keep` to acknowledge the risk. That flag stops a
@@ -54,11 +52,6 @@ what stays valid. After jeton backup merge, --keep-logins-as-of keeps all users 
 the logins of one tenant, accept the risk in exactly these words:
   --keep acme=\\
 \"I accept that what was revoked or used after this backup may come alive\"";
-
-/// Timeout for a node to create a backup and start sending it.
-const BACKUP_START_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// The minimum timeout between two chunks of a backup, even if `--timeout` is shorter.
-const DOWNLOAD_IDLE_TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
 /// Works with backups.
 #[derive(Debug, Subcommand)]
@@ -153,18 +146,6 @@ pub enum BackupCommand {
         #[command(flatten)]
         keys: DiskKeys,
     },
-}
-
-/// Returns the label under which a backup's summary table counts the rows of `kind`. Returns `None`
-/// for kinds that only the JSON output reports.
-fn row_kind_label(kind: &str) -> Option<&'static str> {
-    Some(match kind {
-        "family" => "logins, active or not",
-        "session" => "sessions, active or not",
-        "record" => "records",
-        "redis_key" => "Redis keys",
-        _ => return None,
-    })
 }
 
 /// Runs a `jeton backup` subcommand and prints its result.
@@ -262,91 +243,6 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error.downcast_ref::<OfflineError>().is_some_and(OfflineError::is_closed_pipe)
 }
 
-/// The destination of a backup that is being received.
-enum BackupDestination {
-    File(BackupDownload),
-    /// The backup goes to standard output, but writing has not begun. It needs the backup's total
-    /// length, which arrives with the first chunk.
-    PendingPipe(Option<Passphrase>),
-    Pipe(BackupPipe),
-}
-
-impl BackupDestination {
-    /// Writes a chunk of a backup of `total` bytes. Returns the number of bytes written so far.
-    fn write(&mut self, bytes: &[u8], total: u64) -> Result<u64, OfflineError> {
-        if let Self::PendingPipe(passphrase) = self {
-            let out = Box::new(std::io::stdout());
-            *self = Self::Pipe(BackupPipe::begin(out, STDIO_PATH, total, passphrase.as_ref())?);
-        }
-
-        match self {
-            Self::File(download) => download.write(bytes).map(|()| download.bytes()),
-            Self::Pipe(pipe) => pipe.write(bytes).map(|()| pipe.bytes()),
-            // Not reached: the code above has replaced `PendingPipe` with `Pipe`.
-            Self::PendingPipe(_) => Ok(0),
-        }
-    }
-}
-
-/// Downloads a new backup from a node to `destination`, and returns the report to print. The backup
-/// is also verified, unless the node has encrypted it with a key that is not available here.
-async fn create(
-    connection: &ConnectionFlags,
-    destination: &Path,
-    passphrase_args: &PassphraseArgs,
-    keys: &OperatorKeys,
-) -> anyhow::Result<CliOutput> {
-    // `typed` yields the passphrase without any byte-order mark that its file had.
-    let passphrase = passphrase_args.read()?.typed();
-    // With a passphrase, this process encrypts the backup. Otherwise the node encrypts it, if the
-    // node has encryption keys.
-    let is_encrypted_here = passphrase.is_some();
-    let mut target = if destination == Path::new(STDIO_PATH) {
-        BackupDestination::PendingPipe(passphrase)
-    } else {
-        // If opening the file blocks, `_wait` reports which file the process is waiting for.
-        let _wait = SlowCallGuard::for_file(destination);
-        BackupDestination::File(BackupDownload::create(destination, passphrase)?)
-    };
-
-    let admin = connect::client(connection).await?.admin();
-    progress("a node makes the backup");
-    let idle_timeout = connection.timeout.max(DOWNLOAD_IDLE_TIMEOUT_MIN);
-    let mut stream = if is_encrypted_here {
-        admin.backup(BACKUP_START_TIMEOUT, idle_timeout).await?
-    } else {
-        admin.encrypted_backup(BACKUP_START_TIMEOUT, idle_timeout).await?
-    };
-
-    let bar = ProgressBar::new("receiving the backup");
-    while let Some(bytes) = stream.next().await? {
-        let _wait = SlowCallGuard::for_file(destination);
-        let bytes_written = target.write(&bytes, stream.total())?;
-        bar.show(bytes_written, stream.total());
-    }
-    drop(bar);
-
-    let verified_backup = match target {
-        BackupDestination::File(download) => {
-            progress(&format!("{} bytes have arrived: verifying them", download.bytes()));
-            download.finish(keys)?
-        }
-        BackupDestination::Pipe(pipe) => pipe.finish()?,
-        BackupDestination::PendingPipe(_) => {
-            anyhow::bail!("the node sent an empty backup: repeat the command")
-        }
-    };
-
-    Ok(match verified_backup {
-        Some(verified) => output("CREATED", &verified),
-        None => CliOutput::result("CREATED")
-            .field("bytes", stream.total())
-            .json("encrypted", true)
-            .row("encrypted", "yes, with the first of the node's encryption_keys")
-            .note("Not checked yet, for lack of that key: jeton backup verify --encryption-keys."),
-    })
-}
-
 /// Parses the `--keep` arguments. Each must have the form `TENANT=`, followed by
 /// `RISK_ACKNOWLEDGEMENT`.
 fn parse_kept_tenants(keep: &[String]) -> anyhow::Result<BTreeSet<TenantId>> {
@@ -418,40 +314,6 @@ fn still_valid_output(backup: &VerifiedBackup, options: &RestoreOptions) -> CliO
          Redis keys are gone. Deny-lists that apps kept there or in records with an end are gone, \
          too.",
     )
-}
-
-/// Formats the label `result`, followed by a summary of the backup's contents.
-fn output(result: &'static str, verified: &VerifiedBackup) -> CliOutput {
-    let VerifiedBackup { header, index, survey, bytes, encrypted, key } = verified;
-    let encryption = match key {
-        Some(key) => format!("yes, with the key {key}"),
-        None => if *encrypted { "yes" } else { "no" }.to_owned(),
-    };
-    let tenants: Vec<String> = survey.tenants.iter().map(ToString::to_string).collect();
-    let rows_by_kind = || survey.kinds.iter().map(|(kind, rows)| (*kind, *rows));
-
-    CliOutput::result(result)
-        .labelled("cluster", "of cluster", header.cluster.to_string())
-        .labelled("position", "at position", header.meta.position.to_string())
-        .json("log_index", *index)
-        .json("clock_unix_ms", header.meta.clock.0)
-        .time("made_at_unix_ms", "made at", header.made_at.0)
-        .field("bytes", *bytes)
-        .json("encrypted", *encrypted)
-        .json("key_id", key.map(|key| key.to_string()))
-        .row("encrypted", encryption)
-        .field("rows", survey.rows)
-        .field("digest", format!("{:032x}", survey.digest))
-        .field("tenants", tenants)
-        .json("kinds", rows_by_kind().collect::<Value>())
-        .rows(
-            rows_by_kind()
-                .filter_map(|(kind, rows)| Some((row_kind_label(kind)?, rows.to_string()))),
-        )
-        .legend(&[
-            ("rows", "counts all that is stored, including settings and indexes"),
-            ("digest", "is a checksum of the rows"),
-        ])
 }
 
 #[cfg(test)]

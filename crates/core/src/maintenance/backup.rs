@@ -45,7 +45,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, decode_row, encode};
 use crate::command::Except;
-use crate::context::level::{self, Level};
+use crate::context::level::{self, Level, UnsupportedLevel};
 use crate::context::{Context, TenantCache, outages};
 use crate::family::FamilyRow;
 use crate::ids::{ClusterId, DurationMs, LogIndex, Position, RecordKind, TenantId, UnixMs};
@@ -172,22 +172,22 @@ pub struct BackupSummary {
 }
 
 impl BackupSummary {
-    /// Validates one row of the backup, and adds it to the summary.
+    /// Validates one row of the backup, and adds it to the summary. The level's row comes first. If
+    /// it names [a newer level](Self::has_newer_level), later rows are only counted and digested.
     ///
     /// # Errors
-    /// [`TablesError`] if the row can't be decoded, or requires a level that this release doesn't
-    /// support.
+    /// [`TablesError`] if the row can't be decoded.
     pub fn add(&mut self, key: &[u8], value: &Bytes) -> Result<(), TablesError> {
         self.rows += 1;
         self.digest = self.digest.wrapping_add(row_digest(key, value));
+        if self.has_newer_level() {
+            return Ok(());
+        }
         *self.kinds.entry(inspect::kind_name(key)).or_default() += 1;
 
         if key.first() == Some(&kind::LEVEL) {
             self.level = decode_row(value)?;
-            return self
-                .level
-                .check_supported(Level::KNOWN)
-                .map_err(|error| TablesError(Box::new(error)));
+            return Ok(());
         }
 
         self.credentials.extend(credentials::from_row(key, value)?);
@@ -203,6 +203,13 @@ impl BackupSummary {
         }
 
         inspect::check(key, value)
+    }
+
+    /// Returns whether the backup has a level that this release doesn't know. Such a backup must
+    /// not be restored or merged.
+    #[must_use]
+    pub fn has_newer_level(&self) -> bool {
+        self.level > Level::KNOWN
     }
 }
 
@@ -254,6 +261,9 @@ pub enum RestoreError {
     /// The operator named a tenant that the backup does not contain.
     #[error("the backup has no tenant {0}")]
     NoTenant(TenantId),
+    /// A newer release made the backup.
+    #[error(transparent)]
+    Level(#[from] UnsupportedLevel),
     /// The rows can't be read or written.
     #[error(transparent)]
     Tables(#[from] TablesError),
@@ -271,6 +281,8 @@ pub fn check_restorable(
     backup_summary: &BackupSummary,
     plan: &RestorePlan,
 ) -> Result<(), RestoreError> {
+    backup_summary.level.check_supported(Level::KNOWN)?;
+
     let new = Position::new(plan.base, plan.index, FIRST_COMMAND);
     let backup_position = header.meta.position;
     if new <= backup_position || plan.base <= header.meta.base {

@@ -10,7 +10,7 @@ use jeton_storage::encrypted_backup::{
 };
 use jeton_storage::state::{BackupReader, publish_backup};
 
-use super::{OfflineError, OperatorKeys, VerifiedBackup, io_error, random, verify, with_keys};
+use super::{OfflineError, OperatorKeys, ReceivedBackup, io_error, random, verify, with_keys};
 
 /// A backup that can be read from its beginning, as often as needed.
 pub(super) struct BackupInput {
@@ -199,24 +199,24 @@ impl BackupDownload {
         self.writer.bytes
     }
 
-    /// Fsyncs the file, verifies it, and renames it to its final name. Returns `None` without
-    /// verifying if the node encrypted the backup with a key that is not in `keys`.
+    /// Fsyncs the file, verifies as much of it as this release and `keys` allow, and renames it to
+    /// its final name.
     ///
     /// # Errors
     /// Fails if the backup is corrupt, the final name is taken, or a file operation fails. The
     /// `.partial` file is not removed then.
-    pub fn finish(self, keys: &OperatorKeys) -> Result<Option<VerifiedBackup>, OfflineError> {
+    pub fn finish(self, keys: &OperatorKeys) -> Result<ReceivedBackup, OfflineError> {
         let Self { path, file, writer, passphrase } = self;
         let partial_path = writer.finish()?;
         file.sync().map_err(io_error("sync", &partial_path))?;
 
-        let verified = match with_keys(passphrase.as_ref(), keys, |key| verify(&partial_path, key))
+        let received = match with_keys(passphrase.as_ref(), keys, |key| verify(&partial_path, key))
         {
-            Err(OfflineError::Encrypted { .. }) => None,
-            // The node that sent the backup encrypted it with a key that is not in `keys`, so the
-            // backup can't be verified here.
-            Err(error) if passphrase.is_none() && error.is_wrong_passphrase() => None,
-            other => Some(other?),
+            Err(OfflineError::Encrypted { .. }) => ReceivedBackup::MissingKey,
+            Err(error) if passphrase.is_none() && error.is_wrong_passphrase() => {
+                ReceivedBackup::MissingKey
+            }
+            other => ReceivedBackup::from_verification(other)?,
         };
 
         // Another process may have created the file during the download.
@@ -224,6 +224,6 @@ impl BackupDownload {
             return Err(OfflineError::Exists(path));
         }
         publish_backup(&RealDisk, &partial_path, &path).map_err(OfflineError::File)?;
-        Ok(verified)
+        Ok(received)
     }
 }

@@ -153,7 +153,7 @@ impl BackupMerge {
         let mut output = BackupDownload::create(path, self.backup_key)?;
         let mut sink = |bytes: &[u8]| output.write(bytes).map_err(io::Error::other);
         merged_rows.write_backup(marker, &mut sink).map_err(OfflineError::File)?;
-        let verified = output.finish(&OperatorKeys::default())?;
+        let verified = output.finish(&OperatorKeys::default())?.into_verified();
         verified.ok_or_else(|| OfflineError::Encrypted { path: path.to_owned(), key: None })
     }
 

@@ -19,7 +19,7 @@ use jeton_storage::encrypted_backup::{Passphrase, has_encryption_magic};
 use parking_lot::Mutex;
 
 use super::file::{BackupInput, BackupSecret, BackupWriter};
-use super::{OfflineError, VerifiedBackup, io_error, read_and_verify};
+use super::{OfflineError, ReceivedBackup, VerifiedBackup, io_error, read_and_verify};
 
 /// Maximum number of chunks that the verifier thread may lag behind.
 const VERIFIER_QUEUE_CAPACITY: usize = 64;
@@ -92,11 +92,11 @@ impl BackupPipe {
         self.writer.bytes
     }
 
-    /// Flushes the output and verifies the backup. Returns `None` if the node has encrypted it.
+    /// Flushes the output, and returns how much of the backup was verified.
     ///
     /// # Errors
     /// Returns an [`OfflineError`] if the output is not a valid backup.
-    pub fn finish(self) -> Result<Option<VerifiedBackup>, OfflineError> {
+    pub fn finish(self) -> Result<ReceivedBackup, OfflineError> {
         let Self { out, writer, chunks, verifier, is_encrypted_by_node, result_receiver } = self;
         let path = writer.finish()?;
         let bytes_written = out.flush().map_err(io_error("write", &path))?;
@@ -110,9 +110,10 @@ impl BackupPipe {
         let _ = verifier.join();
 
         if is_encrypted_by_node {
-            return Ok(None);
+            return Ok(ReceivedBackup::MissingKey);
         }
-        verified_backup.map(|verified| Some(VerifiedBackup { bytes: bytes_written, ..verified }))
+        let with_length = |verified| VerifiedBackup { bytes: bytes_written, ..verified };
+        ReceivedBackup::from_verification(verified_backup.map(with_length))
     }
 }
 

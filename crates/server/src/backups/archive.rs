@@ -516,8 +516,9 @@ fn write_backup_file(
         incoming.write(&chunk).map_err(to_backup_error)?;
     }
 
-    let verified_backup = incoming.finish(&keys.node_keys).map_err(to_backup_error)?;
-    verified_backup
+    let received = incoming.finish(&keys.node_keys).map_err(to_backup_error)?;
+    received
+        .into_verified()
         .ok_or_else(|| format!("{} doesn't open with this node's keys", target.display()))
 }
 

@@ -4,9 +4,10 @@
 //! This module re-exports them for programs that depend only on the server crate.
 
 pub use jeton_raft::offline::{
-    BackupDownload, BackupMerge, BackupPipe, BackupSecret, ChangeKey, ChangeSpan, OfflineError,
-    OperatorKeys, Passphrase, RecoveryReport, RestoreOptions, RestoreReport, TenantRecords,
-    VerifiedBackup, WrittenChanges, recover, restore, verify, with_keys,
+    BackupDownload, BackupMerge, BackupPipe, BackupSecret, ChangeKey, ChangeSpan, KeyId,
+    NewerBackup, OfflineError, OperatorKeys, Passphrase, ReceivedBackup, RecoveryReport,
+    RestoreOptions, RestoreReport, TenantRecords, VerifiedBackup, WrittenChanges, recover, restore,
+    verify, with_keys,
 };
 
 pub use super::archive::merge::{MergeError, MergeProgress, MergeRequest, MergedBackup};

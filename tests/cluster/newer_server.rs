@@ -1,0 +1,108 @@
+//! Tests this build's command line against a server of a later release. That server runs inside the
+//! test, and knows one level more.
+
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use jeton_client::admin::SettingsChange;
+use jeton_core::level::Level;
+use jeton_raft::NodeDependencies;
+use jeton_server::offline::{BackupDownload, OperatorKeys, ReceivedBackup};
+use jeton_server::{App, Config};
+use tokio::time::{Duration, Instant, sleep};
+
+use crate::restored_node::{back_up, connect_when_ready, jeton, json, path_str};
+use crate::world::{CALL_TIMEOUT, TENANT};
+
+const NEWER_LEVEL: Level = Level(Level::KNOWN.0 + 1);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Starts the server, which ends with the test's runtime. Returns its endpoint.
+async fn start_newer_server(dir: &Path) -> Result<String> {
+    let mut config = Config::default();
+    config.data_dir = dir.join("data");
+    config.client_listen = "127.0.0.1:0".parse()?;
+    config.peer_listen = "127.0.0.1:0".parse()?;
+    let dependencies = NodeDependencies { level: NEWER_LEVEL, ..NodeDependencies::default() };
+    let app = App::build_with(dependencies, config).await?;
+    let endpoint = app.client_addr().to_string();
+    tokio::spawn(app.run(std::future::pending()));
+
+    let admin = connect_when_ready(&endpoint).await?.admin();
+    admin.create_tenant(TENANT, SettingsChange::new(), CALL_TIMEOUT).await?;
+    let deadline = Instant::now() + CALL_TIMEOUT;
+    while admin.status(CALL_TIMEOUT).await?.level != NEWER_LEVEL.0 {
+        ensure!(Instant::now() < deadline, "the level did not rise");
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(endpoint)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_of_a_newer_level_is_kept_but_offline_commands_refuse_it() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let endpoint = start_newer_server(dir.path()).await?;
+    let [file, piped, encrypted, passphrase, restored] =
+        ["file", "piped", "encrypted", "passphrase", "restored"].map(|name| dir.path().join(name));
+
+    let report = back_up(&endpoint, &file).await?;
+    assert_eq!((&report["result"], &report["not_verified"]), (&"CREATED".into(), &"rows".into()));
+    assert_eq!(report["bytes"], std::fs::metadata(&file)?.len());
+    assert!(report["cluster"].is_string() && report["tenants"].is_null(), "{report}");
+
+    let create = ["backup", "create", "--endpoint", &endpoint, "--to"];
+    let output = jeton(&[&create[..], &["-"]].concat()).await?;
+    let message = String::from_utf8(output.stderr)?;
+    assert!(output.status.success() && message.contains("rows were not verified"), "{message}");
+    std::fs::write(&piped, output.stdout)?;
+
+    std::fs::write(&passphrase, "correct horse")?;
+    let with_passphrase = [path_str(&encrypted), "--passphrase-file", path_str(&passphrase)];
+    assert_eq!(json(&[&create[..], &with_passphrase].concat()).await?["not_verified"], "rows");
+
+    for command in [
+        &["verify", path_str(&file)][..],
+        &["verify", path_str(&piped)],
+        &[&["verify"][..], &with_passphrase].concat(),
+        &["restore", path_str(&file), "--data-dir", path_str(&restored)],
+        &["restore-tenant", path_str(&file), TENANT, "--endpoint", &endpoint],
+    ] {
+        let output = jeton(&[&["backup"], command].concat()).await?;
+        let message = String::from_utf8(output.stderr)?;
+        assert_eq!(output.status.code(), Some(1), "{command:?}: {message}");
+        assert!(message.contains(&format!("has level {NEWER_LEVEL}")), "{command:?}: {message}");
+    }
+    assert!(!restored.exists());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn download_of_a_newer_release_is_refused_only_if_it_is_damaged() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let original = dir.path().join("original");
+    back_up(&start_newer_server(dir.path()).await?, &original).await?;
+    let backup = std::fs::read(original)?;
+    let copy = dir.path().join("copy");
+    let download = |bytes: &[u8]| {
+        let mut download = BackupDownload::create(&copy, None)?;
+        download.write(bytes)?;
+        download.finish(&OperatorKeys::default())
+    };
+
+    for offset in (0..backup.len()).step_by(backup.len() / 16) {
+        let mut damaged = backup.clone();
+        damaged[offset] ^= 1;
+        assert!(download(&damaged).is_err(), "a flipped bit in byte {offset} was accepted");
+        assert!(download(&backup[..offset]).is_err(), "{offset} bytes were accepted");
+    }
+    assert!(!copy.exists());
+
+    // A file begins with eight magic bytes, its version, and the CRC of both.
+    let mut newer_format = backup;
+    newer_format[9] += 1;
+    let crc = crc32fast::hash(&newer_format[..10]);
+    newer_format[10..14].copy_from_slice(&crc.to_be_bytes());
+    assert!(matches!(download(&newer_format)?, ReceivedBackup::NewerFormat));
+    assert_eq!(std::fs::read(&copy)?, newer_format);
+    Ok(())
+}
