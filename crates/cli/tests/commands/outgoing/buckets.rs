@@ -216,6 +216,29 @@ async fn node_picks_up_renewed_aws_credentials_from_sts_or_a_credentials_file() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn private_sts_gets_its_token_over_http_only_if_the_operator_allows_that() {
+    for (permission, is_allowed) in [("", false), ("AWS_ALLOW_HTTP=true", true)] {
+        let (storage, url) = MockS3::start().await;
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("token"), "private").unwrap();
+        // Loopback never needs HTTPS, so STS has a reserved name, and the mock is its proxy.
+        let variables = format!(
+            "AWS_WEB_IDENTITY_TOKEN_FILE=token AWS_ROLE_ARN=role HTTP_PROXY={url} \
+             AWS_ENDPOINT_URL_STS=http://sts.invalid/sts {permission}"
+        );
+        let node = Node::start(dir.path(), &backup_flags(&url, 1), &variables).await;
+
+        if is_allowed {
+            node.wait_for_metric(BACKUP_TRIAL_METRIC).await;
+        } else {
+            let report = node.wait_for_problems(&["backup_failed", "backup_missing"]).await;
+            assert!(report.to_string().contains("would get credentials in clear"), "{report}");
+        }
+        assert_eq!(storage.lock().count_requests("/sts") > 0, is_allowed);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_large_backup_is_uploaded_in_parts_through_the_proxy() {
     let (storage, url) = MockS3::start().await;
     let dir = tempfile::tempdir().unwrap();

@@ -18,7 +18,7 @@ use object_store::list::PaginatedListStore;
 use object_store::{ObjectStore, RetryConfig};
 
 use super::RESPONSE_TIMEOUT;
-use super::connector::Connector;
+use super::connector::{Connector, is_true};
 use super::credentials_file::CredentialsFile;
 use crate::backups::BackupSettings;
 
@@ -85,7 +85,9 @@ impl Environment {
         bucket: &str,
         settings: &BackupSettings,
     ) -> Result<Box<dyn Store>, InvalidSetting> {
-        let connector = Connector(Transport::new(&settings.authorities));
+        // `object_store` forbids plain HTTP for STS, even if the operator has allowed it.
+        let allows_http = scheme == "s3" && self.get("AWS_ALLOW_HTTP").is_some_and(is_true);
+        let connector = Connector { transport: Transport::new(&settings.authorities), allows_http };
         let retry = RetryConfig {
             max_retries: 3,
             retry_timeout: 2 * RESPONSE_TIMEOUT,
@@ -151,7 +153,7 @@ impl Environment {
         let mut amazon = self.builder_from_variables("AWS_", AmazonS3Builder::with_config);
         // Google Cloud Storage and some others don't support bulk deletes.
         amazon = amazon.with_bucket_name(bucket).with_region(region).with_disable_bulk_delete(true);
-        // The storage may use plain HTTP. `object_store` forbids it for STS, whatever is set here.
+        // By default, the storage may use plain HTTP. This option doesn't apply to STS.
         if self.get("AWS_ALLOW_HTTP").is_none() {
             amazon = amazon.with_allow_http(true);
         }

@@ -29,7 +29,11 @@ const ERROR_PREFIX: &str = "the server at ";
 
 /// Creates the HTTP clients through which `object_store` accesses a bucket and fetches credentials.
 #[derive(Debug)]
-pub(super) struct Connector(pub(super) Transport);
+pub(super) struct Connector {
+    pub(super) transport: Transport,
+    /// Whether all services may use plain HTTP, even if `object_store` forbids that.
+    pub(super) allows_http: bool,
+}
 
 /// The HTTP client for one of a cloud's services.
 #[derive(Debug)]
@@ -45,12 +49,16 @@ pub(super) fn inner_message(error: &str) -> &str {
     &error[error.find(ERROR_PREFIX).unwrap_or(0)..]
 }
 
+/// Returns whether `object_store` reads an option's value as true.
+pub(super) fn is_true(value: &str) -> bool {
+    matches!(&*value.to_lowercase(), "true" | "1" | "on" | "yes" | "y")
+}
+
 impl CloudClient {
-    fn new(transport: Transport, options: &ClientOptions) -> Self {
-        // The option is returned as it was written, so accept what `object_store` reads as true.
+    fn new(connector: &Connector, options: &ClientOptions) -> Self {
         let option = options.get_config_value(&ClientConfigKey::AllowHttp).unwrap_or_default();
-        let allows_http = matches!(&*option.to_lowercase(), "true" | "1" | "on" | "yes" | "y");
-        Self { transport, allows_http }
+        let allows_http = connector.allows_http || is_true(&option);
+        Self { transport: connector.transport.clone(), allows_http }
     }
 
     fn may_call(&self, uri: &Uri) -> bool {
@@ -119,7 +127,7 @@ fn parse_error_body(text: &str) -> String {
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(CloudClient::new(self.0.clone(), options)))
+        Ok(HttpClient::new(CloudClient::new(self, options)))
     }
 }
 
@@ -128,7 +136,8 @@ impl HttpService for CloudClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let server = format!("{ERROR_PREFIX}{}", origin(request.uri()));
         if !self.may_call(request.uri()) {
-            let problem = "would get credentials in clear: write its address with https://";
+            let problem = "would get credentials in clear: write its address with https://, or \
+                           allow plain HTTP as docs/reference/backup.md describes";
             return Err(permanent_error(format!("{server} {problem}")));
         }
 
@@ -171,7 +180,8 @@ mod tests {
             ("True", "http://storage.example", true),
         ] {
             let options = ClientOptions::new().with_config(ClientConfigKey::AllowHttp, allow_http);
-            let client = CloudClient::new(Transport::new(Path::new("")), &options);
+            let transport = Transport::new(Path::new(""));
+            let client = CloudClient::new(&Connector { transport, allows_http: false }, &options);
             assert_eq!(client.may_call(&Uri::from_static(url)), expected, "{allow_http}, {url}");
         }
     }
