@@ -107,6 +107,10 @@ pub struct RunArgs {
     /// the same job a little later then doesn't run it again.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "0s")]
     pub hold_at_least: Duration,
+    /// Release the lock when the command exits, even if processes that it has started, such as a
+    /// daemon, still run. Default: hold the lock until they have all ended.
+    #[arg(long)]
+    pub release_on_exit: bool,
     /// Exit with this code, 1 to 255, if the lease was lost before the command had ended. Default:
     /// the command's own exit code.
     #[arg(long, value_name = "CODE", value_parser = clap::value_parser!(u8).range(1..))]

@@ -181,6 +181,36 @@ async fn lock_run_holds_the_lock_until_the_last_process_has_ended() {
 }
 
 #[tokio::test]
+async fn release_on_exit_frees_the_lock_and_leaves_a_daemon_running() {
+    let (_cluster, endpoints) = start_with_tenant().await;
+    for launcher in ["", "setsid"] {
+        // The daemon runs until the job's standard input is closed.
+        let script = format!("exec 3<&0; {launcher} sh -c 'read line' <&3 & echo $!; exit 7");
+        let (mut holder, daemon) = spawn_holder(&endpoints, &["--release-on-exit"], &script).await;
+        let stdin = holder.stdin.take();
+        assert_eq!(wait_for_exit(holder).await, 7);
+        assert!(!is_locked(&endpoints).await, "{script}");
+        wait_until("the daemon runs", || is_running(daemon.parse().unwrap())).await;
+
+        drop(stdin);
+        wait_for_end(&daemon).await;
+    }
+}
+
+#[tokio::test]
+async fn release_on_exit_spares_no_process_of_a_job_that_is_stopped() {
+    let (_cluster, endpoints) = start_with_tenant().await;
+    let script = r#"setsid sh -c "trap '' TERM; echo \$\$; exec sleep 100" & wait"#;
+    for signal in [Signal::INT, Signal::TERM, Signal::KILL] {
+        let flags = ["--release-on-exit", "--kill-after", "50ms"];
+        let (holder, worker) = spawn_holder(&endpoints, &flags, script).await;
+        signal_group(&holder, signal);
+        wait_for_end(&worker).await;
+        holder.wait_with_output().await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn no_process_survives_ctrl_c_or_a_killed_jeton() {
     let (_cluster, endpoints) = start_with_tenant().await;
     // The worker prints its own pid and the guard's.

@@ -34,7 +34,7 @@ use jeton_cli_base::output::OutputFormat;
 use jeton_cli_base::output::errors::print_error;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::runtime::unix_signals::UnixSignals;
-use job::{Job, KillDelays};
+use job::{Job, JobOptions};
 
 /// The longest time between two checks of the lease. A timer alone would not do, because it stands
 /// still while the machine is suspended.
@@ -68,6 +68,7 @@ pub fn command(run: &RunArgs, format: OutputFormat) -> Result<Command> {
         .arg(GUARD_MARKER)
         .arg(run.kill_after.as_millis().to_string())
         .arg(without_lease.as_millis().to_string())
+        .arg(run.release_on_exit.to_string())
         .arg(if format == OutputFormat::Json { "json" } else { "table" })
         .args(&run.command);
     Ok(guard)
@@ -127,23 +128,25 @@ fn exec_command(args: &[OsString]) -> ExitCode {
     print_error(&error.context(format!("can't run {}", program.to_string_lossy())), format)
 }
 
-/// Runs this process as the guard. `args` holds the two `KillDelays` in milliseconds, the output
-/// format, and then the command line.
+/// Runs this process as the guard. `args` holds the three `JobOptions`, the output format, and
+/// then the command line.
 fn run_guard(args: &[OsString]) -> ExitCode {
     let Some(kill_after_ms) = parse_arg(args, 0) else { return Exit::Usage.into() };
     let Some(without_lease_ms) = parse_arg(args, 1) else { return Exit::Usage.into() };
-    let delays = KillDelays {
+    let Some(release_on_exit) = parse_arg(args, 2) else { return Exit::Usage.into() };
+    let options = JobOptions {
         kill_after: Duration::from_millis(kill_after_ms),
         without_lease: Duration::from_millis(without_lease_ms),
+        release_on_exit,
     };
 
     // Use a single-threaded runtime, so that the main thread spawns the user's command. The kernel
     // sends the parent-death signal when the spawning thread exits, and a worker thread could exit
     // before the process does.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let result = runtime
-        .map_err(anyhow::Error::from)
-        .and_then(|runtime| runtime.block_on(supervise(delays, args.get(2..).unwrap_or_default())));
+    let result = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
+        runtime.block_on(supervise(options, args.get(3..).unwrap_or_default()))
+    });
 
     match result {
         Ok(code) => u8::try_from(code).map_or(ExitCode::FAILURE, ExitCode::from),
@@ -151,9 +154,9 @@ fn run_guard(args: &[OsString]) -> ExitCode {
     }
 }
 
-/// Runs the job until all its processes have ended, and returns the command's exit code.
+/// Runs the job until it has ended, and returns the command's exit code.
 /// `exec_args` holds the output format, followed by the command line.
-async fn supervise(delays: KillDelays, exec_args: &[OsString]) -> Result<i32> {
+async fn supervise(options: JobOptions, exec_args: &[OsString]) -> Result<i32> {
     let mut signals = UnixSignals::termination_unless_ignored()?;
     let mut child_signals = signal(SignalKind::child())?;
     let (mut channel, job_stdin) = GuardEnd::from_stdin().context("can't reach the holder")?;
@@ -180,7 +183,7 @@ async fn supervise(delays: KillDelays, exec_args: &[OsString]) -> Result<i32> {
         leave_group()?;
     }
 
-    let mut job = Job::new(Pid::from_child(&command), channel, delays);
+    let mut job = Job::new(Pid::from_child(&command), channel, options);
     loop {
         if let Some(status) = job.reap() {
             return Ok(shell_exit_code(status));

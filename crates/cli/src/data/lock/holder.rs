@@ -91,8 +91,8 @@ impl Holder {
         Ok(Self { lease, guard, channel, signals, is_lost: false, is_interrupted: false })
     }
 
-    /// Passes renewals and signals to the guard until all processes of the job have ended. Returns
-    /// the command's exit code.
+    /// Passes renewals and signals to the guard until the job has ended. Returns the command's exit
+    /// code.
     async fn wait_for_job(&mut self, ttl: Duration) -> Result<i32> {
         let poll_interval = guard::POLL_INTERVAL.min(ttl / POLL_INTERVAL_DIVISOR);
         let mut sent_deadline = None;
@@ -114,8 +114,9 @@ impl Holder {
             }
         };
 
-        if status.signal().is_some() {
-            // The guard was killed, and this process has adopted what is left of the job.
+        // This process has adopted what is left of the job. Something is left if the guard was
+        // killed, or if Ctrl-C ended the command under `--release-on-exit` before the guard knew.
+        if status.signal().is_some() || self.is_interrupted {
             while process_tree::signal_descendants(Signal::KILL) > 0 {
                 sleep(poll_interval).await;
             }
@@ -147,7 +148,7 @@ impl Holder {
                 GuardReport::LeaseLost => self.record_loss(),
                 GuardReport::ProcessesRemain => print_message(
                     "warning: the command has ended, but processes that it started still run: the \
-                     lock is held until they end",
+                     lock is held until they end. To leave a daemon running, use --release-on-exit",
                 ),
             }
         }

@@ -25,12 +25,14 @@ const KILL_INTERVAL: Duration = Duration::from_millis(20);
 /// The user gets a warning if processes outlive the command by this time.
 const WARNING_DELAY: Duration = Duration::from_secs(5);
 
-/// The times between SIGTERM and SIGKILL.
-pub struct KillDelays {
-    /// The delay while the lease is being renewed.
+/// How a job ends.
+pub struct JobOptions {
+    /// The time between SIGTERM and SIGKILL while the lease is being renewed.
     pub kill_after: Duration,
-    /// The delay if the lease is no longer renewed.
+    /// The time between SIGTERM and SIGKILL if the lease is no longer renewed.
     pub without_lease: Duration,
+    /// Whether the other processes stop being part of the job if the command ends by itself.
+    pub release_on_exit: bool,
 }
 
 /// The user's command, and all processes that it has started.
@@ -38,7 +40,7 @@ pub struct Job {
     command: Pid,
     command_status: Option<ExitStatus>,
     channel: GuardEnd,
-    delays: KillDelays,
+    options: JobOptions,
     is_lease_lost: bool,
     /// Whether the other processes are still to be stopped once the command has ended.
     ends_with_command: bool,
@@ -47,12 +49,12 @@ pub struct Job {
 }
 
 impl Job {
-    pub fn new(command: Pid, channel: GuardEnd, delays: KillDelays) -> Self {
+    pub fn new(command: Pid, channel: GuardEnd, options: JobOptions) -> Self {
         Self {
             command,
             command_status: None,
             channel,
-            delays,
+            options,
             is_lease_lost: false,
             ends_with_command: false,
             kill_at: Duration::MAX,
@@ -60,12 +62,16 @@ impl Job {
         }
     }
 
-    /// Reaps the processes that have exited. Returns the command's status once none is left.
+    /// Reaps the processes that have exited. Returns the command's status once the job has ended.
     pub fn reap(&mut self) -> Option<ExitStatus> {
         // The guard adopts all orphans of the job. So `wait` fails, for lack of children, exactly
         // when the whole job has ended.
         while let Ok(exited_child) = wait(WaitOptions::NOHANG) {
-            let (pid, status) = exited_child?;
+            let Some((pid, status)) = exited_child else {
+                let is_being_stopped = self.ends_with_command || self.kill_at < Duration::MAX;
+                let leaves_others = self.options.release_on_exit && !is_being_stopped;
+                return self.command_status.filter(|_| leaves_others);
+            };
             if pid == self.command && self.command_status.is_none() {
                 self.command_status = Some(ExitStatus::from_raw(status.as_raw()));
                 self.warn_at = Some(uptime() + WARNING_DELAY);
@@ -81,7 +87,7 @@ impl Job {
             send_sigterm();
         }
         if is_blocked(SignalKind::terminate()) {
-            self.kill_by(uptime() + self.delays.kill_after);
+            self.kill_by(uptime() + self.options.kill_after);
         }
         self.end_with_command();
     }
@@ -95,12 +101,12 @@ impl Job {
     pub fn enforce_deadlines(&mut self) -> Duration {
         let now = uptime();
         self.channel.receive();
-        let stop_at = self.channel.deadline.saturating_sub(self.delays.without_lease);
+        let stop_at = self.channel.deadline.saturating_sub(self.options.without_lease);
         let must_stop = !self.is_lease_lost && (self.channel.is_closed || stop_at <= now);
         if must_stop {
             self.is_lease_lost = true;
             self.channel.send_report(GuardReport::LeaseLost);
-            self.kill_by(self.channel.deadline.min(now + self.delays.without_lease));
+            self.kill_by(self.channel.deadline.min(now + self.options.without_lease));
             // After the lease's end, even a handler of SIGTERM must not run.
             if now < self.channel.deadline {
                 self.terminate();
@@ -110,7 +116,7 @@ impl Job {
         if self.ends_with_command && self.command_status.is_some() {
             self.ends_with_command = false;
             self.warn_at = None;
-            self.kill_by(now + self.delays.kill_after);
+            self.kill_by(now + self.options.kill_after);
             send_sigterm();
         }
         if self.warn_at.take_if(|warn_at| *warn_at <= now).is_some() {
