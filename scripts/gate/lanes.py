@@ -40,7 +40,9 @@ def conformance(client: str, other: str) -> Part:
 
 
 def long_check(name: str, command: str, needs: str = "") -> Part:
-    """Runs a command alone, with the optimized build in JETON."""
+    """Runs a command alone. Unless JETON names a binary, the command gets an optimized build."""
+    if os.environ.get("JETON"):
+        return Part(f"long-{name}", EXCLUSIVE, command, needs=needs, after="binary")
     command = f"export JETON=$PWD/target/release/jeton; {command}"
     return Part(f"long-{name}", EXCLUSIVE, command, needs=needs, after="long-size")
 
