@@ -282,7 +282,9 @@ async fn loss_after_the_last_renewal_has_its_own_exit_code() {
     let program = env!("CARGO_BIN_EXE_jeton");
     let script =
         format!("'{program}' lock release l --tenant acme --holder me --fence $JETON_FENCE");
-    assert_eq!(wait_for_exit(spawn_job(&endpoints, &flags, &script)).await, 75);
+    let output = spawn_job(&endpoints, &flags, &script).wait_with_output().await.unwrap();
+    assert_eq!(exit_code(&output), 75);
+    assert!(stderr_text(&output).contains("lost before the command ended"), "{output:?}");
 }
 
 #[tokio::test]

@@ -25,6 +25,8 @@ const POLL_INTERVAL_DIVISOR: u32 = 30;
 const LOST_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the holder waits for standard error to take a message.
 const PRINT_TIMEOUT: Duration = Duration::from_millis(500);
+const STOPPED_MESSAGE: &str =
+    "error: the lease was lost, or can't be renewed: the command is stopped";
 
 /// Runs the job under `lease`, releases the lock, and returns the exit code for `jeton`.
 pub async fn run_job(
@@ -41,7 +43,7 @@ pub async fn run_job(
     let remaining_hold = run.hold_at_least.saturating_sub(acquired_at.elapsed());
     if remaining_hold.is_zero() || holder.is_interrupted {
         if !holder.release(tenant, timeout).await {
-            holder.record_loss();
+            holder.record_loss("error: the lease was lost before the command ended");
         }
     } else if holder.hold_for(remaining_hold).await {
         holder.release(tenant, timeout).await;
@@ -145,7 +147,7 @@ impl Holder {
     fn check_for_loss(&mut self) {
         while let Some(report) = self.channel.receive_report() {
             match report {
-                GuardReport::LeaseLost => self.record_loss(),
+                GuardReport::LeaseLost => self.record_loss(STOPPED_MESSAGE),
                 GuardReport::ProcessesRemain => print_message(
                     "warning: the command has ended, but processes that it started still run: the \
                      lock is held until they end. To leave a daemon running, use --release-on-exit",
@@ -153,16 +155,16 @@ impl Holder {
             }
         }
         if !self.lease.is_held() {
-            self.record_loss();
+            self.record_loss(STOPPED_MESSAGE);
         }
     }
 
-    /// Has the guard stop the job, and prints the reason once.
-    fn record_loss(&mut self) {
+    /// Has the guard stop the job, and prints `message` unless the loss is already known.
+    fn record_loss(&mut self, message: &str) {
         if !self.is_lost {
             self.is_lost = true;
             self.channel.close();
-            print_message("error: the lease was lost, or can't be renewed: the command is stopped");
+            print_message(message);
             self.print_renewal_error();
         }
     }
