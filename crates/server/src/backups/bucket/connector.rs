@@ -136,8 +136,9 @@ impl HttpService for CloudClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let server = format!("{ERROR_PREFIX}{}", origin(request.uri()));
         if !self.may_call(request.uri()) {
-            let problem = "would get credentials in clear: write its address with https://, or \
-                           allow plain HTTP as docs/reference/backup.md describes";
+            let problem = "would get credentials in clear: write its address with https://. On a \
+                           private network, you can set AWS_ALLOW_HTTP=true instead, or the same \
+                           variable of AZURE_ or GOOGLE_";
             return Err(permanent_error(format!("{server} {problem}")));
         }
 
