@@ -17,20 +17,28 @@ use crate::world::{CALL_TIMEOUT, TENANT};
 const NEWER_LEVEL: Level = Level(Level::KNOWN.0 + 1);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Starts the server, which ends with the test's runtime. Returns its endpoint.
-async fn start_newer_server(dir: &Path) -> Result<String> {
-    let mut config = Config::default();
+/// Starts the server, which ends with the test's runtime. Returns its endpoint. If the server makes
+/// backups, its level rises only after the first one.
+async fn start_newer_server(dir: &Path, mut config: Config) -> Result<String> {
     config.data_dir = dir.join("data");
     config.client_listen = "127.0.0.1:0".parse()?;
     config.peer_listen = "127.0.0.1:0".parse()?;
     let dependencies = NodeDependencies { level: NEWER_LEVEL, ..NodeDependencies::default() };
-    let app = App::build_with(dependencies, config).await?;
+    let mut held_config = config.clone();
+    held_config.level_max = Level::KNOWN.0;
+    let app = App::build_with(dependencies, held_config).await?;
     let endpoint = app.client_addr().to_string();
+    let reload = app.reloader();
     tokio::spawn(app.run(std::future::pending()));
 
     let admin = connect_when_ready(&endpoint).await?.admin();
     admin.create_tenant(TENANT, SettingsChange::new(), CALL_TIMEOUT).await?;
     let deadline = Instant::now() + CALL_TIMEOUT;
+    while !config.backup_to.is_empty() && !has_backup(Path::new(&config.backup_to))? {
+        ensure!(Instant::now() < deadline, "the server makes no backup");
+        sleep(POLL_INTERVAL).await;
+    }
+    reload(Some(&config));
     while admin.status(CALL_TIMEOUT).await?.level != NEWER_LEVEL.0 {
         ensure!(Instant::now() < deadline, "the level did not rise");
         sleep(POLL_INTERVAL).await;
@@ -38,10 +46,15 @@ async fn start_newer_server(dir: &Path) -> Result<String> {
     Ok(endpoint)
 }
 
+fn has_backup(folder: &Path) -> Result<bool> {
+    let mut paths = std::fs::read_dir(folder)?.flatten().map(|entry| entry.path());
+    Ok(paths.any(|path| path.extension().is_some_and(|extension| extension == "backup")))
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_of_a_newer_level_is_kept_but_offline_commands_refuse_it() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let endpoint = start_newer_server(dir.path()).await?;
+    let endpoint = start_newer_server(dir.path(), Config::default()).await?;
     let [file, piped, encrypted, passphrase, restored] =
         ["file", "piped", "encrypted", "passphrase", "restored"].map(|name| dir.path().join(name));
 
@@ -58,7 +71,9 @@ async fn backup_of_a_newer_level_is_kept_but_offline_commands_refuse_it() -> Res
 
     std::fs::write(&passphrase, "correct horse")?;
     let with_passphrase = [path_str(&encrypted), "--passphrase-file", path_str(&passphrase)];
-    assert_eq!(json(&[&create[..], &with_passphrase].concat()).await?["not_verified"], "rows");
+    let report = json(&[&create[..], &with_passphrase].concat()).await?;
+    assert_eq!(report["not_verified"], "rows");
+    assert_eq!(report["bytes"], std::fs::metadata(&encrypted)?.len());
 
     for command in [
         &["verify", path_str(&file)][..],
@@ -77,16 +92,53 @@ async fn backup_of_a_newer_level_is_kept_but_offline_commands_refuse_it() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn merge_asks_for_the_newer_release_and_never_advises_to_give_up_writes() -> Result<()> {
+    // The level rises in a change file, or between two full backups.
+    for (changes_every_s, backup_every_s) in [(1, 3_600), (0, 1)] {
+        let dir = tempfile::tempdir()?;
+        let [folder, passphrase, merged] =
+            ["backups", "passphrase", "merged"].map(|name| dir.path().join(name));
+        std::fs::create_dir(&folder)?;
+        std::fs::write(&passphrase, "correct horse battery staple")?;
+        let mut config = Config::default();
+        config.backup_to = path_str(&folder).to_owned();
+        config.backup_passphrase_file = passphrase.clone();
+        config.backup_changes_every_s = changes_every_s;
+        config.backup_every_s = backup_every_s;
+        start_newer_server(dir.path(), config).await?;
+
+        // A merge succeeds until the server has stored a file with the newer level.
+        let merge = ["backup", "merge", path_str(&folder), "--to", path_str(&merged)];
+        let merge = [&merge[..], &["--passphrase-file", path_str(&passphrase)]].concat();
+        let deadline = Instant::now() + CALL_TIMEOUT;
+        let output = loop {
+            let output = jeton(&merge).await?;
+            if !output.status.success() {
+                break output;
+            }
+            ensure!(Instant::now() < deadline, "no stored file has the newer level");
+            std::fs::remove_file(&merged)?;
+        };
+
+        let message = String::from_utf8(output.stderr)?;
+        assert_eq!(output.status.code(), Some(1), "{message}");
+        assert!(message.contains(&format!("has level {NEWER_LEVEL}")), "{message}");
+        assert!(!message.contains("--before") && !merged.exists(), "{message}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn download_of_a_newer_release_is_refused_only_if_it_is_damaged() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let original = dir.path().join("original");
-    back_up(&start_newer_server(dir.path()).await?, &original).await?;
+    back_up(&start_newer_server(dir.path(), Config::default()).await?, &original).await?;
     let backup = std::fs::read(original)?;
     let copy = dir.path().join("copy");
     let download = |bytes: &[u8]| {
         let mut download = BackupDownload::create(&copy, None)?;
         download.write(bytes)?;
-        download.finish(&OperatorKeys::default())
+        download.keep(&OperatorKeys::default())
     };
 
     for offset in (0..backup.len()).step_by(backup.len() / 16) {

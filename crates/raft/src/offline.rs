@@ -181,6 +181,17 @@ impl OfflineError {
         )
     }
 
+    /// Returns whether the file shows no damage, but needs a newer release.
+    #[must_use]
+    pub fn needs_newer_release(&self) -> bool {
+        matches!(
+            self,
+            Self::NewerLevel(_)
+                | Self::File(StateError::Newer { .. })
+                | Self::Sealed { source: EncryptedFileError::Newer { .. }, .. }
+        )
+    }
+
     /// Returns whether the data directory's encryption key is missing or wrong.
     #[must_use]
     pub fn is_key_error(&self) -> bool {
@@ -322,6 +333,7 @@ fn read_and_verify(source: &BackupInput) -> Result<VerifiedBackup, OfflineError>
             index: reader.marker().index,
             rows: summary.rows,
             digest: summary.digest,
+            bytes: source.bytes,
             encrypted: source.encrypted,
             key: source.key,
         })));

@@ -10,7 +10,9 @@ use jeton_storage::encrypted_backup::{
 };
 use jeton_storage::state::{BackupReader, publish_backup};
 
-use super::{OfflineError, OperatorKeys, ReceivedBackup, io_error, random, verify, with_keys};
+use super::{
+    OfflineError, OperatorKeys, ReceivedBackup, VerifiedBackup, io_error, random, verify, with_keys,
+};
 
 /// A backup that can be read from its beginning, as often as needed.
 pub(super) struct BackupInput {
@@ -199,31 +201,48 @@ impl BackupDownload {
         self.writer.bytes
     }
 
-    /// Fsyncs the file, verifies as much of it as this release and `keys` allow, and renames it to
-    /// its final name.
+    /// Fsyncs the file, verifies all of it, and renames it to its final name.
     ///
     /// # Errors
-    /// Fails if the backup is corrupt, the final name is taken, or a file operation fails. The
-    /// `.partial` file is not removed then.
-    pub fn finish(self, keys: &OperatorKeys) -> Result<ReceivedBackup, OfflineError> {
+    /// Fails if the backup can't be verified, the final name is taken, or a file operation fails.
+    /// The `.partial` file is not removed then.
+    pub fn finish(self, keys: &OperatorKeys) -> Result<VerifiedBackup, OfflineError> {
+        self.finish_if(keys, |verification| verification)
+    }
+
+    /// Like [`Self::finish`], but keeps a backup that needs a newer release, or a node's key that
+    /// is not in `keys`.
+    ///
+    /// # Errors
+    /// Fails if the backup is damaged, the final name is taken, or a file operation fails.
+    pub fn keep(self, keys: &OperatorKeys) -> Result<ReceivedBackup, OfflineError> {
+        let has_passphrase = self.passphrase.is_some();
+        self.finish_if(keys, |verification| match verification {
+            Err(OfflineError::Encrypted { .. }) => Ok(ReceivedBackup::MissingKey),
+            Err(error) if !has_passphrase && error.is_wrong_passphrase() => {
+                Ok(ReceivedBackup::MissingKey)
+            }
+            other => ReceivedBackup::from_verification(other),
+        })
+    }
+
+    /// Gives the file its final name if `accept` accepts the result of its verification.
+    fn finish_if<T>(
+        self,
+        keys: &OperatorKeys,
+        accept: impl FnOnce(Result<VerifiedBackup, OfflineError>) -> Result<T, OfflineError>,
+    ) -> Result<T, OfflineError> {
         let Self { path, file, writer, passphrase } = self;
         let partial_path = writer.finish()?;
         file.sync().map_err(io_error("sync", &partial_path))?;
-
-        let received = match with_keys(passphrase.as_ref(), keys, |key| verify(&partial_path, key))
-        {
-            Err(OfflineError::Encrypted { .. }) => ReceivedBackup::MissingKey,
-            Err(error) if passphrase.is_none() && error.is_wrong_passphrase() => {
-                ReceivedBackup::MissingKey
-            }
-            other => ReceivedBackup::from_verification(other)?,
-        };
+        let accepted =
+            accept(with_keys(passphrase.as_ref(), keys, |key| verify(&partial_path, key)))?;
 
         // Another process may have created the file during the download.
         if RealDisk.exists(&path).map_err(io_error("look for", &path))? {
             return Err(OfflineError::Exists(path));
         }
         publish_backup(&RealDisk, &partial_path, &path).map_err(OfflineError::File)?;
-        Ok(received)
+        Ok(accepted)
     }
 }

@@ -87,7 +87,8 @@ impl BackupMerge {
     /// Adds change files, which must be sorted. Calls `on_file` for each of them.
     ///
     /// # Errors
-    /// [`OfflineError::Gap`] unless the intact files lead to the end of the last file.
+    /// [`OfflineError::Gap`] unless the intact files lead to the end of the last file, or the
+    /// error of a file that needs a newer release.
     pub fn add_changes(
         &mut self,
         files: &[(ChangeSpan, PathBuf)],
@@ -120,6 +121,7 @@ impl BackupMerge {
             None => self.open_changes(*next, path).err().filter(OfflineError::is_wrong_passphrase),
         };
         let reason = match cause {
+            Some(error) if error.needs_newer_release() => return Err(error),
             Some(error) => error_chain(&error),
             None => format!(
                 "the changes before {next} are missing: a file is lost, or the cluster stopped \
@@ -153,8 +155,7 @@ impl BackupMerge {
         let mut output = BackupDownload::create(path, self.backup_key)?;
         let mut sink = |bytes: &[u8]| output.write(bytes).map_err(io::Error::other);
         merged_rows.write_backup(marker, &mut sink).map_err(OfflineError::File)?;
-        let verified = output.finish(&OperatorKeys::default())?.into_verified();
-        verified.ok_or_else(|| OfflineError::Encrypted { path: path.to_owned(), key: None })
+        output.finish(&OperatorKeys::default())
     }
 
     /// Verifies a whole change file, and that its header agrees with its name.

@@ -112,8 +112,14 @@ impl BackupPipe {
         if is_encrypted_by_node {
             return Ok(ReceivedBackup::MissingKey);
         }
-        let with_length = |verified| VerifiedBackup { bytes: bytes_written, ..verified };
-        ReceivedBackup::from_verification(verified_backup.map(with_length))
+        // The verifier has seen the backup before its encryption, which makes it longer.
+        let mut received = ReceivedBackup::from_verification(verified_backup)?;
+        match &mut received {
+            ReceivedBackup::Verified(backup) => backup.bytes = bytes_written,
+            ReceivedBackup::NewerLevel(backup) => backup.bytes = bytes_written,
+            ReceivedBackup::NewerFormat | ReceivedBackup::MissingKey => {}
+        }
+        Ok(received)
     }
 }
 

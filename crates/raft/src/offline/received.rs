@@ -3,8 +3,7 @@
 
 use jeton_core::backup::BackupHeader;
 use jeton_core::level::Level;
-use jeton_storage::encrypted_backup::{EncryptedFileError, KeyId};
-use jeton_storage::state::StateError;
+use jeton_storage::encrypted_backup::KeyId;
 
 use super::{OfflineError, VerifiedBackup};
 
@@ -35,6 +34,8 @@ pub struct NewerBackup {
     pub rows: u64,
     /// The digest of the rows.
     pub digest: u128,
+    /// Length of the file.
+    pub bytes: u64,
     /// Whether the file is encrypted.
     pub encrypted: bool,
     /// The id of the encryption key, if a node has encrypted the backup with its own key.
@@ -49,20 +50,8 @@ impl ReceivedBackup {
         match result {
             Ok(verified) => Ok(Self::Verified(Box::new(verified))),
             Err(OfflineError::NewerLevel(backup)) => Ok(Self::NewerLevel(backup)),
-            Err(
-                OfflineError::File(StateError::Newer { .. })
-                | OfflineError::Sealed { source: EncryptedFileError::Newer { .. }, .. },
-            ) => Ok(Self::NewerFormat),
+            Err(error) if error.needs_newer_release() => Ok(Self::NewerFormat),
             Err(error) => Err(error),
-        }
-    }
-
-    /// Returns the backup's summary if all its rows were verified.
-    #[must_use]
-    pub fn into_verified(self) -> Option<VerifiedBackup> {
-        match self {
-            Self::Verified(verified) => Some(*verified),
-            Self::NewerLevel(_) | Self::NewerFormat | Self::MissingKey => None,
         }
     }
 }

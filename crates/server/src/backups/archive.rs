@@ -43,7 +43,7 @@ use super::destination::Destination;
 use super::inventory::{BackupCheckResult, BackupVersions};
 use super::keys::BackupKeys;
 use super::name::BackupName;
-use super::offline::{self, BackupDownload, RestoreOptions, VerifiedBackup};
+use super::offline::{self, BackupDownload, OfflineError, RestoreOptions, VerifiedBackup};
 use super::steps::{BACKUP_THREAD_NAME, StepRunner};
 use super::{BackupError, to_backup_error};
 
@@ -516,10 +516,12 @@ fn write_backup_file(
         incoming.write(&chunk).map_err(to_backup_error)?;
     }
 
-    let received = incoming.finish(&keys.node_keys).map_err(to_backup_error)?;
-    received
-        .into_verified()
-        .ok_or_else(|| format!("{} doesn't open with this node's keys", target.display()))
+    incoming.finish(&keys.node_keys).map_err(|error| {
+        if matches!(error, OfflineError::Encrypted { .. }) || error.is_wrong_passphrase() {
+            return format!("{} doesn't open with this node's keys", target.display());
+        }
+        to_backup_error(error)
+    })
 }
 
 /// Saves a download to a file. Fails if the download is longer than `expected_bytes`.

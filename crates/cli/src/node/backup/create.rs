@@ -89,7 +89,7 @@ pub async fn create(
     let received = match target {
         BackupDestination::File(download) => {
             progress(&format!("{} bytes have arrived: verifying them", download.bytes()));
-            download.finish(keys)?
+            download.keep(keys)?
         }
         BackupDestination::Pipe(pipe) => pipe.finish()?,
         BackupDestination::PendingPipe(_) => {
@@ -100,14 +100,14 @@ pub async fn create(
     Ok(report(&received, stream.total()))
 }
 
-/// Describes a backup of `bytes` bytes, and says what could not be verified.
+/// Describes a backup of which `bytes` bytes have arrived, and says what could not be verified.
 fn report(received: &ReceivedBackup, bytes: u64) -> CliOutput {
     let unverified = |part: &'static str| CliOutput::default().json("not_verified", part);
     let size_only = || CliOutput::result("CREATED").field("bytes", bytes);
     match received {
         ReceivedBackup::Verified(backup) => summary::output("CREATED", backup),
         ReceivedBackup::NewerLevel(backup) => {
-            summary::newer_output("CREATED", backup, bytes).and(unverified("rows")).note(format!(
+            summary::newer_output("CREATED", backup).and(unverified("rows")).note(format!(
                 "The checksums match, but the rows were not verified: they have level {}, and this \
                  release knows levels up to {}. Upgrade this command, and run jeton backup verify.",
                 backup.level,
@@ -122,6 +122,6 @@ fn report(received: &ReceivedBackup, bytes: u64) -> CliOutput {
             .json("encrypted", true)
             .row("encrypted", "yes, with the first of the node's encryption_keys")
             .and(unverified("all"))
-            .note("Not checked yet, for lack of that key: jeton backup verify --encryption-keys."),
+            .note("Not checked yet: run jeton backup verify, with that key in --encryption-keys."),
     }
 }

@@ -30,11 +30,11 @@ pub fn output(result: &'static str, verified: &VerifiedBackup) -> CliOutput {
 }
 
 /// Formats the label `result`, followed by those fields of [`output`] that need no decoded rows.
-pub fn newer_output(result: &'static str, backup: &NewerBackup, bytes: u64) -> CliOutput {
+pub fn newer_output(result: &'static str, backup: &NewerBackup) -> CliOutput {
     let origin = backup.header.as_ref().map(|header| origin_output(header, backup.index));
     CliOutput::result(result)
         .and(origin.unwrap_or_default())
-        .and(file_output(bytes, backup.encrypted, backup.key))
+        .and(file_output(backup.bytes, backup.encrypted, backup.key))
         .and(rows_output(backup.rows, backup.digest))
         .legend(LEGEND)
 }

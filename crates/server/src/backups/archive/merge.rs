@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use futures::{StreamExt as _, stream};
 use jeton_core::ids::{ClusterId, UnixMs};
-use jeton_core::text::hex;
+use jeton_core::text::{error_chain, hex};
 use jeton_raft::Node;
 use jeton_storage::background;
 use tokio::sync::watch;
@@ -104,13 +104,23 @@ pub(super) struct OpenedBackup {
     merge: BackupMerge,
 }
 
+/// Why a stored backup doesn't open.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SkipReason {
+    /// Another release can open it, so giving up its writes is never advised.
+    #[error("{}", error_chain(.0))]
+    NeedsNewerRelease(OfflineError),
+    #[error("{0}")]
+    Unusable(String),
+}
+
 /// The backup with which a merge begins.
 struct StartingPoint {
     backup: OpenedBackup,
     /// The cluster's change files.
     changes: BTreeSet<ChangeSpan>,
     /// The backups that were tried and don't open, newest first, each with the reason.
-    skipped: Vec<(BackupName, String)>,
+    skipped: Vec<(BackupName, SkipReason)>,
 }
 
 /// Change files on the local disk, in order.
@@ -265,12 +275,12 @@ impl BackupStorage {
         node_reserve_bytes: u64,
         name: BackupName,
         keys: &BackupKeys,
-    ) -> Result<Result<OpenedBackup, String>, BackupError> {
+    ) -> Result<Result<OpenedBackup, SkipReason>, BackupError> {
         // The header shows a wrong passphrase, which saves the download.
         if matches!(self.destination, Destination::Bucket(_)) {
             let check_result = self.check_key(name, keys).await?;
             if !check_result.may_be_restorable() {
-                return Ok(Err(format!("{name} {check_result}")));
+                return Ok(Err(SkipReason::Unusable(format!("{name} {check_result}"))));
             }
         }
 
@@ -280,8 +290,15 @@ impl BackupStorage {
         let open = move || BackupMerge::open(&source, keys);
         match self.step_runner.run_file_io(&file, bytes, open).await? {
             Ok(merge) if name.matches(merge.backup()) => Ok(Ok(OpenedBackup { name, file, merge })),
-            Ok(_) => Ok(Err(format!("{name} has the content of another backup"))),
-            Err(error) if error.is_permanent() => Ok(Err(to_backup_error(error))),
+            Ok(_) => {
+                Ok(Err(SkipReason::Unusable(format!("{name} has the content of another backup"))))
+            }
+            Err(error) if error.needs_newer_release() => {
+                Ok(Err(SkipReason::NeedsNewerRelease(error)))
+            }
+            Err(error) if error.is_permanent() => {
+                Ok(Err(SkipReason::Unusable(to_backup_error(error))))
+            }
             Err(error) => Err(to_backup_error(error)),
         }
     }
@@ -389,12 +406,15 @@ fn check_one_cluster(clusters: &[StoredCluster]) -> Result<(), MergeError> {
 
 /// Fails if a backup that doesn't open is newer than the merged state at the log index `index`.
 fn check_covered(
-    skipped: Vec<(BackupName, String)>,
+    skipped: Vec<(BackupName, SkipReason)>,
     complete_until: UnixMs,
     index: u64,
 ) -> Result<(), OfflineError> {
     match skipped.into_iter().find(|(name, _)| name.started_at > complete_until) {
-        Some((_, reason)) => Err(OfflineError::Gap { reason, before: index + 1 }),
+        Some((_, SkipReason::NeedsNewerRelease(error))) => Err(error),
+        Some((_, SkipReason::Unusable(reason))) => {
+            Err(OfflineError::Gap { reason, before: index + 1 })
+        }
         None => Ok(()),
     }
 }
