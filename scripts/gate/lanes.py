@@ -3,7 +3,7 @@
 The locks are:
 
     apt         Debian's package lists.
-    cargo       Cargo's build directory.
+    cargo       Cargo's build directory. Running the built tests doesn't need it.
     conda       The package cache of micromamba.
     maven       ~/.m2 and the target folders of the Java packages.
     typescript  packages/typescript/test/manual, which the lints and the tests both write.
@@ -39,12 +39,12 @@ def conformance(client: str, other: str) -> Part:
     )
 
 
-def long_check(name: str, command: str, needs: str = "") -> Part:
+def long_check(name: str, command: str, needs: str = "", after: str = "") -> Part:
     """Runs a command alone. Unless JETON names a binary, the command gets an optimized build."""
     if os.environ.get("JETON"):
-        return Part(f"long-{name}", EXCLUSIVE, command, needs=needs, after="binary")
+        return Part(f"long-{name}", EXCLUSIVE, command, needs=needs, after=f"binary {after}")
     command = f"export JETON=$PWD/target/release/jeton; {command}"
-    return Part(f"long-{name}", EXCLUSIVE, command, needs=needs, after="long-size")
+    return Part(f"long-{name}", EXCLUSIVE, command, needs=needs, after=f"long-size {after}")
 
 
 # These belong to no lane. They run if a selected part depends on them.
@@ -127,13 +127,6 @@ PREPARATIONS = [
         needs="haproxy",
     ),
     Part("install-signals-receiver", BUILD, "examples/signals-receiver/install"),
-    Part(
-        "build-spring-example",
-        BUILD,
-        "mvn --quiet --batch-mode --no-transfer-progress --file examples/spring package",
-        after="java-lint",
-        locks="maven",
-    ),
 ]
 
 RUST = [
@@ -152,7 +145,6 @@ RUST = [
         "JETON_LINEAR_HISTORIES=$PWD/target/histories scripts/test --all",
         needs="curl ip jq",
         after="build-rust-tests",
-        locks="cargo",
     ),
     Part(
         "linearizability",
@@ -179,6 +171,13 @@ LINT = [
         "keycloak-extension",
         BUILD,
         "packages/keycloak/check quick",
+        after="java-lint",
+        locks="maven",
+    ),
+    Part(
+        "build-spring-example",
+        BUILD,
+        "mvn --quiet --batch-mode --no-transfer-progress --file examples/spring package",
         after="java-lint",
         locks="maven",
     ),
@@ -318,7 +317,7 @@ INTEROP = [
     ),
     Part(
         "console",
-        TEST,
+        LIGHT_TEST,
         "tests/interop/console/check",
         needs="" if os.environ.get("CHROMIUM") else "chromium",
         after="binary install-playwright",
@@ -330,7 +329,7 @@ INTEROP = [
         needs="nginx",
         after="binary install-gateway-test",
     ),
-    Part("terminal", TEST, "tests/interop/terminal/check", after="binary"),
+    Part("terminal", LIGHT_TEST, "tests/interop/terminal/check", after="binary"),
     Part(
         "oauth-library",
         LIGHT_TEST,
@@ -359,21 +358,13 @@ INTEROP = [
     ),
     Part(
         "signal-libraries",
-        TEST,
+        LIGHT_TEST,
         "tests/interop/signals/check",
         after="binary install-signal-libraries",
     ),
 ]
 
 DEPLOY = [
-    Part(
-        "example-keycloak",
-        EXCLUSIVE,
-        "examples/keycloak/check",
-        needs="initdb",
-        after="binary keycloak-extension",
-        locks="maven",
-    ),
     Part(
         "tutorials",
         LIGHT_TEST,
@@ -382,44 +373,22 @@ DEPLOY = [
         after="binary",
         locks="maven",
     ),
-    Part(
-        "example-spring",
-        TEST,
-        "examples/spring/check",
-        needs="curl jq",
-        after="binary build-spring-example",
-        locks="maven",
-    ),
     *(
         Part(
             f"example-{example}",
             TEST,
             f"examples/{example}/check",
-            needs={"three-servers": "nginx", "two-regions": "haproxy"}.get(example, ""),
+            needs=needs,
             after="binary install-node-examples",
             locks=example,
         )
-        for example in NODE_EXAMPLES
-    ),
-    Part(
-        "example-oauth-server",
-        TEST,
-        "examples/oauth-server/check",
-        after="binary install-oauth-server",
+        for example, needs in (("single-sign-on", ""), ("two-regions", "haproxy"))
     ),
     Part(
         "example-signals-receiver",
         TEST,
         "examples/signals-receiver/check",
         after="binary install-signals-receiver",
-    ),
-    Part("example-go-provider", TEST, "examples/go-provider/check", needs="go", after="binary"),
-    Part(
-        "packaging",
-        LIGHT_TEST,
-        'packaging/check "$JETON"',
-        needs="cargo dpkg-deb help2man npm strip systemd-analyze",
-        after="binary",
     ),
     Part("chart", LIGHT_TEST, "deploy/check", after="binary install-helm"),
 ]
@@ -444,6 +413,15 @@ LONG = [
         needs="cargo",
         locks="cargo",
     ),
+    Part(
+        "long-rust-tests",
+        EXCLUSIVE,
+        "cargo test --locked --test commands --test cluster "
+        "-- --ignored --test-threads 1 scheduled::",
+        needs="cargo",
+        after="released-binaries",
+        locks="cargo",
+    ),
     long_check(
         "instructions",
         "cargo build --locked --profile profiling; scripts/bench/instructions --check",
@@ -460,6 +438,25 @@ LONG = [
         "released-examples",
         "tests/interop/released-examples/check",
         needs="curl go haproxy initdb jq mvn nginx npm",
+    ),
+    long_check(
+        "example-keycloak", "examples/keycloak/check", needs="initdb", after="keycloak-extension"
+    ),
+    long_check(
+        "example-spring", "examples/spring/check", needs="curl jq", after="build-spring-example"
+    ),
+    long_check(
+        "example-three-servers",
+        "examples/three-servers/check",
+        needs="nginx",
+        after="install-node-examples",
+    ),
+    long_check("example-oauth-server", "examples/oauth-server/check", after="install-oauth-server"),
+    long_check("example-go-provider", "examples/go-provider/check", needs="go"),
+    long_check(
+        "packaging",
+        'packaging/check "$JETON"',
+        needs="cargo dpkg-deb help2man npm strip systemd-analyze",
     ),
     long_check("redis-differential", "tests/interop/redis/differential 2 4000"),
     long_check("redis-frameworks", "tests/interop/redis/frameworks/check", needs="apt-get mvn npm"),

@@ -7,8 +7,8 @@
 //!
 //! One tenant sends the most expensive legal requests, one kind or a mix in each phase, to nodes
 //! under a memory cap. Another tenant, the bystander, logs users out meanwhile.
-//! `scripts/soak/costly` runs this workload for 20 minutes. The ordinary tests include a short run,
-//! which is called a *slice*.
+//! `scripts/soak/costly` runs this workload for 20 minutes. A short run, which is called a
+//! *slice*, is among the nightly checks.
 
 mod api;
 mod bystander;
@@ -20,6 +20,7 @@ mod phase;
 mod report;
 mod request;
 mod run;
+mod scheduled;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -91,24 +92,6 @@ fn options_from_env() -> Result<Options> {
         revocations_per_s: 50,
         response_timeout: Duration::from_secs(20),
     })
-}
-
-#[tokio::test]
-async fn costly_requests_are_served_or_refused_without_crashing_a_node() -> Result<()> {
-    let report = run::run(&Options {
-        duration: Duration::ZERO,
-        phase_duration: Duration::ZERO,
-        connections: 3,
-        revocations_per_s: 5,
-        response_timeout: Duration::from_secs(60),
-        ..options_from_env()?
-    })
-    .await?;
-
-    println!("{report}");
-    let faults = [report.faults(), report.ineffective_kinds()].concat();
-    ensure!(faults.is_empty(), "{}", faults.join("\n"));
-    Ok(())
 }
 
 #[tokio::test]

@@ -46,9 +46,11 @@ const SEED_ENV: &str = "JETON_SIMULATION_SEED";
 /// The environment variable that selects a planted fault: a deliberate bug that the simulation must
 /// detect.
 const FAULT_ENV: &str = "JETON_SIMULATION_FAULT";
-/// The seeds of the short simulations that run in every test run. A deliberate bug (planted fault)
-/// counts as detected if it makes one of these simulations fail.
+/// The seeds of the short simulations. A deliberate bug (planted fault) counts as detected if it
+/// makes one of these simulations fail.
 const SEEDS: [u64; 6] = [12, 1, 6, 11, 10, 2];
+/// This number of short simulations is part of every test run.
+const QUICK_SEED_COUNT: usize = 3;
 /// The seeds that simulate local checks (token checks that a node serves from its own state) in
 /// every test run. They are also used to detect the deliberate bugs in local checks.
 const LOCAL_SEEDS: [u64; 3] = [1_000_012, 1_000_026, 1_000_001];
@@ -59,13 +61,14 @@ const OUTAGE_SEEDS: [u64; 1] = [2_000_000];
 const PARTIAL_FAILURE_SEEDS: Range<u64> = 3_000_000..3_000_036;
 /// The scripted partial failures that are simulated in every test run.
 const QUICK_PARTIAL_FAILURE_SEEDS: [u64; 2] = [3_000_002, 3_000_013];
-/// The deliberate bugs in the handling of partial failures that only the scheduled checks plant.
-const SCHEDULED_FAULTS: [PlantedFault; 5] = [
-    PlantedFault::UnnoticedSlowDisk,
-    PlantedFault::HastyReturn,
-    PlantedFault::StaleLinks,
-    PlantedFault::UnfencedRollback,
-    PlantedFault::OutdatedVote,
+/// The deliberate bugs that every test run plants: one for each group of invariants.
+const QUICK_FAULTS: [PlantedFault; 6] = [
+    PlantedFault::LostSync,
+    PlantedFault::UnconfirmedRead,
+    PlantedFault::SecondSuccessor,
+    PlantedFault::UnlistedEnd,
+    PlantedFault::UnnoticedOutage,
+    PlantedFault::StuckLeader,
 ];
 /// The deliberate bugs (planted faults) that a simulation with the first seed in [`SEEDS`] doesn't
 /// detect. Each bug is paired with a seed that is likely to detect it, which the test tries first.
@@ -189,15 +192,15 @@ fn tests() -> Result<Vec<Test>> {
 
     let planted_bug_tests = PlantedFault::ALL.iter().map(|fault| Test {
         check: PassCondition::Planted(*fault),
-        is_scheduled: SCHEDULED_FAULTS.contains(fault)
-            || LIKELY_SEEDS.iter().any(|(slow, _)| slow == fault),
+        is_scheduled: !QUICK_FAULTS.contains(fault),
     });
 
     let seeds =
         SEEDS.iter().chain(&regressions).chain(&LOCAL_SEEDS).chain(&OUTAGE_SEEDS).enumerate();
     let seeds = seeds.map(|(index, &seed)| Test {
         check: PassCondition::Seed { seed, repeat: index < REPEATED_SEED_COUNT },
-        is_scheduled: older_regressions.contains(&seed),
+        is_scheduled: older_regressions.contains(&seed)
+            || SEEDS[QUICK_SEED_COUNT..].contains(&seed),
     });
     let partial_failures = PARTIAL_FAILURE_SEEDS.map(|seed| Test {
         check: PassCondition::Seed { seed, repeat: false },
