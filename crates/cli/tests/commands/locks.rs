@@ -282,9 +282,12 @@ async fn loss_after_the_last_renewal_has_its_own_exit_code() {
     let program = env!("CARGO_BIN_EXE_jeton");
     let script =
         format!("'{program}' lock release l --tenant acme --holder me --fence $JETON_FENCE");
-    let output = spawn_job(&endpoints, &flags, &script).wait_with_output().await.unwrap();
-    assert_eq!(exit_code(&output), 75);
-    assert!(stderr_text(&output).contains("lost before the command ended"), "{output:?}");
+    for hold in ["0s", "2s"] {
+        let flags = [&flags[..], &["--hold-at-least", hold]].concat();
+        let output = spawn_job(&endpoints, &flags, &script).wait_with_output().await.unwrap();
+        assert_eq!(exit_code(&output), 75, "{hold}");
+        assert!(stderr_text(&output).contains("lost before the command ended"), "{output:?}");
+    }
 }
 
 #[tokio::test]

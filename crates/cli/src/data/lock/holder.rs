@@ -27,6 +27,7 @@ const LOST_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 const PRINT_TIMEOUT: Duration = Duration::from_millis(500);
 const STOPPED_MESSAGE: &str =
     "error: the lease was lost, or can't be renewed: the command is stopped";
+const LATE_LOSS_MESSAGE: &str = "error: the lease was lost before the command ended";
 
 /// Runs the job under `lease`, releases the lock, and returns the exit code for `jeton`.
 pub async fn run_job(
@@ -43,14 +44,17 @@ pub async fn run_job(
     let remaining_hold = run.hold_at_least.saturating_sub(acquired_at.elapsed());
     if remaining_hold.is_zero() || holder.is_interrupted {
         if !holder.release(tenant, timeout).await {
-            holder.record_loss("error: the lease was lost before the command ended");
+            holder.record_loss(LATE_LOSS_MESSAGE);
         }
-    } else if holder.hold_for(remaining_hold).await {
-        holder.release(tenant, timeout).await;
     } else {
-        print_message("warning: the lease ended before --hold-at-least: the job may run again");
-        if !holder.is_lost {
-            holder.print_renewal_error();
+        holder.confirm_lease(tenant, timeout).await;
+        let was_held = holder.hold_until(acquired_at + run.hold_at_least).await
+            && holder.release(tenant, timeout).await;
+        if !was_held {
+            print_message("warning: the lease ended before --hold-at-least: the job may run again");
+            if !holder.is_lost {
+                holder.print_renewal_error();
+            }
         }
     }
     if holder.is_interrupted && !remaining_hold.is_zero() {
@@ -182,10 +186,22 @@ impl Holder {
         }
     }
 
-    /// Keeps the lock for `duration`, or until a signal arrives. Returns `false` if the lease ends
+    /// Asks the cluster whether the lease has lasted, which the last renewal doesn't show.
+    async fn confirm_lease(&mut self, tenant: &Tenant, timeout: Duration) {
+        if self.is_lost {
+            return;
+        }
+        // Without a response, the lease's own deadline decides.
+        let lost = tenant.renew_leases(std::slice::from_ref(self.lease.name()), timeout).await;
+        if lost.is_ok_and(|lost| !lost.is_empty()) {
+            self.record_loss(LATE_LOSS_MESSAGE);
+        }
+    }
+
+    /// Keeps the lock until `end`, or until a signal arrives. Returns `false` if the lease ends
     /// first.
-    async fn hold_for(&mut self, duration: Duration) -> bool {
-        let hold = tokio::time::timeout(duration, self.signals.next());
+    async fn hold_until(&mut self, end: Instant) -> bool {
+        let hold = tokio::time::timeout_at(end, self.signals.next());
         let Ok(signal) = self.lease.while_held(hold).await else { return false };
         self.is_interrupted = signal.is_ok();
         true
