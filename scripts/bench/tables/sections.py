@@ -58,8 +58,8 @@ def rotation(session: Session) -> str:
     session.headlines = []
     for name, callers, figure in (
         ("one refresh at a time: median, in ms", 1, "p50_ms"),
-        ("256 callers: refreshes a second", 256, "ops_per_s"),
-        ("256 callers: 99th percentile, in ms", 256, "p99_ms"),
+        ("256 callers, unequal connections: refreshes a second", 256, "ops_per_s"),
+        ("256 callers, unequal connections: 99th percentile, in ms", 256, "p99_ms"),
     ):
         cells = [number(of_rounds(results[callers, store], figure)) for store in HEADLINE_STORES]
         session.headlines.append([name, *cells])

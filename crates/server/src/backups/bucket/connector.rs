@@ -137,8 +137,8 @@ impl HttpService for CloudClient {
         let server = format!("{ERROR_PREFIX}{}", origin(request.uri()));
         if !self.may_call(request.uri()) {
             let problem = "would get credentials in clear: write its address with https://. On a \
-                           private network, you can set AWS_ALLOW_HTTP=true instead, or the same \
-                           variable of AZURE_ or GOOGLE_";
+                           private network, you can set AWS_ALLOW_HTTP=true or \
+                           AZURE_ALLOW_HTTP=true instead";
             return Err(permanent_error(format!("{server} {problem}")));
         }
 
