@@ -182,32 +182,6 @@ LINT = [
         locks="maven",
     ),
     Part("interfaces-java", BUILD, "tests/interfaces/check java", needs="mvn", locks="maven"),
-    Part(
-        "clippy",
-        STATIC,
-        "cargo clippy --workspace --all-targets --locked -- -D warnings",
-        needs="cargo",
-        locks="cargo",
-    ),
-    Part(
-        "rustdoc",
-        STATIC,
-        # Module headers link to private code, for readers of the source.
-        "RUSTDOCFLAGS='-D warnings -A rustdoc::private-intra-doc-links' "
-        "cargo doc --workspace --no-deps --locked --quiet",
-        needs="cargo",
-        locks="cargo",
-    ),
-    Part(
-        "interfaces-rust",
-        STATIC,
-        "tests/interfaces/check rust",
-        after="rustdoc",
-        locks="cargo",
-    ),
-    Part(
-        "doc-tests", STATIC, "cargo test --workspace --doc --locked", needs="cargo", locks="cargo"
-    ),
     Part("python-lint", STATIC, "packages/python/check lint", after="install-python"),
     Part("go-lint", STATIC, "packages/go/check lint", needs="go"),
     Part(
@@ -255,6 +229,34 @@ LINT = [
             locks=example,
         )
         for example in NODE_EXAMPLES
+    ),
+    # These come last, so that the Rust tests have started by then. Otherwise the tests would wait
+    # for Cargo's own lock, and the linters could no longer use the CPU time that the tests leave.
+    Part(
+        "clippy",
+        STATIC,
+        "cargo clippy --workspace --all-targets --locked -- -D warnings",
+        needs="cargo",
+        locks="cargo",
+    ),
+    Part(
+        "rustdoc",
+        STATIC,
+        # Module headers link to private code, for readers of the source.
+        "RUSTDOCFLAGS='-D warnings -A rustdoc::private-intra-doc-links' "
+        "cargo doc --workspace --no-deps --locked --quiet",
+        needs="cargo",
+        locks="cargo",
+    ),
+    Part(
+        "interfaces-rust",
+        STATIC,
+        "tests/interfaces/check rust",
+        after="rustdoc",
+        locks="cargo",
+    ),
+    Part(
+        "doc-tests", STATIC, "cargo test --workspace --doc --locked", needs="cargo", locks="cargo"
     ),
 ]
 
