@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use jeton_client::admin::SettingsChange;
 use jeton_core::level::Level;
 use jeton_raft::NodeDependencies;
@@ -94,7 +94,7 @@ async fn backup_of_a_newer_level_is_kept_but_offline_commands_refuse_it() -> Res
 #[tokio::test(flavor = "multi_thread")]
 async fn merge_asks_for_the_newer_release_and_never_advises_to_give_up_writes() -> Result<()> {
     // The level rises in a change file, or between two full backups.
-    for (changes_every_s, backup_every_s) in [(1, 3_600), (0, 1)] {
+    for has_changes in [true, false] {
         let dir = tempfile::tempdir()?;
         let [folder, passphrase, merged] =
             ["backups", "passphrase", "merged"].map(|name| dir.path().join(name));
@@ -103,13 +103,21 @@ async fn merge_asks_for_the_newer_release_and_never_advises_to_give_up_writes() 
         let mut config = Config::default();
         config.backup_to = path_str(&folder).to_owned();
         config.backup_passphrase_file = passphrase.clone();
-        config.backup_changes_every_s = changes_every_s;
-        config.backup_every_s = backup_every_s;
-        start_newer_server(dir.path(), config).await?;
+        config.backup_changes_every_s = has_changes.into();
+        let endpoint = start_newer_server(dir.path(), config).await?;
+        let passphrase_flag = ["--passphrase-file", path_str(&passphrase)];
+        if !has_changes {
+            // This server can't verify its own newer backups, so the test stores the second one.
+            let file = dir.path().join("second");
+            let create = ["backup", "create", "--endpoint", &endpoint, "--to", path_str(&file)];
+            let report = json(&[&create[..], &passphrase_flag].concat()).await?;
+            let cluster = report["cluster"].as_str().context("the report names no cluster")?;
+            std::fs::rename(file, folder.join(format!("jeton-{cluster}-29990101T000000Z.backup")))?;
+        }
 
         // A merge succeeds until the server has stored a file with the newer level.
         let merge = ["backup", "merge", path_str(&folder), "--to", path_str(&merged)];
-        let merge = [&merge[..], &["--passphrase-file", path_str(&passphrase)]].concat();
+        let merge = [&merge[..], &passphrase_flag].concat();
         let deadline = Instant::now() + CALL_TIMEOUT;
         let output = loop {
             let output = jeton(&merge).await?;
