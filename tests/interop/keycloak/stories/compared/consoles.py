@@ -15,7 +15,7 @@ def console_rows(realm, query):
     return Counter((it["username"], it["type"], *sorted(it["clients"].values())) for it in rows)
 
 
-@story(quick=True)
+@story()
 def lists_and_devices(site):
     realm = Realm(site)
     browser, shop = realm.browser(), realm.shop

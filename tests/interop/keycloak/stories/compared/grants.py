@@ -73,7 +73,7 @@ def pushed_request(site):
     yield expect("second use", browser.visit(url).status, 400)
 
 
-@story(quick=True)
+@story()
 def token_exchange(site):
     realm = Realm(site)
     shop, wiki, api = realm.apps

@@ -7,7 +7,7 @@ from actors.timing import at_once
 from runner.story import expect, story
 
 
-@story(quick=True)
+@story()
 def action_links(site):
     realm = Realm(site, resetPasswordAllowed=True)
     link = realm.send_link("VERIFY_EMAIL")

@@ -8,7 +8,7 @@ from actors.timing import eventually
 from runner.story import expect, story
 
 
-@story(quick=True)
+@story()
 def saml_login_and_logout(site):
     realm = Realm(site)
     browser, payroll, shop = realm.browser(), SamlApp(realm), realm.shop
