@@ -192,6 +192,7 @@ LINT = [
         locks="typescript",
     ),
     Part("versions-and-sources", STATIC, "tests/interfaces/check versions sources"),
+    Part("model-references", STATIC, "tests/models/check references"),
     Part("interfaces-proto", STATIC, "tests/interfaces/check proto", needs="npm"),
     Part("interfaces-python", STATIC, "tests/interfaces/check python"),
     Part(
@@ -415,6 +416,7 @@ LONG = [
         needs="cargo",
         locks="cargo",
     ),
+    Part("long-models", STATIC, "tests/models/check", needs="gcc spin"),
     Part(
         "long-rust-tests",
         EXCLUSIVE,

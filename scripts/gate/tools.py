@@ -20,6 +20,7 @@ DEBIAN_PACKAGES = {
     "mmdebstrap": "mmdebstrap",
     "mvn": "maven openjdk-17-jdk-headless",
     "nginx": "nginx",
+    "spin": "spin",
     "strip": "binutils",
     "systemd-analyze": "systemd",
     "systemd-nspawn": "systemd-container",
