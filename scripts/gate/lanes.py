@@ -416,6 +416,20 @@ LONG = [
         needs="cargo",
         locks="cargo",
     ),
+    Part(
+        "long-fresh-seeds",
+        STATIC,
+        'day=$(date -u +%Y%m%d); scripts/simulate --seeds "${day}000..${day}999"',
+        needs="cargo",
+        locks="cargo",
+    ),
+    Part(
+        "long-fault-rates",
+        STATIC,
+        'day=$(date -u +%Y%m%d); scripts/simulate --rates "${day}00..${day}19"',
+        needs="cargo",
+        locks="cargo",
+    ),
     Part("long-models", STATIC, "tests/models/check", needs="gcc spin"),
     Part(
         "long-rust-tests",

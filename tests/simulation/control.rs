@@ -6,13 +6,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use crate::plan::FeatureLog;
+
 /// A request from the callers to the fault injector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultRequest {
+    /// Injects random faults until `HealAll`.
+    StartRandomFaults,
     /// Ends all current faults, and stops injecting random ones.
     HealAll,
     /// Partitions this node from the others.
     Isolate(usize),
+    /// Drops all packets between the nodes, until `HealAll`.
+    DropAllPackets,
     /// Delays all messages from the callers to the given node, until `HealAll` is requested.
     Delay(usize),
     /// Freezes this node until `HealAll`, leaving requests in its sockets.
@@ -23,8 +29,12 @@ pub enum FaultRequest {
     StallDisk(usize),
     /// Cuts the power of all nodes except this one, and restarts them immediately.
     PowerCycleExcept(usize),
-    /// Cuts the power of all nodes, except the given one, until `HealAll`.
+    /// Cuts the power of all nodes, except the given one, until `RestorePower`.
     OutageExcept(Option<usize>),
+    /// Starts the nodes that an outage has stopped. Other faults go on.
+    RestorePower,
+    /// Kills all nodes, lets their operating systems write out all data, and restarts them.
+    RebootAll,
     /// Cuts the link between these two nodes, until `HealAll`.
     CutLink(usize, usize),
     /// Cuts the power of this node, until `Start` is requested.
@@ -49,9 +59,14 @@ pub struct FaultControl {
     pub clock_was_skewed: Cell<bool>,
     /// The number of operations that the callers have completed.
     pub operations: Cell<usize>,
-    /// The number of completed membership changes: 1 after the spare node has been added, and 2
-    /// after another node has been removed.
+    /// The number of responses to token checks while local checks were in use.
+    pub local_checks: Cell<usize>,
+    /// The number of members that have been added or removed.
     pub member_changes: Cell<usize>,
+    /// The node that the spare node has replaced, once its removal is complete. Until then, the
+    /// node is still a voter, so the fault injector must restart it after a crash.
+    pub replaced_node: Cell<Option<usize>>,
+    pub features: FeatureLog,
 }
 
 impl FaultControl {
@@ -85,10 +100,16 @@ impl FaultControl {
         }
     }
 
-    /// Returns whether the node's removal is complete. Until then, the node is still a voter, so
-    /// the fault injector must restart it after a crash.
     pub fn is_removed(&self, node: usize) -> bool {
-        self.member_changes.get() == 2 && self.removed.borrow().contains(&node)
+        self.replaced_node.get() == Some(node)
+    }
+
+    pub fn add_local_checks(&self, checks: usize) {
+        self.local_checks.set(self.local_checks.get() + checks);
+    }
+
+    pub fn add_member_changes(&self, changes: usize) {
+        self.member_changes.set(self.member_changes.get() + changes);
     }
 
     pub fn add_operations(&self, operations: usize) {

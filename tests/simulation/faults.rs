@@ -8,7 +8,8 @@ use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
+use jeton_harness::uphold;
 use jeton_storage::disk::CrashLoss;
 use rand::Rng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
@@ -19,8 +20,9 @@ use crate::control::{FaultControl, FaultRequest};
 use crate::held_messages::HeldMessages;
 use crate::invariants::liveness;
 use crate::node::{CALLERS_HOST, ClusterConfig, Machine, address};
+use crate::plan::Feature;
 use crate::work;
-use crate::world::{chance, choose, now, trace, with_independent_rng};
+use crate::world::{chance, choose, now, trace};
 
 /// The range of the interval between two faults.
 const FAULT_INTERVAL_MS: std::ops::Range<u64> = 200..1_600;
@@ -39,7 +41,7 @@ const CLOCK_REPORT_TTL: Duration = Duration::from_millis(3_500);
 /// The possible limits for an injected clock skew. Each clock fault picks one limit, and then a
 /// random skew within it.
 const CLOCK_SKEW_BOUNDS_MS: [i64; 3] = [5_000, 3_600_000, 86_400_000];
-/// In long simulations, the percentage of injected faults that are combined with freezing a node.
+/// The percentage of random faults that are combined with freezing a node.
 const FREEZE_PERCENT: u32 = 10;
 
 /// The kinds of injected faults.
@@ -120,16 +122,12 @@ pub struct FaultInjector {
     scheduled_actions: Vec<(Duration, ScheduledAction)>,
     blocked_links: Vec<BlockedLink>,
     held_messages: HeldMessages,
-    /// The number of faults injected so far.
-    injected_count: u64,
     /// The kinds of faults that are still to be injected before the list of all faults is shuffled
     /// and used again.
     remaining_fault_kinds: Vec<FaultKind>,
-    is_disabled: bool,
-    /// Whether nodes are also frozen at random, and not only on request.
-    pub has_random_freezes: bool,
-    /// Whether a node that a fault has stopped restarts without a request.
-    restarts_nodes: bool,
+    /// Whether faults are injected at random. A node that a fault stops then restarts by itself.
+    has_random_faults: bool,
+    upgrade_percent: u32,
     pub counts: FaultCounts,
 }
 
@@ -138,44 +136,42 @@ fn random_duration(range: std::ops::Range<u64>) -> Duration {
 }
 
 impl FaultInjector {
+    /// Creates an injector that acts only on request.
     pub fn new(
         machines: Vec<Rc<Machine>>,
         control: Rc<FaultControl>,
-        starts_at: Duration,
         cluster: ClusterConfig,
     ) -> Self {
-        let scheduled_actions = Vec::new();
-        let blocked_links = Vec::new();
-        let remaining_fault_kinds = Vec::new();
-        let counts = FaultCounts::default();
-        let recovery_window = liveness::recovery_timeout(cluster.timing);
-        let next_recovery_at = starts_at + CALL_TIMEOUT - recovery_window - FAULT_DURATION_MAX;
-        let next_fault_at = starts_at;
-        let injected_count = 0;
-        let is_disabled = false;
-        let has_random_freezes = false;
-        Self {
+        let injector = Self {
             machines,
             control,
-            next_fault_at,
-            recovery_window,
-            next_recovery_at,
-            scheduled_actions,
-            blocked_links,
+            next_fault_at: Duration::ZERO,
+            recovery_window: liveness::recovery_timeout(cluster.timing),
+            next_recovery_at: Duration::ZERO,
+            scheduled_actions: Vec::new(),
+            blocked_links: Vec::new(),
             held_messages: HeldMessages::new(cluster.regions),
-            injected_count,
-            remaining_fault_kinds,
-            is_disabled,
-            has_random_freezes,
-            restarts_nodes: true,
-            counts,
-        }
+            remaining_fault_kinds: Vec::new(),
+            has_random_faults: false,
+            upgrade_percent: cluster.upgrade_percent,
+            counts: FaultCounts::default(),
+        };
+        injector.record_releases();
+        injector
     }
 
-    /// Turns off random faults and automatic restarts.
-    pub fn act_only_on_request(&mut self) {
-        self.is_disabled = true;
-        self.restarts_nodes = false;
+    /// Records whether a member still has an older release.
+    fn record_releases(&self) {
+        let mut members =
+            self.machines.iter().filter(|machine| !self.control.is_removed(machine.number));
+        let is_mixed = members.any(|machine| machine.has_older_release());
+        self.control.features.set(Feature::OlderReleases, is_mixed);
+    }
+
+    /// Schedules the next random fault, and the next pause after it.
+    fn resume_faults_at(&mut self, start: Duration) {
+        self.next_fault_at = start;
+        self.next_recovery_at = start + CALL_TIMEOUT - self.recovery_window - FAULT_DURATION_MAX;
     }
 
     fn record_event(&self, event: fmt::Arguments<'_>) {
@@ -187,6 +183,7 @@ impl FaultInjector {
     /// Runs the scheduled actions that are due, and injects the next requested or random fault.
     pub fn step(&mut self, sim: &mut Sim<'_>) -> Result<()> {
         self.held_messages.step(sim);
+        self.record_releases();
         self.restart_stopped_nodes(sim)?;
         while let Some(index) = self.scheduled_actions.iter().position(|(due, _)| *due <= now()) {
             let (_, action) = self.scheduled_actions.remove(index);
@@ -194,34 +191,24 @@ impl FaultInjector {
         }
 
         match self.control.pending_request() {
-            None if self.is_disabled || now() < self.next_fault_at => {}
+            None if !self.has_random_faults || now() < self.next_fault_at => {}
             // Regularly stop injecting faults for a while, so that every call can succeed within
             // `CALL_TIMEOUT`. The pause is counted from the time at which all current faults have
             // ended.
             None if now() >= self.next_recovery_at => {
                 if self.scheduled_actions.is_empty() {
                     self.record_event(format_args!("a majority can recover"));
-                    self.next_fault_at = now() + self.recovery_window;
-                    self.next_recovery_at = self.next_fault_at + CALL_TIMEOUT
-                        - self.recovery_window
-                        - FAULT_DURATION_MAX;
+                    self.resume_faults_at(now() + self.recovery_window);
                 }
             }
-            None => {
-                self.injected_count += 1;
-                with_independent_rng(self.injected_count, || self.inject_fault(sim));
+            None => self.inject_fault(sim),
+            Some(FaultRequest::StartRandomFaults) => {
+                self.has_random_faults = true;
+                self.resume_faults_at(now() + random_duration(FAULT_INTERVAL_MS));
             }
             Some(FaultRequest::HealAll) => {
-                self.is_disabled = true;
-                for (_, action) in std::mem::take(&mut self.scheduled_actions) {
-                    self.run_action(sim, action);
-                }
-                // Run the scheduled actions a second time, because each crash in the loop above has
-                // scheduled a restart.
-                for (_, action) in std::mem::take(&mut self.scheduled_actions) {
-                    self.run_action(sim, action);
-                }
-
+                self.has_random_faults = false;
+                self.run_all_actions(sim);
                 self.heal_partitions(sim);
                 self.machines.iter().for_each(|machine| machine.set_clock(0));
                 self.machines.iter().for_each(|machine| machine.set_fsync_delay(0));
@@ -229,6 +216,15 @@ impl FaultInjector {
             }
             Some(FaultRequest::Isolate(node)) => self.isolate(sim, &[node]),
             Some(FaultRequest::IsolatePair(one, other)) => self.isolate(sim, &[one, other]),
+            Some(FaultRequest::DropAllPackets) => {
+                let nodes = 1..=self.machines.len();
+                let pairs = nodes.clone().flat_map(|from| nodes.clone().map(move |to| (from, to)));
+                let links = pairs.filter(|(from, to)| from != to);
+                self.block_links(
+                    sim,
+                    links.map(|(from, to)| BlockedLink::OneWay(from, to)).collect(),
+                );
+            }
             Some(FaultRequest::Delay(node)) => {
                 self.block_links(sim, vec![BlockedLink::Both(CALLERS_HOST, node)])
             }
@@ -240,6 +236,14 @@ impl FaultInjector {
                 self.cut_power(sim, Some(spared), now())
             }
             Some(FaultRequest::OutageExcept(spared)) => self.cut_power(sim, spared, Duration::MAX),
+            Some(FaultRequest::RestorePower) => self.run_all_actions(sim),
+            Some(FaultRequest::RebootAll) => {
+                for node in 1..=self.machines.len() {
+                    self.crash_with_loss(sim, node, CrashLoss::Nothing);
+                    self.machine(node).replace_disk(self.machine(node).disk().fork());
+                    self.run_action(sim, ScheduledAction::Start(node));
+                }
+            }
             Some(FaultRequest::CutLink(one, other)) => {
                 self.block_links(sim, vec![BlockedLink::Both(one, other)]);
                 self.counts.partitions += 1;
@@ -250,6 +254,14 @@ impl FaultInjector {
 
         self.control.complete_request();
         Ok(())
+    }
+
+    /// Runs all scheduled actions now, including the restarts that their crashes schedule.
+    fn run_all_actions(&mut self, sim: &mut Sim<'_>) {
+        while !self.scheduled_actions.is_empty() {
+            let (_, action) = self.scheduled_actions.remove(0);
+            self.run_action(sim, action);
+        }
     }
 
     /// Cuts the power of all running nodes except `spared`, until `ends_at`.
@@ -282,10 +294,15 @@ impl FaultInjector {
             let reason = machine.stop_reason.borrow();
             let may_stop =
                 machine.may_stop.get() || self.control.removed.borrow().contains(&number);
-            ensure!(may_stop, "node {number} stopped at {} ms: {reason:?}", now().as_millis());
+            uphold!(
+                IntactNodes,
+                may_stop,
+                "node {number} stopped at {} ms: {reason:?}",
+                now().as_millis()
+            );
 
             machine.is_down.set(true);
-            if self.restarts_nodes {
+            if self.has_random_faults {
                 self.scheduled_actions
                     .push((now() + Duration::from_millis(200), ScheduledAction::Start(number)));
             }
@@ -393,7 +410,7 @@ impl FaultInjector {
             .scheduled_actions
             .iter()
             .any(|(_, action)| matches!(action, ScheduledAction::Unfreeze(_)));
-        if self.has_random_freezes && !is_any_frozen && chance(FREEZE_PERCENT) {
+        if !is_any_frozen && chance(FREEZE_PERCENT) {
             self.freeze(sim, node, ends_at);
         }
     }
@@ -520,7 +537,8 @@ impl FaultInjector {
                     machine.repair_disk();
                     machine.may_stop.set(false);
                     machine.disk().crash(CrashLoss::Nothing);
-                    self.counts.upgrades += usize::from(chance(50) && machine.upgrade());
+                    self.counts.upgrades +=
+                        usize::from(chance(self.upgrade_percent) && machine.upgrade());
                     self.record_event(format_args!("node {node} starts"));
                     sim.bounce(address(node));
                 } else {

@@ -30,6 +30,8 @@ pub const FOREIGN_HOST: usize = 50;
 pub const DATA_DIR: &str = "/data";
 /// The Unix time at which every simulation starts.
 const EPOCH_MS: u64 = 1_800_000_000_000;
+/// The largest drift of a clock that local checks tolerate.
+const DRIFT_PERCENT: u32 = 5;
 
 /// A machine with a disk and a clock.
 pub struct Machine {
@@ -64,19 +66,17 @@ pub struct ClusterConfig {
     /// The round-trip times between the nodes' regions. If `None`, each message has a random
     /// latency.
     pub regions: Option<RegionRoundTrips>,
-    /// Whether the membership changes. If so, a spare node waits to be added.
-    pub changes_members: bool,
+    /// Whether a spare node waits to be added.
+    pub has_spare_node: bool,
     /// Whether all members run a release that supports the Redis protocol.
     pub supports_redis: bool,
-    /// Whether this simulation tests the token checks that a node serves from its own state,
-    /// instead of running the usual workloads.
+    /// Whether nodes answer token checks from their own state.
     pub local_checks: bool,
-    /// Whether this simulation tests only long outages. Periodic sweeps and state digests are then
-    /// disabled, because the test needs periods in which nothing is written to the log.
-    pub only_outages: bool,
-    /// The minimum number of calls that the workloads make. Regardless of this number, each
-    /// workload tests at least one object, such as a family or a lock.
-    pub operations_min: usize,
+    /// Whether periodic sweeps and state digests are off, so that an idle cluster has nothing to
+    /// write to its log.
+    pub is_quiet: bool,
+    /// The chance in percent that a node with an older release is upgraded when it restarts.
+    pub upgrade_percent: u32,
     /// Whether the nodes know each other by host names instead of IP addresses.
     pub has_host_names: bool,
     /// Whether even the smallest base files get an index file, and are written in turns.
@@ -87,6 +87,26 @@ pub struct ClusterConfig {
 }
 
 impl ClusterConfig {
+    /// Three voters in one data centre.
+    pub const PLAIN: Self = Self {
+        voters: 3,
+        timing: Timing::Local,
+        regions: None,
+        has_spare_node: false,
+        supports_redis: true,
+        local_checks: false,
+        is_quiet: false,
+        upgrade_percent: 0,
+        has_host_names: true,
+        treats_bases_as_large: true,
+        may_hang_disks: false,
+    };
+
+    /// Returns the number of nodes, including the spare node.
+    pub fn nodes(&self) -> usize {
+        self.voters + usize::from(self.has_spare_node)
+    }
+
     /// Returns the peer address that a node advertises.
     pub fn advertised_address(&self, number: usize) -> String {
         let address = peer_address(number);
@@ -102,12 +122,26 @@ impl ClusterConfig {
 #[derive(Default)]
 struct SimulatedClock {
     ahead_ms: AtomicI64,
-    /// The percentage by which this node's uptime clock runs slower than the simulated time that
-    /// drives all timers.
-    drift_percent: u32,
+    drift: Mutex<Drift>,
     /// If the node's process is frozen, the time at which the freeze began. The clock keeps showing
     /// that time until the process resumes.
     frozen_since: Mutex<Option<Duration>>,
+}
+
+/// The time that a slow uptime clock loses against the simulated time, which drives all timers.
+#[derive(Default)]
+struct Drift {
+    /// The time lost in earlier periods of drift.
+    lost: Duration,
+    /// The start of the current period of drift.
+    since: Option<Duration>,
+}
+
+impl Drift {
+    fn lost_at(&self, now: Duration) -> Duration {
+        let period = self.since.map_or(Duration::ZERO, |since| now.saturating_sub(since));
+        self.lost + period * DRIFT_PERCENT / 100
+    }
 }
 
 impl SimulatedClock {
@@ -123,7 +157,7 @@ impl Clock for SimulatedClock {
     }
 
     fn uptime(&self) -> Duration {
-        Duration::from_secs(1_000) + self.now() * (100 - self.drift_percent) / 100
+        Duration::from_secs(1_000) + self.now() - self.drift.lock().lost_at(self.now())
     }
 }
 
@@ -143,14 +177,14 @@ pub fn peer_address(number: usize) -> SocketAddr {
 }
 
 impl Machine {
-    pub fn new(number: usize, level: Level, drift_percent: u32) -> Rc<Self> {
+    pub fn new(number: usize, level: Level) -> Rc<Self> {
         Rc::new(Self {
             number,
             disk: RefCell::default(),
             is_disk_hung: Cell::new(false),
             extra_fsync_time: Cell::default(),
             leader_priority: Cell::new(1),
-            clock: Arc::new(SimulatedClock { drift_percent, ..SimulatedClock::default() }),
+            clock: Arc::default(),
             level: Cell::new(level),
             fsync_delay_ms: Cell::new(0),
             is_down: Cell::new(false),
@@ -173,6 +207,13 @@ impl Machine {
         self.clock.ahead_ms.store(ahead_ms, Ordering::Relaxed);
     }
 
+    /// Makes the uptime clock run slow, or at its normal speed.
+    pub fn set_drifting(&self, is_drifting: bool) {
+        let now = self.clock.now();
+        let mut drift = self.clock.drift.lock();
+        *drift = Drift { lost: drift.lost_at(now), since: is_drifting.then_some(now) };
+    }
+
     /// Freezes or unfreezes the node's clocks. When unfrozen, they jump to the current simulated
     /// time.
     pub fn set_frozen(&self, is_frozen: bool) {
@@ -182,6 +223,10 @@ impl Machine {
 
     pub fn is_frozen(&self) -> bool {
         self.clock.frozen_since.lock().is_some()
+    }
+
+    pub fn has_older_release(&self) -> bool {
+        self.level.get() < Level::KNOWN
     }
 
     /// Installs the newest release for the next start. Returns whether the machine had an older
@@ -254,7 +299,7 @@ impl Machine {
             config.bootstrap_expect = 0;
         }
 
-        if cluster.only_outages {
+        if cluster.is_quiet {
             config.sweep_every_ms = 0;
             config.digest_every_ms = 0;
         }

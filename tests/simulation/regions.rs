@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use rand::seq::IndexedRandom as _;
 use turmoil::Sim;
 
 use crate::node::{CALLERS_HOST, address};
-use crate::world::choose;
+use crate::world::pick;
 
 /// Round trips in milliseconds between the regions 0–1, 0–2 and 1–2. Region 0 is the centre.
 const ROUND_TRIP_PRESETS: [[u64; 3]; 3] = [[65, 80, 140], [50, 110, 150], [90, 100, 170]];
@@ -22,7 +21,7 @@ pub struct RegionRoundTrips([u64; 3]);
 
 impl RegionRoundTrips {
     pub fn random() -> Self {
-        Self(choose(|rng| *ROUND_TRIP_PRESETS.choose(rng).unwrap_or(&ROUND_TRIP_PRESETS[0])))
+        Self(pick(&ROUND_TRIP_PRESETS))
     }
 
     pub fn is_at_centre(node: usize) -> bool {

@@ -56,12 +56,9 @@ fn schedule(name: &str, work: BackgroundTask) {
         _ => 2,
     };
 
-    // A stalled disk doesn't use this random value. Draw it anyway, because skipping it would
-    // change all later random values, and recorded seeds would no longer reproduce their runs.
-    let is_immediate = chance(60);
     let delay_ms = if delay_max_ms == STALLED_FSYNC_MS {
         STALLED_FSYNC_MS
-    } else if is_immediate {
+    } else if chance(60) {
         0
     } else {
         choose(|rng| rng.random_range(0..=delay_max_ms))

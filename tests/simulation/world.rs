@@ -14,7 +14,6 @@ const TRACE_FILE_ENV: &str = "JETON_SIMULATION_TRACE";
 
 thread_local! {
     static NOW: Cell<Duration> = const { Cell::new(Duration::ZERO) };
-    static SEED: Cell<u64> = const { Cell::new(0) };
     static RNG: RefCell<StdRng> = RefCell::new(StdRng::seed_from_u64(0));
     static TRACE_HASHER: RefCell<DefaultHasher> = RefCell::new(DefaultHasher::new());
     static TRACE_FILE: RefCell<Option<std::fs::File>> = const { RefCell::new(None) };
@@ -22,7 +21,6 @@ thread_local! {
 
 /// Begins the simulation of a seed on this thread.
 pub fn init(seed: u64) {
-    SEED.set(seed);
     RNG.set(StdRng::seed_from_u64(seed));
     let file = std::env::var_os(TRACE_FILE_ENV);
     TRACE_FILE.set(file.map(|file| std::fs::File::create(file).expect("trace file is writable")));
@@ -42,14 +40,9 @@ pub fn choose<T>(choice: impl FnOnce(&mut StdRng) -> T) -> T {
     RNG.with_borrow_mut(choice)
 }
 
-/// Runs `choices` with a separate random generator that depends only on the simulation's seed and
-/// on `nth`. So the random values in `choices` don't change when other code draws more or fewer
-/// random numbers.
-pub fn with_independent_rng(nth: u64, choices: impl FnOnce()) {
-    let independent_rng = StdRng::seed_from_u64(SEED.get() ^ ((nth + 1) << 32));
-    let previous_rng = RNG.replace(independent_rng);
-    choices();
-    RNG.set(previous_rng);
+/// Returns one of `values` at random.
+pub fn pick<T: Copy>(values: &[T]) -> T {
+    values[choose(|rng| rng.random_range(0..values.len()))]
 }
 
 /// Returns true with a probability of `percent` percent.

@@ -16,7 +16,7 @@ use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use futures::future::{FutureExt as _, select_all};
 use jeton_client::{Access, Claims, Client, Consistency, Error, NewRecord, Tenant, digest};
 use jeton_core::limits::ACCESS_CHECKS_MAX;
@@ -27,6 +27,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub use observation::Observation;
 pub use topology::Topology;
+
+use crate::uphold;
 
 /// The time after which the leadership of a new cluster has moved to the best node.
 pub const PLACEMENT_TIME: Duration = Duration::from_secs(45);
@@ -142,23 +144,28 @@ impl AvailabilityProbe {
         let attempts = (0..self.tenants.len()).map(|node| retry_at(node).boxed_local());
         let limit = self.limits.notice;
         let has_succeeded = timeout(limit, select_all(attempts)).await.is_ok();
-        ensure!(has_succeeded, "no write succeeds for {limit:?}");
+        uphold!(Availability, has_succeeded, "no write succeeds for {limit:?}");
         Ok(())
     }
 
-    /// Checks that all acknowledged revocations are in force at every node. Returns their number.
-    pub async fn verify_revocations(&self) -> Result<usize> {
+    /// Checks that all acknowledged revocations are in force at each of `nodes`. Returns their
+    /// number.
+    pub async fn verify_revocations(&self, nodes: &[Tenant]) -> Result<usize> {
         let tokens = self.revoked_tokens.lock().clone();
         let mut claims = Vec::new();
         for token in &tokens {
             claims.push(Claims { client: Some(PROBE_NAME), jti: Some(token), ..Claims::default() });
         }
 
-        for (number, tenant) in (1..).zip(&self.tenants) {
+        for (number, tenant) in (1..).zip(nodes) {
             for batch in claims.chunks(ACCESS_CHECKS_MAX) {
                 let check = tenant.check_access(batch, Consistency::default(), self.limits.notice);
                 let verdicts = check.await.context("can't check the revoked tokens")?.value;
-                ensure!(!verdicts.contains(&Access::Active), "node {number} lacks a revocation");
+                uphold!(
+                    Durability,
+                    !verdicts.contains(&Access::Active),
+                    "node {number} lacks a revocation"
+                );
             }
         }
         Ok(tokens.len())

@@ -3,13 +3,15 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use futures::future::{FutureExt as _, join_all, join3, select_ok, try_join};
 use jeton_client::{
     Access, CapPolicy, CapScope, Claims, Client, Consistency, Consumption, Cut, FamilyCap, Issued,
     NewFamily, NewRecord, NewSession, RotateContext, Rotation, Step, SubjectId, Suspendable,
     Tenant, digest,
 };
+
+use crate::uphold;
 
 /// Timeout for one call, long enough to span elections.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -142,7 +144,8 @@ impl CheckedLogin {
                 let Some(is_active) = responses[index] else { continue };
                 let must_stay_active = surviving_credentials[index];
                 let unexpected_state = if must_stay_active { "has ended" } else { "is active" };
-                ensure!(
+                uphold!(
+                    LocalChecks,
                     is_active == must_stay_active,
                     "after {method:?}, the {credential} of {name} {unexpected_state} at node {node}"
                 );
@@ -177,7 +180,11 @@ impl CheckedLogin {
                     tokio::time::sleep(Duration::from_secs(1)).await;
                     reuse = present_token().await?;
                 }
-                ensure!(matches!(reuse, Rotation::Refused(_)), "a spent token gets {reuse:?}");
+                uphold!(
+                    ReuseDetection,
+                    matches!(reuse, Rotation::Refused(_)),
+                    "a spent token gets {reuse:?}"
+                );
             }
             LogoutMethod::Cap => {
                 // A second family with a cap of one evicts the first family.

@@ -27,6 +27,7 @@ pub mod tick;
 // Recording and checking histories.
 pub mod check;
 pub mod history;
+pub mod invariant;
 pub mod linear;
 pub mod recorder;
 

@@ -7,10 +7,12 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result};
 use futures::future::{join, join_all, try_join_all};
 use jeton_client::{NewFamily, RefreshToken, Refusal, RotateContext, Rotation, Tenant};
 use tokio::time::sleep;
+
+use crate::{uphold, violate};
 
 /// Minimum time by which the outage exceeds the grace.
 const OUTAGE_MARGIN: Duration = Duration::from_secs(3);
@@ -70,7 +72,11 @@ impl OutageLogins {
             .iter()
             .map(|token| self.tenant.rotate(token, RotateContext::new(CLIENT), APP_TIMEOUT));
         let (responses, ()) = join(join_all(attempts), sleep(self.grace + OUTAGE_MARGIN)).await;
-        ensure!(responses.iter().all(Result::is_err), "a refresh was answered without a majority");
+        uphold!(
+            Durability,
+            responses.iter().all(Result::is_err),
+            "a refresh was answered without a majority"
+        );
         Ok(())
     }
 
@@ -115,7 +121,7 @@ async fn log_in(tenant: &Tenant, grace: Duration) -> Result<RefreshToken> {
 async fn refresh(tenant: &Tenant, token: &RefreshToken) -> Result<RefreshToken> {
     match tenant.rotate(token, RotateContext::new(CLIENT), CALL_TIMEOUT).await? {
         Rotation::Rotated(issued) | Rotation::Replayed(issued) => Ok(issued.token),
-        other => bail!("an honest app has lost its login: {other:?}"),
+        other => violate!(HonestRetries, "an honest app has lost its login: {other:?}"),
     }
 }
 
@@ -129,7 +135,8 @@ async fn ensure_theft_is_detected(
     // detected the reuse and revoked the family.
     let is_theft_detected =
         matches!(response, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
-    ensure!(
+    uphold!(
+        ReuseDetection,
         is_theft_detected,
         "after an outage, a token's reuse is not detected {circumstance}: {response:?}"
     );

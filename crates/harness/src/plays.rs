@@ -19,6 +19,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep};
 
+use crate::invariant::Invariant;
 use crate::linear::family::{Family, RotateOutcome};
 use crate::linear::lock::{AcquireOutcome, Lock};
 use crate::linear::record::{PutCondition, Record, RecordRefusal};
@@ -73,6 +74,8 @@ struct Caller<'p, O> {
     setup: Setup<'p>,
     /// The recorded history of the object.
     recording: &'p Recording<O>,
+    /// The invariant that a wrong response breaks.
+    invariant: Invariant,
     number: usize,
     rng: StdRng,
 }
@@ -126,7 +129,10 @@ impl<'p, O: Operation> Caller<'p, O> {
         let refusal = response.as_ref().err().cloned();
         match to_operation(response) {
             Some(operation) => recording.record_completed(self.number, invoked_at, operation),
-            None => bail!("unexpected response to {request}: {refusal:?}"),
+            None => {
+                let evidence = format!("unexpected response to {request}: {refusal:?}");
+                bail!(self.invariant.violation(evidence))
+            }
         }
         Ok(())
     }
@@ -137,6 +143,7 @@ impl<'p, O: Operation> Caller<'p, O> {
 async fn run_callers<O: Operation>(
     setup: Setup<'_>,
     object_number: u64,
+    invariant: Invariant,
     step: impl AsyncFn(&mut Caller<'_, O>) -> Result<()>,
 ) -> Result<usize> {
     let recording = &Recording::default();
@@ -145,7 +152,7 @@ async fn run_callers<O: Operation>(
         // Box the futures, so that `join_all` is monomorphized only once.
         Box::pin(async move {
             let rng = StdRng::seed_from_u64(object_number * 100 + number as u64);
-            let mut caller = Caller { setup, recording, number, rng };
+            let mut caller = Caller { setup, recording, invariant, number, rng };
             for _ in 0..CALLS_PER_CALLER {
                 caller.sleep_randomly().await;
                 step(&mut caller).await?;
@@ -157,15 +164,21 @@ async fn run_callers<O: Operation>(
     for caller in join_all(callers).await {
         caller?;
     }
-    check_history(recording, object_number)
+    check_history(recording, object_number, invariant)
 }
 
 /// Fails unless the recorded calls are linearizable. Returns their number.
-fn check_history<O: Operation>(recording: &Recording<O>, object: u64) -> Result<usize> {
+fn check_history<O: Operation>(
+    recording: &Recording<O>,
+    object: u64,
+    invariant: Invariant,
+) -> Result<usize> {
     let history = recording.history();
     match check(&history) {
         Linearizability::Linearizable => Ok(history.0.len()),
-        Linearizability::Contradiction(shortest) => bail!("object {object}: {shortest}"),
+        Linearizability::Contradiction(shortest) => {
+            bail!(invariant.violation(format!("object {object}: {shortest}")))
+        }
         Linearizability::Undecided => {
             bail!("object {object}: undecided, {} calls", history.0.len())
         }
@@ -185,7 +198,7 @@ async fn exercise_family(setup: Setup<'_>, object: u64) -> Result<usize> {
     let first_generation = created_family.generation.0;
     let tokens = Mutex::new(vec![created_family.token]);
 
-    run_callers(setup, object, async |caller: &mut Caller<'_, Family>| {
+    run_callers(setup, object, Invariant::Families, async |caller: &mut Caller<'_, Family>| {
         // Usually pick the newest token, and sometimes one of its two predecessors.
         let (index, token) = {
             let tokens = tokens.lock();
@@ -255,7 +268,7 @@ async fn exercise_family(setup: Setup<'_>, object: u64) -> Result<usize> {
 async fn exercise_lock(setup: Setup<'_>, object: u64) -> Result<usize> {
     let lock_name = format!("lock-{object}");
     let next_holder = AtomicU32::new(0);
-    run_callers(setup, object, async |caller: &mut Caller<'_, Lock>| {
+    run_callers(setup, object, Invariant::Locks, async |caller: &mut Caller<'_, Lock>| {
         let tenant = caller.tenant_at_random_node();
         let timeout = caller.pick_timeout();
         let parse_holder = |holder: &jeton_client::HolderId| holder.as_str().parse::<u32>().ok();
@@ -342,7 +355,7 @@ fn decode_value(value: &[u8]) -> u32 {
 async fn exercise_record(setup: Setup<'_>, object: u64) -> Result<usize> {
     let key = digest(format!("record-{object}"));
     let next_value = AtomicU32::new(1);
-    run_callers(setup, object, async |caller: &mut Caller<'_, Record>| {
+    run_callers(setup, object, Invariant::Records, async |caller: &mut Caller<'_, Record>| {
         let tenant = caller.tenant_at_random_node();
         let timeout = caller.pick_timeout();
 
@@ -409,7 +422,7 @@ async fn exercise_record(setup: Setup<'_>, object: u64) -> Result<usize> {
 
 async fn exercise_session(setup: Setup<'_>, object: u64) -> Result<usize> {
     let session_id = format!("session-{object}");
-    run_callers(setup, object, async |caller: &mut Caller<'_, Session>| {
+    run_callers(setup, object, Invariant::Sessions, async |caller: &mut Caller<'_, Session>| {
         let tenant = caller.tenant_at_random_node();
         let timeout = caller.pick_timeout();
 
@@ -470,7 +483,7 @@ async fn exercise_subject(setup: Setup<'_>, object: u64) -> Result<usize> {
     let subject_id = format!("user-{object}");
     let next_login = AtomicU32::new(0);
     let created_logins = Mutex::new(Vec::new());
-    run_callers(setup, object, async |caller: &mut Caller<'_, Subject>| {
+    run_callers(setup, object, Invariant::Logouts, async |caller: &mut Caller<'_, Subject>| {
         let tenant = caller.tenant_at_random_node();
         let timeout = caller.pick_timeout();
         let known_login = {
@@ -604,5 +617,5 @@ async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
 
     let (received, ()) = join(join_all(receivers), run_revokers).await;
     received.into_iter().collect::<Result<Vec<()>>>()?;
-    check_history(&recording, object)
+    check_history(&recording, object, Invariant::Watches)
 }

@@ -1,12 +1,12 @@
 //! Checks that a write is visible and durable as soon as a follower has acknowledged it to the
-//! caller, even if the leader doesn't know yet that the write is committed. Also checks that, in a
-//! cluster of five, a leader and one follower that are partitioned from the others serve no stale
-//! reads.
+//! caller, even if the leader doesn't know yet that the write is committed. Also checks that
+//! nodes which are partitioned from the majority serve no stale reads.
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use jeton_client::{Consistency, Error, NewRecord, Refusal, Tenant, digest};
+use jeton_harness::uphold;
 use jeton_server::config::Timing;
 use tokio::time::sleep;
 
@@ -19,20 +19,24 @@ use crate::control::FaultRequest;
 const SETTLE_DELAY: Duration = Duration::from_secs(2);
 const KIND: &str = "acknowledged";
 
-pub async fn verify(callers: &Callers) -> Result<()> {
-    check_visibility(callers).await?;
-    check_durability(callers).await?;
-    if callers.cluster.voters == 5 {
-        check_no_stale_minority_reads(callers).await?;
-    }
-    callers.control.request(FaultRequest::HealAll).await;
+/// Checks that an acknowledged write survives a power cut on all nodes at once.
+pub async fn check_power_cut(callers: &Callers) -> Result<()> {
+    // After a reboot, only the newest writes depend on the nodes' own fsyncs.
+    callers.control.request(FaultRequest::RebootAll).await;
+    let tenant = callers.tenant()?;
+    put(&tenant, "powered").await?;
+    callers.control.request(FaultRequest::OutageExcept(None)).await;
+    callers.control.request(FaultRequest::RestorePower).await;
+
+    let has_survived = record_exists(&tenant, "powered", CALL_TIMEOUT).await?;
+    uphold!(Durability, has_survived, "a power cut has undone an acknowledged write");
     Ok(())
 }
 
 /// Checks that a write that one follower has acknowledged is visible to a read on a second
 /// follower. To make that hard, the second follower's disk is stalled, and the first follower is
 /// isolated before it can report its fsync to the leader.
-async fn check_visibility(callers: &Callers) -> Result<()> {
+pub async fn check_visibility(callers: &Callers) -> Result<()> {
     let (_, followers) = heal_cluster(callers).await?;
     let [writer, reader, ..] = followers[..] else { return Ok(()) };
 
@@ -41,15 +45,19 @@ async fn check_visibility(callers: &Callers) -> Result<()> {
     callers.control.request(FaultRequest::Isolate(writer)).await;
 
     let is_visible = record_exists(&callers.tenant_on(reader)?, "visible", CALL_TIMEOUT).await?;
-    ensure!(is_visible, "node {reader} misses a write that node {writer} has acknowledged");
+    uphold!(
+        FreshReads,
+        is_visible,
+        "node {reader} misses a write that node {writer} has acknowledged"
+    );
     Ok(())
 }
 
 /// Checks that an acknowledged write survives this sequence: the followers' disks are slow during
 /// the write, the leader is then isolated, and all followers lose power and restart.
-async fn check_durability(callers: &Callers) -> Result<()> {
+pub async fn check_durability(callers: &Callers) -> Result<()> {
     let (leader, followers) = heal_cluster(callers).await?;
-    let writer = callers.tenant_on(*followers.first().context("no initial follower")?)?;
+    let writer = callers.tenant_on(*followers.first().context("there is no follower")?)?;
     for node in followers {
         callers.control.request(FaultRequest::StallDisk(node)).await;
     }
@@ -63,41 +71,66 @@ async fn check_durability(callers: &Callers) -> Result<()> {
 
     callers.control.request(FaultRequest::Isolate(leader)).await;
     callers.control.request(FaultRequest::PowerCycleExcept(leader)).await;
-    ensure!(
+    uphold!(
+        Durability,
         record_exists(&writer, "durable", CALL_TIMEOUT).await?,
         "an acknowledged write is lost"
     );
     Ok(())
 }
 
-async fn check_no_stale_minority_reads(callers: &Callers) -> Result<()> {
+/// Checks that the largest minority that includes the leader serves no stale read.
+pub async fn check_no_stale_minority_reads(callers: &Callers) -> Result<()> {
     let (leader, followers) = heal_cluster(callers).await?;
-    let [isolated, writer, ..] = followers[..] else { return Ok(()) };
+    let [writer, follower, ..] = followers[..] else { return Ok(()) };
+    let isolated = if callers.cluster.voters == 5 { follower } else { leader };
+    let fault = FaultRequest::IsolatePair(leader, isolated);
+    check_no_stale_read(callers, fault, isolated, writer).await
+}
+
+/// Checks that a single node serves no stale read while it is partitioned from the others.
+pub async fn check_isolated_read(callers: &Callers) -> Result<()> {
+    let [writer, isolated, ..] = callers.voters()[..] else { bail!("two voters are needed") };
+    put(&callers.tenant_on(isolated)?, "calm").await?;
+    check_no_stale_read(callers, FaultRequest::Isolate(isolated), isolated, writer).await
+}
+
+/// Writes at `writer` after `partition` has cut off `isolated`, and then reads at `isolated`.
+async fn check_no_stale_read(
+    callers: &Callers,
+    partition: FaultRequest,
+    isolated: usize,
+    writer: usize,
+) -> Result<()> {
     let reader = callers.tenant_on(isolated)?;
     ensure!(
         !record_exists(&reader, "later", CALL_TIMEOUT).await?,
         "a record exists before it is put"
     );
 
-    callers.control.request(FaultRequest::IsolatePair(leader, isolated)).await;
+    callers.control.request(partition).await;
     put(&callers.tenant_on(writer)?, "later").await?;
 
     // The read may fail or time out, but must not report that the record is missing.
     let read_result = record_exists(&reader, "later", Duration::from_secs(1)).await;
-    ensure!(!matches!(read_result, Ok(false)), "node {isolated} reads without a majority");
+    uphold!(
+        FreshReads,
+        !matches!(read_result, Ok(false)),
+        "node {isolated} reads without a majority"
+    );
+    callers.control.request(FaultRequest::HealAll).await;
     Ok(())
 }
 
-/// Ends all faults. Returns the leader and the other initial voters.
+/// Ends all faults. Returns the leader and the other voters.
 async fn heal_cluster(callers: &Callers) -> Result<(usize, Vec<usize>)> {
     callers.control.request(FaultRequest::HealAll).await;
-    for node in callers.initial_voters() {
+    for node in callers.voters() {
         put(&callers.tenant_on(node)?, "calm").await?;
     }
 
     sleep(SETTLE_DELAY).await;
-    let (leader, _) = callers.leader_status().await?;
-    Ok((leader, callers.initial_voters().into_iter().filter(|node| *node != leader).collect()))
+    callers.leader_and_followers().await
 }
 
 async fn put(tenant: &Tenant, name: &str) -> Result<()> {

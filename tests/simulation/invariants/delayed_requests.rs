@@ -7,8 +7,12 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use jeton_client::{NewFamily, RefreshToken, Refusal, RequestId, RotateContext, Rotation, Tenant};
+use jeton_client::{
+    Error, NewFamily, NewRecord, RefreshToken, Refusal, RequestId, RotateContext, Rotation, Tenant,
+    digest,
+};
 use jeton_core::level::Level;
+use jeton_harness::{uphold, violate};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
@@ -28,10 +32,8 @@ const REQUEST_ID: RequestId = RequestId([7; 16]);
 
 pub async fn verify(callers: &Callers) -> Result<()> {
     let (leader, status) = callers.leader_status().await?;
-    // Sort the leader to the front, so that it serves the requests that are not delayed. The list
-    // contains only the initial voters, because only they have a client of their own. If the leader
-    // joined later, a follower serves those requests.
-    let mut voters = callers.initial_voters();
+    // Sort the leader to the front, so that it serves the requests that are not delayed.
+    let mut voters = callers.voters();
     voters.sort_by_key(|node| *node != leader);
     let [serving, node, ..] = voters[..] else { bail!("no node follows") };
     let tenant = callers.tenant_on(serving)?;
@@ -46,6 +48,18 @@ pub async fn verify(callers: &Callers) -> Result<()> {
     // family doesn't store the request id of a replay. So the node can't recognise the delayed
     // request by its id, and must instead detect that it was frozen itself.
     check_delayed_refresh(callers, &tenant, node, FaultRequest::Freeze(node), true).await
+}
+
+/// Checks that the retry of a completed write gets the first response, from any node.
+pub async fn check_retry(callers: &Callers) -> Result<()> {
+    for node in callers.voters() {
+        let new = NewRecord::new("retried", digest("retried")).create_only().request_id(REQUEST_ID);
+        match callers.tenant_on(node)?.put_record(new, CALL_TIMEOUT).await {
+            Err(Error::Refused(refusal)) => violate!(Records, "a retry is refused: {refusal:?}"),
+            response => drop(response?),
+        }
+    }
+    Ok(())
 }
 
 /// Sends a refresh request to `node`, and uses the fault `delay` to keep the node from processing
@@ -88,20 +102,28 @@ async fn check_delayed_refresh(
     let mut response = String::new();
     timeout(CALL_TIMEOUT, connection.read_to_string(&mut response)).await??;
     ensure!(response.contains("HTTP/1.1"), "after {delay:?}, the duplicate got no response");
-    ensure!(!response.contains("jrt_"), "after {delay:?}, the duplicate got a token");
+    uphold!(LateRequests, !response.contains("jrt_"), "after {delay:?}, the duplicate got a token");
     if is_frozen {
         timeout(CALL_TIMEOUT, logout_connection.read_to_end(&mut Vec::new())).await??;
     }
 
     let last_rotation = tenant.rotate(&token, context(), CALL_TIMEOUT).await?;
     let is_active = matches!(last_rotation, Rotation::Rotated(_) | Rotation::Replayed(_));
-    ensure!(is_active, "after {delay:?}, a delayed request revoked the family: {last_rotation:?}");
+    uphold!(
+        LateRequests,
+        is_active,
+        "after {delay:?}, a delayed request revoked the family: {last_rotation:?}"
+    );
 
     // With a new request id, presenting the same spent token is a real reuse.
     let reuse_response = callers.tenant_on(node)?.rotate(&first, context(), CALL_TIMEOUT).await?;
     let is_reuse_detected =
         matches!(reuse_response, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
-    ensure!(is_reuse_detected, "after {delay:?}, token reuse was not detected: {reuse_response:?}");
+    uphold!(
+        ReuseDetection,
+        is_reuse_detected,
+        "after {delay:?}, token reuse was not detected: {reuse_response:?}"
+    );
     Ok(())
 }
 

@@ -12,6 +12,7 @@ use anyhow::{Result, bail, ensure};
 use futures::future::join_all;
 use jeton_harness::linear::{Linearizability, Operation, Recording, check};
 use jeton_harness::plays::OBJECT_KINDS;
+use jeton_harness::violate;
 use jeton_tls::{Network as _, Stream};
 use rand::Rng;
 use serde::Serialize;
@@ -229,12 +230,13 @@ async fn exchange(
     })
 }
 
-pub async fn verify(callers: &Callers) -> Result<()> {
+/// Runs rounds of commands until the callers have completed `operations_goal` operations.
+pub async fn verify(callers: &Callers, operations_goal: usize) -> Result<()> {
     if !callers.cluster.supports_redis {
         return Ok(());
     }
 
-    let node = callers.initial_voters()[0];
+    let node = callers.voters()[0];
     let nodes_in_use = &callers.control.nodes_in_use;
     // Mark the node as in use, so that it is not removed from the cluster during the expiry check.
     // The map's keys are workload indexes, and `OBJECT_KINDS` is an index that no workload has.
@@ -254,7 +256,7 @@ pub async fn verify(callers: &Callers) -> Result<()> {
         if round % COMMAND_TEMPLATES.len() == 1 {
             callers.control.add_operations(channels::run_round(callers, round).await?);
         }
-        if callers.control.operations.get() >= callers.cluster.operations_min {
+        if callers.control.operations.get() >= operations_goal {
             break;
         }
     }
@@ -328,7 +330,7 @@ async fn run_round(callers: &Callers, round: usize) -> Result<usize> {
         anyhow::Ok(())
     };
 
-    join_all(callers.initial_voters().into_iter().map(run_caller))
+    join_all(callers.voters().into_iter().map(run_caller))
         .await
         .into_iter()
         .collect::<Result<()>>()?;
@@ -336,7 +338,7 @@ async fn run_round(callers: &Callers, round: usize) -> Result<usize> {
     let history = recording.history();
     match check(&history) {
         Linearizability::Linearizable => Ok(history.0.len()),
-        Linearizability::Contradiction(shortest) => bail!("{key}: {shortest}"),
+        Linearizability::Contradiction(shortest) => violate!(RedisKeys, "{key}: {shortest}"),
         Linearizability::Undecided => bail!("{key}: undecided, {} commands", history.0.len()),
     }
 }

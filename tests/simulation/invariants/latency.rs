@@ -4,9 +4,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result};
 use futures::future::try_join_all;
 use jeton_client::{NewRecord, digest};
+use jeton_harness::uphold;
 use rand::Rng as _;
 use tokio::time::sleep;
 
@@ -31,28 +32,23 @@ const USERS_PER_NODE: usize = 16;
 const ARRIVAL_PERIOD: Duration = Duration::from_millis(400);
 
 pub async fn verify(callers: &Callers) -> Result<()> {
-    // Skip this check if the simulated cluster has only one region. Also skip it if the simulation
-    // changes the membership, because the test then chooses the leader itself.
-    let Some(regions) = callers.cluster.regions.filter(|_| !callers.cluster.changes_members) else {
-        return Ok(());
-    };
-
+    let regions = callers.cluster.regions.context("the cluster has only one region")?;
     let deadline = now() + LEADER_MOVE_TIMEOUT;
     while !RegionRoundTrips::is_at_centre(callers.leader_status().await?.0) {
-        ensure!(now() < deadline, "the leader does not go to the centre");
+        uphold!(Latency, now() < deadline, "the leader does not go to the centre");
         sleep(Duration::from_secs(1)).await;
     }
     sleep(Duration::from_secs(2)).await;
 
     let (leader, before) = callers.leader_status().await?;
-    let nodes = callers.initial_voters().into_iter().map(|node| {
+    let nodes = callers.voters().into_iter().map(|node| {
         let round_trip = regions.round_trip(node, leader).max(regions.shortest_round_trip());
         verify_calls_at(callers, node, round_trip + LATENCY_MARGIN)
     });
     try_join_all(nodes).await?;
 
     let (_, after) = callers.leader_status().await?;
-    ensure!(after.term == before.term, "an election took place without any fault");
+    uphold!(Stability, after.term == before.term, "an election took place without any fault");
 
     // Isolate the leader, and measure how long a write through node 1 takes. Node 1 is not the
     // isolated leader, because it is outside the central region.
@@ -64,12 +60,15 @@ pub async fn verify(callers: &Callers) -> Result<()> {
         .put_record(NewRecord::new("timed", digest("timed")), CALL_TIMEOUT)
         .await?;
     let elapsed = now() - started_at;
-    ensure!(
+    uphold!(
+        Availability,
         elapsed <= FAILOVER_MAX,
         "without the leader, a write at node {node} takes {elapsed:?}"
     );
 
-    super::overlapping_elections::verify(callers, leader).await
+    super::overlapping_elections::verify(callers, leader).await?;
+    callers.control.request(FaultRequest::HealAll).await;
+    Ok(())
 }
 
 /// Checks that even the slowest of many concurrent calls at `node` takes at most `limit`.
@@ -88,7 +87,11 @@ async fn verify_calls_at(callers: &Callers, node: usize, limit: Duration) -> Res
         tenant.position(CALL_TIMEOUT).await?;
 
         for (call, time) in [("write", written_at - started_at), ("read", now() - written_at)] {
-            ensure!(time <= limit, "a {call} at node {node} takes {time:?}, over {limit:?}");
+            uphold!(
+                Latency,
+                time <= limit,
+                "a {call} at node {node} takes {time:?}, over {limit:?}"
+            );
         }
         Ok(())
     });

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use jeton_client::{NewRecord, digest};
 use jeton_core::ids::KeyDigest;
+use jeton_harness::uphold;
 use rand::Rng;
 
 use crate::callers::{CALL_TIMEOUT, Callers};
@@ -41,7 +42,8 @@ pub async fn verify(callers: &Callers) -> Result<()> {
         let listed_keys: BTreeSet<_> = page.value.records.iter().map(|record| record.key).collect();
         let expected = model.iter().filter(|(_, index)| index.contains(&queried_key));
         let expected: BTreeSet<_> = expected.map(|(key, _)| *key).collect();
-        ensure!(
+        uphold!(
+            Listings,
             listed_keys == expected,
             "after {nth} changes: listed {listed_keys:?}, not {expected:?}"
         );

@@ -1,19 +1,24 @@
-//! With a connected majority, writes succeed within three election timeouts.
+//! With a connected majority, writes succeed within three election timeouts, and a new leader
+//! isn't replaced for trouble that it had before its election.
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use futures::future::{FutureExt as _, select_ok};
 use jeton_client::{NewRecord, Tenant, digest};
+use jeton_harness::uphold;
 use jeton_server::config::Timing;
+use tokio::time::sleep;
 
-use crate::callers::Callers;
+use crate::callers::{CALL_TIMEOUT, Callers};
 use crate::control::FaultRequest;
 use crate::world::now;
 
 /// The time that HTTP/2 keepalive pings need to detect that a one-way partition has broken a
 /// connection.
 const FAILURE_DETECTION_DELAY: Duration = Duration::from_secs(2);
+/// The time in which every node notices that it can't serve, or that its clock is wrong.
+const TROUBLE_DURATION: Duration = Duration::from_secs(8);
 
 /// Returns the maximum time until an unreachable leader is replaced.
 fn election_timeout(timing: Timing) -> Duration {
@@ -39,7 +44,7 @@ async fn time_first_write(tenants: &[Tenant], timeout: Duration) -> Result<Durat
                 match tenant.put_record(new, Duration::from_millis(300)).await {
                     Ok(_) => return Ok(()),
                     Err(error) if now() > started_at + timeout => return Err(error),
-                    Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
+                    Err(_) => sleep(Duration::from_millis(10)).await,
                 }
             }
         }
@@ -48,7 +53,11 @@ async fn time_first_write(tenants: &[Tenant], timeout: Duration) -> Result<Durat
 
     let write_latency = select_ok(attempts).await.map(|_| now() - started_at);
     let is_within_timeout = write_latency.as_ref().is_ok_and(|elapsed| *elapsed <= timeout);
-    ensure!(is_within_timeout, "no write succeeds within {timeout:?}: {write_latency:?}");
+    uphold!(
+        Availability,
+        is_within_timeout,
+        "no write succeeds within {timeout:?}: {write_latency:?}"
+    );
     Ok(write_latency?)
 }
 
@@ -60,7 +69,7 @@ fn tenants(callers: &Callers, nodes: &[usize]) -> Result<Vec<Tenant>> {
 pub async fn verify(callers: &Callers) -> Result<()> {
     let timeout = election_timeout(callers.cluster.timing) * 3;
     callers.control.request(FaultRequest::HealAll).await;
-    let nodes = callers.initial_voters();
+    let nodes = callers.voters();
     let after_faults =
         time_first_write(&tenants(callers, &nodes)?, recovery_timeout(callers.cluster.timing))
             .await?;
@@ -73,5 +82,42 @@ pub async fn verify(callers: &Callers) -> Result<()> {
 
     println!("writes after {after_faults:?}, and {without_leader:?} without the leader");
     callers.control.request(FaultRequest::HealAll).await;
+    Ok(())
+}
+
+/// Drops all packets between the nodes, so that no node can serve and all connections stay silent.
+/// Then stops the leader, and checks that a successor is elected in time, and stays.
+pub async fn check_recovery_from_silence(callers: &Callers) -> Result<()> {
+    let (leader, followers) = callers.leader_and_followers().await?;
+    callers.control.request(FaultRequest::DropAllPackets).await;
+    sleep(TROUBLE_DURATION).await;
+    callers.control.request(FaultRequest::Stop(leader)).await;
+    callers.control.request(FaultRequest::HealAll).await;
+    check_first_leader_stays(callers, &followers).await
+}
+
+/// Corrects the followers' wrong clocks just as the leader fails. Checks that its successor stays,
+/// although the former leader has judged that node's clock to be wrong.
+pub async fn check_recovery_from_wrong_clocks(callers: &Callers) -> Result<()> {
+    let (leader, followers) = callers.leader_and_followers().await?;
+    // With errors in both directions, the median is the leader's clock.
+    for (&node, ahead_ms) in followers.iter().zip([60_000, -60_000].into_iter().cycle()) {
+        callers.machine(node).set_clock(ahead_ms);
+    }
+    sleep(TROUBLE_DURATION).await;
+
+    followers.iter().for_each(|node| callers.machine(*node).set_clock(0));
+    callers.control.request(FaultRequest::Stop(leader)).await;
+    check_first_leader_stays(callers, &followers).await
+}
+
+/// Checks that a write succeeds in time, and that no election follows it.
+async fn check_first_leader_stays(callers: &Callers, nodes: &[usize]) -> Result<()> {
+    time_first_write(&tenants(callers, nodes)?, recovery_timeout(callers.cluster.timing)).await?;
+    let admin = callers.client(nodes[0]).admin();
+    let term = callers.leader_status().await?.1.term;
+    sleep(TROUBLE_DURATION).await;
+    let later_term = admin.status(CALL_TIMEOUT).await?.term;
+    uphold!(Stability, later_term == term, "the leader of term {term} was replaced");
     Ok(())
 }

@@ -1,29 +1,28 @@
 //! Tests local checks, which a node serves from its own state. A check that starts after a
 //! revocation has returned must never report the login as active.
 //!
-//! The first phase revokes logins under random faults, while an operator toggles local checks and
-//! changes the membership. The second phase revokes them in the worst case: just after a follower
-//! has lost contact with the cluster.
+//! Users log in and out beside the other steps of a simulation, while an operator toggles local
+//! checks. A last step revokes logins in the worst case: just after a follower has lost contact
+//! with the cluster.
 
-use std::cell::Cell;
+use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use futures::future::{try_join, try_join_all};
 use jeton_client::Client;
 use jeton_harness::checked_login::{CheckedLogin, LogoutMethod};
-use rand::Rng as _;
+use rand::Rng;
 use rand::seq::IndexedRandom as _;
 use tokio::time::sleep;
 
-use crate::callers::{CALL_TIMEOUT, Callers, TENANT, connect};
+use crate::callers::{CALL_TIMEOUT, Callers, TENANT};
 use crate::control::FaultRequest;
-use crate::world::{chance, choose, now};
+use crate::plan::Feature;
+use crate::world::{chance, choose, now, pick};
 
-/// The minimum duration of the phase with random faults.
-const RANDOM_PHASE_DURATION: Duration = Duration::from_secs(10);
 /// The number of concurrent users.
-const USERS: usize = 4;
+const USERS: usize = 2;
 /// The timeout of a check, long enough for a frozen node to resume and respond.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// A timeout that is long enough for a check that a node serves from its own state, without
@@ -32,7 +31,7 @@ const LOCAL_RESPONSE_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The fault that hits a follower just before logins are revoked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum FollowerFault {
+pub enum FollowerFault {
     Partitioned,
     Frozen,
     /// The follower is partitioned, and doesn't learn that local checks have been disabled.
@@ -41,36 +40,36 @@ enum FollowerFault {
     Removed,
 }
 
-struct Users<'c> {
-    callers: &'c Callers,
-    /// One client for each node, including removed nodes. Each client sends its calls only to its
-    /// own node.
-    nodes: Vec<Client>,
-    login_count: Cell<u64>,
+impl FollowerFault {
+    /// All faults. The last one leaves the cluster with fewer voters.
+    pub const ALL: &[Self] = &[Self::Frozen, Self::Partitioned, Self::TurnedOff, Self::Removed];
 }
 
-pub async fn verify(callers: &Callers) -> Result<()> {
-    let mut users = Users { callers, nodes: callers.clients.clone(), login_count: Cell::new(0) };
-    users.enable().await?;
+struct Users<'c> {
+    callers: &'c Callers,
+}
 
+/// Runs `step` while users log in and out, if the cluster uses local checks.
+pub async fn beside(callers: &Callers, step: impl Future<Output = Result<()>>) -> Result<()> {
+    if !callers.cluster.local_checks {
+        return step.await;
+    }
+
+    let users = Users { callers };
+    users.enable().await?;
     let user_tasks = try_join_all((0..USERS).map(|_| users.log_in_and_out()));
     tokio::select! {
         biased;
-        done = try_join(user_tasks, callers.change_members()) => drop(done?),
-        () = users.change_setting() => {}
+        result = callers.control.features.during(Feature::LocalChecks, step) => result,
+        Err(error) = user_tasks => Err(error),
+        never = users.change_setting() => match never {},
     }
+}
 
-    callers.control.request(FaultRequest::HealAll).await;
-    if callers.cluster.changes_members {
-        users.nodes.push(connect([callers.cluster.voters + 1]).await?);
-    }
-
-    for fault in [
-        FollowerFault::Frozen,
-        FollowerFault::Partitioned,
-        FollowerFault::TurnedOff,
-        FollowerFault::Removed,
-    ] {
+/// Revokes logins just after each of `faults` has hit a follower, whose clock runs slow.
+pub async fn verify(callers: &Callers, faults: &[FollowerFault]) -> Result<()> {
+    let users = Users { callers };
+    for &fault in faults {
         users.revoke_during(fault).await.with_context(|| format!("{fault:?}"))?;
     }
     Ok(())
@@ -93,7 +92,7 @@ impl Users<'_> {
 
     /// Keeps disabling, reconfiguring and enabling local checks. Errors are ignored, because the
     /// invariant must hold whether or not a change takes effect.
-    async fn change_setting(&self) {
+    async fn change_setting(&self) -> Infallible {
         let admin = self.callers.cluster_client.admin();
         loop {
             sleep_random(1_000..5_000).await;
@@ -110,49 +109,49 @@ impl Users<'_> {
         }
     }
 
-    async fn log_in(&self) -> Result<CheckedLogin> {
-        let number = self.login_count.replace(self.login_count.get() + 1);
-        let method = choose(|rng| LogoutMethod::ALL[rng.random_range(0..LogoutMethod::ALL.len())]);
-        CheckedLogin::new(&self.callers.cluster_client, TENANT, number, method).await
+    async fn log_in(&self, method: LogoutMethod) -> Result<CheckedLogin> {
+        CheckedLogin::new(&self.callers.cluster_client, TENANT, choose(Rng::random), method).await
     }
 
     /// Returns the clients through which to send revocations: those of two random members other
     /// than `excluded`.
     fn revokers(&self, excluded: Option<usize>) -> Vec<Client> {
-        let mut nodes = self.callers.initial_voters();
+        let mut nodes = self.callers.voters();
         nodes.retain(|node| Some(*node) != excluded);
         choose(|rng| {
-            nodes.choose_multiple(rng, 2).map(|node| self.nodes[node - 1].clone()).collect()
+            nodes.choose_multiple(rng, 2).map(|node| self.callers.client(*node).clone()).collect()
         })
     }
 
-    async fn log_in_and_out(&self) -> Result<()> {
-        let Callers { control, cluster, .. } = self.callers;
-        while now() < RANDOM_PHASE_DURATION
-            || cluster.changes_members && control.member_changes.get() < 2
-        {
-            let login = self.log_in().await?;
-            sleep_random(100..1_500).await;
-            match login.end_and_check(&self.revokers(None), &self.nodes, CHECK_TIMEOUT).await {
+    async fn log_in_and_out(&self) -> Result<Infallible> {
+        loop {
+            sleep_random(100..1_000).await;
+            let method = pick(&LogoutMethod::ALL);
+            let responses = async {
+                let login = self.log_in(method).await?;
+                sleep_random(100..1_500).await;
+                let nodes = self.callers.all_clients();
+                login.end_and_check(&self.revokers(None), &nodes, CHECK_TIMEOUT).await
+            };
+            match responses.await {
                 // A failed call doesn't violate the invariant. Failures are expected under faults,
                 // because the client doesn't retry an erasure whose outcome is unknown.
                 Err(error) if error.is::<jeton_client::Error>() => {}
-                responses => control.add_operations(responses?),
+                responses => self.callers.control.add_local_checks(responses?),
             }
         }
-        Ok(())
     }
 
     /// Revokes logins right after `fault` has hit a follower, and checks them on every node.
     async fn revoke_during(&self, fault: FollowerFault) -> Result<()> {
         let control = &self.callers.control;
         self.enable().await?;
-        let logins = try_join_all((0..USERS).map(|_| self.log_in())).await?;
+        let logins = try_join_all(LogoutMethod::ALL.map(|method| self.log_in(method))).await?;
 
-        let (leader, status) = self.callers.leader_status().await?;
-        let mut followers = self.callers.initial_voters();
-        followers.retain(|node| *node != leader);
+        let (leader, followers) = self.callers.leader_and_followers().await?;
         let node = *choose(|rng| followers.choose(rng)).context("there is no follower")?;
+        let node_id = self.callers.client(node).admin().status(CALL_TIMEOUT).await?.node_id;
+        self.callers.machine(node).set_drifting(true);
 
         // Wait until the follower has caught up and its client has reconnected.
         self.callers.tenant_on(node)?.position(CALL_TIMEOUT).await?;
@@ -169,32 +168,30 @@ impl Users<'_> {
 
         // Ignore errors of these admin calls. The call that disables local checks always times out
         // here, because it waits for the unreachable follower.
-        let admin = self.nodes[leader - 1].admin();
+        let admin = self.callers.client(leader).admin();
         let short_timeout = LOCAL_RESPONSE_TIMEOUT;
         if fault == FollowerFault::TurnedOff {
             _ = admin.disable_local_checks(short_timeout).await;
         } else if fault == FollowerFault::Removed {
-            let address = self.callers.cluster.advertised_address(node);
-            let member = status.members.iter().find(|member| member.peer_address == address);
             control.drain(node).await;
-            _ = admin
-                .remove_member(member.context("the node is not a member")?.node_id, short_timeout)
-                .await;
+            _ = admin.remove_member(node_id, short_timeout).await;
         }
 
         // End the follower's fault while the token checks are still in flight. A frozen follower
         // then finds those checks waiting when it resumes.
         let revokers = self.revokers(Some(node));
+        let nodes = self.callers.all_clients();
         let timeout = if is_frozen { CHECK_TIMEOUT } else { short_timeout };
         let revocations =
-            logins.iter().map(|login| login.end_and_check(&revokers, &self.nodes, timeout));
+            logins.iter().map(|login| login.end_and_check(&revokers, &nodes, timeout));
         let healing = async {
             sleep_random(1_400..1_800).await;
             control.request(FaultRequest::HealAll).await;
             Ok(())
         };
         let (responses, ()) = try_join(try_join_all(revocations), healing).await?;
-        control.add_operations(responses.iter().sum());
+        control.add_local_checks(responses.iter().sum());
+        self.callers.machine(node).set_drifting(false);
         Ok(())
     }
 }

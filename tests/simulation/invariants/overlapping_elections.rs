@@ -3,13 +3,14 @@
 //! election timeout.
 //!
 //! Such an overlap occurs by chance only once in thousands of seeds, so the test sends the losing
-//! candidate's vote request itself.
+//! candidate's vote request itself. Such a request also shows whether a vote is durable.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use jeton_client::admin::ClusterStatus;
+use jeton_harness::uphold;
 use jeton_raft::peer::Peers;
 use jeton_raft::peer::handler::NodeIdentity;
 use jeton_raft::{Member, Timers};
@@ -21,6 +22,7 @@ use openraft::{LogId, RaftNetworkFactory as _, RaftNetworkV2 as _, Vote};
 use tokio::time::sleep;
 
 use crate::callers::{CALL_TIMEOUT, Callers};
+use crate::control::FaultRequest;
 use crate::network::SimulatedNetwork;
 use crate::node::peer_address;
 use crate::world::now;
@@ -37,11 +39,10 @@ pub async fn verify(callers: &Callers, isolated: usize) -> Result<()> {
     // The current leader is called `follower` here, because it is about to transfer its leadership
     // to `winner`.
     let (follower, before) = wait_for_leader_after(callers, isolated, 0).await?;
-    let winner =
-        callers.initial_voters().into_iter().find(|node| ![isolated, follower].contains(node));
+    let winner = callers.voters().into_iter().find(|node| ![isolated, follower].contains(node));
     let winner = status(callers, winner.context("no third node")?).await?.node_id;
 
-    let admin = callers.clients[follower - 1].admin();
+    let admin = callers.client(follower).admin();
     let (transfer_result, reelection_time) =
         tokio::join!(admin.transfer_leader(Some(winner), CALL_TIMEOUT), async {
             let (_, elected) = wait_for_leader_after(callers, isolated, before.term).await?;
@@ -54,15 +55,33 @@ pub async fn verify(callers: &Callers, isolated: usize) -> Result<()> {
 
     transfer_result?;
     let elapsed = reelection_time?;
-    ensure!(
+    uphold!(
+        Reelection,
         elapsed < Timers::REGIONS.election_min,
         "a deposed winner is replaced after {elapsed:?}"
     );
     Ok(())
 }
 
+/// Checks that a follower which has granted a vote still knows that vote's term after a power cut.
+pub async fn check_vote_survives(callers: &Callers) -> Result<()> {
+    let (leader, followers) = callers.leader_and_followers().await?;
+    let [node, rival, ..] = followers[..] else { bail!("two nodes must follow") };
+    let rival = status(callers, rival).await?.node_id;
+    let leader = status(callers, leader).await?;
+
+    callers.control.request(FaultRequest::Isolate(node)).await;
+    vote_for(rival, &leader, node, &status(callers, node).await?).await?;
+    callers.control.request(FaultRequest::Stop(node)).await;
+    callers.control.request(FaultRequest::Start(node)).await;
+
+    let term = status(callers, node).await?.term;
+    uphold!(Votes, term > leader.term, "node {node} is back in term {term}, before its vote");
+    Ok(())
+}
+
 async fn status(callers: &Callers, node: usize) -> Result<ClusterStatus> {
-    Ok(callers.clients[node - 1].admin().status(CALL_TIMEOUT).await?)
+    Ok(callers.client(node).admin().status(CALL_TIMEOUT).await?)
 }
 
 /// Waits until a node other than `isolated_node` leads in a term after `term`. Returns that node
@@ -74,7 +93,7 @@ async fn wait_for_leader_after(
 ) -> Result<(usize, ClusterStatus)> {
     let deadline = now() + CALL_TIMEOUT;
     loop {
-        for node in callers.initial_voters().into_iter().filter(|node| *node != isolated_node) {
+        for node in callers.voters().into_iter().filter(|node| *node != isolated_node) {
             let status = status(callers, node).await?;
             if status.term > term && status.leader_id == Some(status.node_id) {
                 return Ok((node, status));

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use jeton_core::ids::Position;
+use jeton_harness::uphold;
 
 use crate::callers::Callers;
 use crate::world::now;
@@ -14,14 +15,14 @@ use crate::world::now;
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn verify(callers: &Callers) -> Result<()> {
-    let nodes = callers.initial_voters();
+    let nodes = callers.voters();
     let mut digests_by_position: BTreeMap<Position, BTreeMap<usize, String>> = BTreeMap::new();
     let deadline = now() + CONVERGENCE_TIMEOUT;
     let start_position = callers.leader_status().await?.1.position;
 
     loop {
         for node in &nodes {
-            let status = callers.clients[node - 1].admin().status(Duration::from_secs(1)).await;
+            let status = callers.client(*node).admin().status(Duration::from_secs(1)).await;
             for (position, digest) in status.map(|status| status.digests).unwrap_or_default() {
                 digests_by_position.entry(position).or_default().insert(*node, digest);
             }
@@ -30,7 +31,7 @@ pub async fn verify(callers: &Callers) -> Result<()> {
         for (position, digests) in &digests_by_position {
             let are_digests_equal =
                 digests.values().all(|digest| Some(digest) == digests.values().next());
-            ensure!(are_digests_equal, "the replicas differ at {position}: {digests:?}");
+            uphold!(Replicas, are_digests_equal, "the replicas differ at {position}: {digests:?}");
         }
 
         let has_converged = digests_by_position

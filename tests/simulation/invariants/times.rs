@@ -1,12 +1,14 @@
-//! Graces and lifetimes expire on time, within the tolerated clock skew.
+//! Graces, lifetimes and leases expire on time, within the tolerated clock skew.
 
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use futures::future::try_join;
 use jeton_client::{
-    Consistency, Error, NewFamily, NewRecord, Refusal, RotateContext, Rotation, digest,
+    Acquisition, Consistency, Error, NewFamily, NewLease, NewRecord, Refusal, RotateContext,
+    Rotation, digest,
 };
+use jeton_harness::uphold;
 use tokio::time::sleep;
 
 use crate::callers::{CALL_TIMEOUT, Callers};
@@ -20,6 +22,21 @@ const CLOCK_TOLERANCE: Duration = Duration::from_secs(2);
 
 pub async fn verify(callers: &Callers) -> Result<()> {
     try_join(check_grace(callers), check_lifetime(callers)).await.map(drop)
+}
+
+/// Checks that a lease lasts although the leader's wall clock jumps far beyond its end.
+pub async fn check_lease(callers: &Callers) -> Result<()> {
+    let (leader, _) = callers.leader_status().await?;
+    let tenant = callers.tenant_on(leader)?;
+    let new_lease = |holder: &str| NewLease::new("leased").holder(holder).ttl(CALL_TIMEOUT * 2);
+    let first = tenant.acquire(new_lease("first"), CALL_TIMEOUT).await?;
+    ensure!(matches!(first, Acquisition::Granted(_)), "a free lock is not granted");
+
+    callers.machine(leader).set_clock(3_600_000);
+    sleep(LIFETIME).await;
+    let second = callers.tenant()?.acquire(new_lease("second"), CALL_TIMEOUT).await?;
+    uphold!(Locks, matches!(second, Acquisition::Held { .. }), "a lock has two holders");
+    Ok(())
 }
 
 /// Checks that presenting a token after its grace counts as reuse, even if the family has rotated
@@ -47,7 +64,8 @@ async fn check_grace(callers: &Callers) -> Result<()> {
     tenant.rotate(&token, context(), CALL_TIMEOUT).await?;
     let response = tenant.rotate(&first.token, context(), CALL_TIMEOUT).await?;
     let is_reuse = matches!(response, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
-    ensure!(
+    uphold!(
+        ReuseDetection,
         is_reuse,
         "undetected reuse: spent at {spent_at:?}, reused at {:?}: {response:?}",
         now()
@@ -84,12 +102,14 @@ pub async fn check_expiry(
         let queried_at = now();
         let record_found = exists().await?;
 
-        ensure!(
+        uphold!(
+            Expiry,
             record_found || now() + CLOCK_TOLERANCE > started_at + LIFETIME,
             "the item written at {started_at:?} expired early"
         );
         let is_late = record_found && queried_at >= written_at + LIFETIME + CLOCK_TOLERANCE;
-        ensure!(
+        uphold!(
+            Expiry,
             !is_late || control.clock_was_skewed.get(),
             "the item written at {written_at:?} expired late"
         );

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -11,6 +10,8 @@ use futures::future::try_join;
 use jeton_client::admin::{ClusterStatus, SettingsChange};
 use jeton_client::{Access, Claims, Consistency, NewFamily, NewRecord, digest};
 use jeton_harness::availability::{TimeLimits, Topology};
+use jeton_harness::invariant::Invariant;
+use jeton_harness::uphold;
 use jeton_storage::disk::{Disk as _, MemDisk};
 use rand::seq::IteratorRandom as _;
 use rand::{Rng as _, RngCore as _};
@@ -44,7 +45,6 @@ const REPLICATION_DELAY: Duration = Duration::from_secs(1);
 /// The faults of a cluster. Nodes are given by their number, which starts at 1.
 pub struct PartialFaultInjector<'c> {
     callers: &'c Callers,
-    machines: &'c [Rc<Machine>],
     limits: TimeLimits,
     election_timeout: Duration,
     pub topology: Topology,
@@ -59,13 +59,12 @@ struct OutdatedMember {
 }
 
 impl<'c> PartialFaultInjector<'c> {
-    pub fn new(callers: &'c Callers, machines: &'c [Rc<Machine>], scenario: &Scenario) -> Self {
+    pub fn new(callers: &'c Callers, scenario: &Scenario) -> Self {
         Self {
             callers,
-            machines,
-            limits: scenario.time_limits(),
-            election_timeout: scenario.cluster.timing.timers().election_min,
-            topology: Topology::new(machines.len()),
+            limits: scenario.time_limits(callers.cluster.timing),
+            election_timeout: callers.cluster.timing.timers().election_min,
+            topology: Topology::new(callers.cluster.voters),
             nodes_to_restart: BTreeSet::new(),
             outdated_member: None,
         }
@@ -120,11 +119,25 @@ impl<'c> PartialFaultInjector<'c> {
         Ok(())
     }
 
+    /// Returns the nodes that are broken, followed by the ends of the links that are cut.
+    pub fn suspect_nodes(&self) -> Vec<usize> {
+        let Topology { broken_nodes, cut_links, .. } = &self.topology;
+        broken_nodes.iter().chain(cut_links.as_flattened()).map(|index| index + 1).collect()
+    }
+
+    /// Stops the nodes that need an operator, so that an outage doesn't restart them.
+    pub async fn stop_failed_nodes(&self) {
+        let outdated_node = self.outdated_member.as_ref().map(|member| &member.node);
+        for &node in self.nodes_to_restart.iter().chain(outdated_node) {
+            self.request(FaultRequest::Stop(node)).await;
+        }
+    }
+
     /// Ends all faults, restarts the nodes that have stopped, and replaces an outdated node.
     pub async fn repair(self) -> Result<()> {
         links::repair_all();
         network::reuse_address_of(None);
-        self.machines.iter().for_each(|machine| machine.is_disk_hung.set(false));
+        self.callers.machines.iter().for_each(|machine| machine.is_disk_hung.set(false));
         self.request(FaultRequest::HealAll).await;
 
         let outdated_node = self.outdated_member.as_ref().map(|member| member.node);
@@ -133,8 +146,10 @@ impl<'c> PartialFaultInjector<'c> {
             self.request(FaultRequest::Start(node)).await;
         }
         match &self.outdated_member {
-            Some(member) => self.replace(member).await,
-            None => Ok(()),
+            Some(member) if !self.callers.control.is_removed(member.node) => {
+                self.replace(member).await
+            }
+            _ => Ok(()),
         }
     }
 
@@ -158,7 +173,8 @@ impl<'c> PartialFaultInjector<'c> {
         if status.is_healthy() {
             self.request(FaultRequest::Stop(leader)).await;
             let write = timeout(self.limits.write_gap, self.write_records(1)).await;
-            write.context("the check said OK, but slow disks prevent an election")??;
+            let evidence = "the check said OK, but slow disks prevent an election";
+            write.context(Invariant::HonestCheck.violation(evidence))??;
             self.request(FaultRequest::Start(leader)).await;
         }
         set_fsync_time(Duration::ZERO);
@@ -181,7 +197,7 @@ impl<'c> PartialFaultInjector<'c> {
     }
 
     fn lose_random_packets(&self) {
-        for node in 1..=self.machines.len() {
+        for node in 1..=self.callers.cluster.nodes() {
             for peer in self.peers(node) {
                 links::impair(node, peer, |link| link.loss_percent = 1);
             }
@@ -196,7 +212,11 @@ impl<'c> PartialFaultInjector<'c> {
         sleep(TimeLimits::REGIONS.notice).await;
 
         let says_ok = async || self.status(leader).await.is_some_and(|status| status.is_healthy());
-        ensure!(!wait_until(self.limits.notice, says_ok).await, "the check misses a lossy link");
+        uphold!(
+            HonestCheck,
+            !wait_until(self.limits.notice, says_ok).await,
+            "the check misses a lossy link"
+        );
         links::repair_all();
         Ok(())
     }
@@ -208,7 +228,7 @@ impl<'c> PartialFaultInjector<'c> {
         self.request(FaultRequest::Start(node)).await;
 
         let has_caught_up = wait_until(CATCH_UP_TIMEOUT, async || self.is_ready(node).await).await;
-        ensure!(has_caught_up, "node {node} doesn't catch up over a slow link");
+        uphold!(CatchUp, has_caught_up, "node {node} doesn't catch up over a slow link");
         Ok(())
     }
 
@@ -240,7 +260,11 @@ impl<'c> PartialFaultInjector<'c> {
         links::impair(leader, node, |link| link.packet_bytes_max = None);
 
         wait_until(CATCH_UP_TIMEOUT, async || partial_file() != first_file).await;
-        ensure!(partial_file().is_none(), "node {node} doesn't finish its first base file");
+        uphold!(
+            CatchUp,
+            partial_file().is_none(),
+            "node {node} doesn't finish its first base file"
+        );
         links::repair_all();
         Ok(())
     }
@@ -254,12 +278,16 @@ impl<'c> PartialFaultInjector<'c> {
         let has_successor =
             async || self.callers.leader_status().await.is_ok_and(|(leader, _)| leader != node);
         let has_handed_over = wait_until(self.limits.notice, has_successor).await;
-        ensure!(has_handed_over, "node {node} leads although its disk hangs");
+        uphold!(Availability, has_handed_over, "node {node} leads although its disk hangs");
 
         self.machine(node).is_disk_hung.set(false);
         sleep(REPLICATION_DELAY).await;
         let has_returned = wait_until(RETURN_DELAY_MIN, leads).await;
-        ensure!(!has_returned, "a hand-over returns to node {node} soon after its disk hung");
+        uphold!(
+            HandOvers,
+            !has_returned,
+            "a hand-over returns to node {node} soon after its disk hung"
+        );
         Ok(())
     }
 
@@ -283,7 +311,8 @@ impl<'c> PartialFaultInjector<'c> {
             };
             reason.is_some_and(|reason| reason.contains("old copy"))
         };
-        ensure!(
+        uphold!(
+            OldCopies,
             wait_until(self.limits.notice, is_fenced).await,
             "node {node} has lost acknowledged entries, but is not fenced"
         );
@@ -320,8 +349,17 @@ impl<'c> PartialFaultInjector<'c> {
         self.request(FaultRequest::Start(leader)).await;
 
         let claims = [Claims { client: Some("web"), jti: Some("stolen"), ..Claims::default() }];
-        let verdicts = tenant.check_access(&claims, Consistency::default(), CALL_TIMEOUT).await?;
-        ensure!(!verdicts.value.contains(&Access::Active), "an old copy has undone a revocation");
+        let verdicts = tenant.check_access(&claims, Consistency::default(), CALL_TIMEOUT).await;
+        // The former leader stops serving if it sees that the cluster lacks one of its entries.
+        let reason =
+            self.status(leader).await.and_then(|status| status.not_ready).unwrap_or_default();
+        uphold!(OldCopies, !reason.contains("lacks entry"), "an old copy has voted: {reason}");
+        let verdicts = verdicts?;
+        uphold!(
+            OldCopies,
+            !verdicts.value.contains(&Access::Active),
+            "an old copy has undone a revocation"
+        );
         self.outdated_member = Some(OutdatedMember { node, id });
         self.mark_broken(node);
         Ok(())
@@ -340,7 +378,7 @@ impl<'c> PartialFaultInjector<'c> {
 
         self.request(FaultRequest::Start(node)).await;
         let is_repaired = wait_until(self.limits.notice, async || self.is_ready(node).await).await;
-        ensure!(is_repaired, "node {node} doesn't recover from an unreadable sector");
+        uphold!(CatchUp, is_repaired, "node {node} doesn't recover from an unreadable sector");
         Ok(())
     }
 
@@ -380,7 +418,7 @@ impl<'c> PartialFaultInjector<'c> {
             self.is_ready(node).await
         };
         ensure!(wait_until(RECOVERY_TIMEOUT, is_added).await, "node {node} can't be added again");
-        self.callers.control.member_changes.set(2);
+        self.callers.control.add_member_changes(2);
         Ok(())
     }
 
@@ -407,7 +445,7 @@ impl<'c> PartialFaultInjector<'c> {
     }
 
     async fn status(&self, node: usize) -> Option<ClusterStatus> {
-        self.callers.clients[node - 1].admin().status(STATUS_TIMEOUT).await.ok()
+        self.callers.client(node).admin().status(STATUS_TIMEOUT).await.ok()
     }
 
     async fn is_ready(&self, node: usize) -> bool {
@@ -423,15 +461,15 @@ impl<'c> PartialFaultInjector<'c> {
     }
 
     fn machine(&self, node: usize) -> &'c Machine {
-        &self.machines[node - 1]
+        self.callers.machine(node)
     }
 
     fn peers(&self, node: usize) -> impl Iterator<Item = usize> {
-        (1..=self.machines.len()).filter(move |peer| *peer != node)
+        (1..=self.callers.cluster.nodes()).filter(move |peer| *peer != node)
     }
 
     fn choose_node_except(&self, excluded: &[usize]) -> usize {
-        let nodes = (1..=self.machines.len()).filter(|node| !excluded.contains(node));
+        let nodes = (1..=self.callers.cluster.voters).filter(|node| !excluded.contains(node));
         choose(|rng| nodes.choose(rng)).expect("a cluster has at least three nodes")
     }
 }

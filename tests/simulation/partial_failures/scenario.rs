@@ -1,4 +1,4 @@
-//! Chooses the cluster and the faults of a simulation of partial failures.
+//! The slow and partial failures that one simulation injects.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -7,14 +7,10 @@ use jeton_harness::availability::TimeLimits;
 use jeton_server::config::Timing;
 use rand::Rng as _;
 
-use crate::node::ClusterConfig;
-use crate::regions::RegionRoundTrips;
-use crate::world::{chance, choose, with_independent_rng};
+use crate::world::{chance, choose, pick};
 
-/// The scenarios below this number are scripted, and as short as possible. The others are random.
-const FIRST_RANDOM_SCENARIO: u64 = 100;
 /// The duration of the faults in a random scenario.
-const FAULT_DURATION_S: Range<u64> = 60..180;
+const FAULT_DURATION_S: Range<u64> = 20..80;
 /// The time between the first and the second fault. Often the cluster is still reacting.
 const SECOND_FAULT_DELAY_MS: Range<u64> = 0..12_000;
 
@@ -71,7 +67,8 @@ const SUDDEN_FAULTS: [FaultKind; 8] = [
     FaultKind::Stopped,
 ];
 /// The faults whose preparation needs a healthy cluster, so that they can only be the first fault.
-const PREPARED_FAULTS: [FaultKind; 5] = [
+const PREPARED_FAULTS: [FaultKind; 6] = [
+    FaultKind::BlockedPort,
     FaultKind::BriefHang,
     FaultKind::SlowCatchUp,
     FaultKind::OlderDisk,
@@ -92,40 +89,61 @@ pub struct PartialFault {
     pub target: Target,
 }
 
-/// The plan of one simulation.
-#[derive(Debug)]
+/// One or two faults, and what else happens before their repair.
+#[derive(Debug, Clone, Copy)]
 pub struct Scenario {
-    pub cluster: ClusterConfig,
-    /// The setting `leader_priority` of each node.
-    pub priorities: Vec<u32>,
     pub first_fault: PartialFault,
     pub second_fault: Option<PartialFault>,
     pub second_fault_delay: Duration,
-    /// How long the faults last. They always outlast the time to notice.
+    /// How long the faults are observed. They always outlast the time to notice.
     pub duration: Duration,
+    /// Whether the spare node then replaces a member, if a majority works.
+    pub changes_members: bool,
+    /// Whether an outage follows, if a majority works.
+    pub has_outage: bool,
 }
 
 impl Scenario {
-    /// Returns the scenario with this number. With an odd number, the nodes are in three regions.
-    pub fn new(number: u64) -> Self {
-        let mut scenario = if number < FIRST_RANDOM_SCENARIO {
-            Self::scripted(number / 2)
-        } else {
-            Self::random()
-        };
-        if number % 2 == 1 {
-            scenario.cluster.timing = Timing::Regions;
-            scenario.cluster.regions = Some(RegionRoundTrips::random());
+    /// Returns the shortest scenario with one fault.
+    pub const fn single(kind: FaultKind, target: Target) -> Self {
+        Self {
+            first_fault: PartialFault { kind, target },
+            second_fault: None,
+            second_fault_delay: Duration::ZERO,
+            duration: Duration::ZERO,
+            changes_members: false,
+            has_outage: false,
         }
-        let hangs_disk =
-            |fault: PartialFault| matches!(fault.kind, FaultKind::HungDisk | FaultKind::BriefHang);
-        scenario.cluster.may_hang_disks =
-            hangs_disk(scenario.first_fault) || scenario.second_fault.is_some_and(hangs_disk);
-        scenario
     }
 
-    pub fn time_limits(&self) -> TimeLimits {
-        let limits = match self.cluster.timing {
+    /// Adds a second fault, which begins `delay` after the first.
+    pub const fn then(self, delay: Duration, kind: FaultKind, target: Target) -> Self {
+        Self {
+            second_fault: Some(PartialFault { kind, target }),
+            second_fault_delay: delay,
+            ..self
+        }
+    }
+
+    pub const fn lasting(self, duration: Duration) -> Self {
+        Self { duration, ..self }
+    }
+
+    pub fn random() -> Self {
+        let first = PartialFault::random(&[&SUDDEN_FAULTS[..], &PREPARED_FAULTS].concat());
+        let duration = Duration::from_secs(choose(|rng| rng.random_range(FAULT_DURATION_S)));
+        let scenario = Self::single(first.kind, first.target).lasting(duration);
+        if chance(40) {
+            return scenario;
+        }
+
+        let second = PartialFault::random(&SUDDEN_FAULTS);
+        let delay = Duration::from_millis(choose(|rng| rng.random_range(SECOND_FAULT_DELAY_MS)));
+        scenario.then(delay, second.kind, second.target)
+    }
+
+    pub fn time_limits(&self, timing: Timing) -> TimeLimits {
+        let limits = match timing {
             Timing::Local => TimeLimits::LOCAL,
             Timing::Regions => TimeLimits::REGIONS,
         };
@@ -137,99 +155,15 @@ impl Scenario {
         self.first_fault.kind == FaultKind::PacketLoss && self.second_fault.is_none()
     }
 
-    /// Node 1 is the first leader. The leadership moves to a higher priority after 30 s.
-    fn scripted(script: u64) -> Self {
-        match script {
-            0 => Self::single(FaultKind::HungDisk, Target::Leader),
-            1 => Self::single(FaultKind::LargePacketsFrom, Target::Leader),
-            2 => Self::single(FaultKind::HungDisk, Target::Follower),
-            3 => Self {
-                priorities: vec![1, 2, 1],
-                duration: Duration::from_secs(35),
-                ..Self::single(FaultKind::CutLink, Target::Follower)
-            },
-            4 => Self::single(FaultKind::SlowCatchUp, Target::Follower),
-            5 => Self::single(FaultKind::OlderDisk, Target::Follower),
-            6 => Self::single(FaultKind::ForeignCluster, Target::Follower),
-            7 => Self::single(FaultKind::UnreadableSector, Target::Leader),
-            8 => Self::single(FaultKind::FailingDisk, Target::Leader),
-            9 => Self::single(FaultKind::LargePacketsTo, Target::Leader),
-            10 => Self {
-                priorities: vec![2, 1, 1],
-                ..Self::single(FaultKind::BriefHang, Target::Leader)
-            },
-            12 => Self::single(FaultKind::InterruptedTransfer, Target::Follower),
-            13 => Self::single(FaultKind::BlockedPort, Target::Leader),
-            14 => Self::single(FaultKind::OlderDiskInElection, Target::Follower),
-            15 => Self::single(FaultKind::SlowPeerDisks(80), Target::Leader),
-            16 => Self::single(FaultKind::SlowPeerDisks(30), Target::Leader),
-            17 => Self::single(FaultKind::LossyLink, Target::Follower),
-            _ => Self {
-                duration: Duration::from_secs(600),
-                ..Self::single(FaultKind::PacketLoss, Target::Leader)
-            },
-        }
-    }
-
-    fn random() -> Self {
-        let first_fault = PartialFault::random(&[&SUDDEN_FAULTS[..], &PREPARED_FAULTS].concat());
-        let mut scenario = Self::single(first_fault.kind, first_fault.target);
-        scenario.duration = Duration::from_secs(choose(|rng| rng.random_range(FAULT_DURATION_S)));
-        if chance(60) {
-            scenario.second_fault = Some(PartialFault::random(&SUDDEN_FAULTS));
-            let delay_ms = choose(|rng| rng.random_range(SECOND_FAULT_DELAY_MS));
-            scenario.second_fault_delay = Duration::from_millis(delay_ms);
-        }
-
-        // Five voters survive two broken nodes.
-        let five_voters_percent = if scenario.second_fault.is_some() { 50 } else { 10 };
-        let voters = if chance(five_voters_percent) { 5 } else { 3 };
-        scenario.cluster.voters = voters;
-        scenario.cluster.has_host_names = chance(50);
-        scenario.cluster.treats_bases_as_large = chance(50);
-        scenario.priorities = vec![1; voters];
-        if chance(50) {
-            scenario.priorities.fill_with(|| choose(|rng| rng.random_range(0..3)));
-        }
-
-        // A separate generator keeps the scenarios of the seeds in `seeds.txt` as they are.
-        with_independent_rng(1, || {
-            if chance(8) {
-                scenario.first_fault.kind = FaultKind::BlockedPort;
-            }
-        });
-        scenario
-    }
-
-    /// Returns the shortest scenario with one fault, for three voters in one data centre.
-    fn single(kind: FaultKind, target: Target) -> Self {
-        let cluster = ClusterConfig {
-            voters: 3,
-            timing: Timing::Local,
-            regions: None,
-            changes_members: false,
-            supports_redis: true,
-            local_checks: false,
-            only_outages: false,
-            operations_min: 0,
-            has_host_names: true,
-            treats_bases_as_large: true,
-            may_hang_disks: false,
-        };
-        Self {
-            cluster,
-            priorities: vec![1; cluster.voters],
-            first_fault: PartialFault { kind, target },
-            second_fault: None,
-            second_fault_delay: Duration::ZERO,
-            duration: Duration::ZERO,
-        }
+    pub fn hangs_disk(&self) -> bool {
+        let mut faults = std::iter::once(self.first_fault).chain(self.second_fault);
+        faults.any(|fault| matches!(fault.kind, FaultKind::HungDisk | FaultKind::BriefHang))
     }
 }
 
 impl PartialFault {
     fn random(kinds: &[FaultKind]) -> Self {
-        let kind = kinds[choose(|rng| rng.random_range(0..kinds.len()))];
+        let kind = pick(kinds);
         let target = match kind {
             // Only a leader that stays in office knows what an older disk has lost.
             FaultKind::OlderDisk => Target::Follower,

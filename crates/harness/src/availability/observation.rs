@@ -8,11 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::Result;
 use jeton_client::admin::ClusterStatus;
 use tokio::time::Instant;
 
 use super::{TimeLimits, Topology};
+use crate::invariant::{Invariant, Violation};
+use crate::{uphold, violate};
 
 /// A change of the leader this soon after a fault is a failover, and is not judged as a hand-over.
 const FAILOVER_PERIOD: Duration = Duration::from_secs(10);
@@ -104,15 +106,20 @@ impl Observation {
     }
 
     /// Describes the violation that writes have failed after `node` was stopped.
-    pub fn describe_failed_stop(&self, node: usize) -> String {
-        let premise = if self.check_says_ok { "the check says OK" } else { "a majority works" };
-        format!("{premise}, but writes fail without node {}", node + 1)
+    pub fn describe_failed_stop(&self, node: usize) -> Violation {
+        let (invariant, premise) = if self.check_says_ok {
+            (Invariant::HonestCheck, "the check says OK")
+        } else {
+            (Invariant::Availability, "a majority works")
+        };
+        invariant.violation(format!("{premise}, but writes fail without node {}", node + 1))
     }
 
     /// Fails if the cluster has elected a leader, or has reported a critical problem.
     pub fn expect_no_alarm(&self) -> Result<()> {
         let Self { elections, critical_problems, .. } = self;
-        ensure!(
+        uphold!(
+            Stability,
             *elections == 0 && critical_problems.is_empty(),
             "false alarm: {elections} elections, and the critical problems {critical_problems:?}"
         );
@@ -160,7 +167,8 @@ impl Observation {
         }
 
         if let Some(time_since_deposed) = self.deposed_at.get(&leader.node).map(Instant::elapsed) {
-            ensure!(
+            uphold!(
+                HandOvers,
                 time_since_deposed >= RETURN_DELAY_MIN,
                 "a hand-over returns to the broken node {} after {time_since_deposed:.1?}",
                 leader.node + 1
@@ -177,7 +185,7 @@ impl Observation {
         self.update_write_gap();
         let gap = self.longest_write_gap;
         if gap > self.limits.write_gap && self.topology.has_working_majority() {
-            bail!("a majority works, but no write succeeds for {gap:.1?}");
+            violate!(Availability, "a majority works, but no write succeeds for {gap:.1?}");
         }
 
         if let Some(HandOver { successor, seen_at, serving_before }) = self.pending_hand_over {
@@ -185,7 +193,8 @@ impl Observation {
             if serving >= serving_before {
                 self.pending_hand_over = None;
             } else if seen_at.elapsed() > self.limits.notice {
-                bail!(
+                violate!(
+                    HandOvers,
                     "after a hand-over to node {}, {serving} nodes serve instead of \
                      {serving_before}",
                     successor + 1

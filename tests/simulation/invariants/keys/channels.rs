@@ -4,8 +4,9 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use futures::future::try_join_all;
+use jeton_harness::uphold;
 use rand::Rng as _;
 use tokio::io::AsyncBufReadExt as _;
 use tokio::time::{sleep, timeout};
@@ -50,8 +51,8 @@ pub(super) async fn run_round(callers: &Callers, round: usize) -> Result<usize> 
         anyhow::Ok(())
     };
 
-    let subscribers = try_join_all(callers.initial_voters().into_iter().map(&subscribe)).await?;
-    try_join_all(callers.initial_voters().into_iter().map(&publish)).await?;
+    let subscribers = try_join_all(callers.voters().into_iter().map(&subscribe)).await?;
+    try_join_all(callers.voters().into_iter().map(&publish)).await?;
     try_join_all(
         subscribers.into_iter().flatten().map(|subscriber| receive(subscriber, highest.get())),
     )
@@ -73,7 +74,11 @@ async fn receive(subscriber: Connection, last: usize) -> Result<()> {
                 return Ok(());
             }
         }
-        ensure!(line.trim() == number.to_string(), "node {node} sent {line:?} as message {number}");
+        uphold!(
+            RedisMessages,
+            line.trim() == number.to_string(),
+            "node {node} sent {line:?} as message {number}"
+        );
     }
     Ok(())
 }
