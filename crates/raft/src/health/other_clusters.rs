@@ -32,6 +32,7 @@ use jeton_core::read;
 use tokio::time::{Instant, sleep};
 
 use super::HealthMonitor;
+use crate::bootstrap::FIRST_MEMBERS_MAX;
 use crate::peer::JoinClient;
 use crate::peer::handler::ClusterView;
 use crate::peer::join_handler::ProbeResponse;
@@ -212,12 +213,31 @@ impl HealthMonitor {
         ClusterAge::new(self.replica.cluster(), position_base)
     }
 
-    /// Returns whether this cluster was created recently, or has no tenants.
+    /// Returns whether this cluster has no tenants, or was created recently and has all the members
+    /// that it has ever had.
     fn is_new_cluster(&self) -> bool {
         let now = self.replica.wall_clock();
         let created_at = self.own_age().created_at();
-        created_at.is_some_and(|time| now.since(time) < NEW_CLUSTER_AGE_MAX)
-            || self.has_no_tenants()
+        let is_recent = created_at.is_some_and(|time| now.since(time) < NEW_CLUSTER_AGE_MAX);
+        is_recent && !self.has_lost_member() || self.has_no_tenants()
+    }
+
+    /// Returns whether a member has been removed. `--join` may still name its address, which a
+    /// restarted node no longer recognizes.
+    fn has_lost_member(&self) -> bool {
+        let leadership = self.replica.leadership();
+        let boot_history = self.replica.peers().boot_ids().lock();
+        let has_met_former_member =
+            boot_history.peers.keys().any(|node| !leadership.has_member(*node));
+
+        // A node that was added after the removal has never met that member. But if it has the
+        // settings of the first members, it can count them.
+        let was_added = self.replica.id() > FIRST_MEMBERS_MAX && !self.was_restored();
+        let first_members =
+            leadership.members.iter().filter(|(node, _)| *node <= FIRST_MEMBERS_MAX);
+        let lacks_first_member =
+            was_added && first_members.count() < self.replica.config().bootstrap_expect;
+        has_met_former_member || lacks_first_member
     }
 
     /// Returns a problem for each address in `--join` at which another cluster responds.
