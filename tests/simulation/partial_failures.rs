@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs the scenario. The cluster must still have its initial voters.
 pub async fn run(callers: &Callers, scenario: &Scenario) -> Result<()> {
-    let limits = scenario.time_limits(callers.cluster.timing);
+    let limits = scenario.time_limits(&callers.cluster);
     let probe = AvailabilityProbe::new(callers.all_clients(), TENANT, limits, 0)?;
     sleep(if scenario.is_harmless() { PLACEMENT_TIME } else { WARM_UP_TIME }).await;
     wait_until_healthy(callers).await?;

@@ -38,6 +38,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for one call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// With local checks, a revocation waits this long for a member that doesn't confirm it.
+const REVOCATION_WAIT: Duration = Duration::from_millis(1_100);
 /// The size of the record that the probe writes before each revocation. It exceeds the MTU, so that
 /// the probe detects links that drop full-size packets.
 const RECORD_BYTES: usize = 2_000;
@@ -67,6 +69,13 @@ impl TimeLimits {
     #[must_use]
     pub fn with_slow_failover(self) -> Self {
         Self { write_gap: self.notice, ..self }
+    }
+
+    /// Allows for the time that a revocation waits for a broken member, if local checks are on.
+    #[must_use]
+    pub fn with_local_checks(self, are_on: bool) -> Self {
+        let wait = if are_on { REVOCATION_WAIT } else { Duration::ZERO };
+        Self { write_gap: self.write_gap + wait, ..self }
     }
 
     /// Returns how long an observation must last to poll each node after the detection timeout.

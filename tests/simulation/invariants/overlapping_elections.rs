@@ -30,6 +30,8 @@ use crate::world::now;
 /// The time that all followers need to receive a heartbeat from their new leader. From then on, the
 /// leader lease makes them refuse votes for other candidates.
 const LEASE_GRANT_DELAY: Duration = Duration::from_millis(300);
+/// The time in which a node reads its log. Until then, its status has no term.
+const START_DURATION: Duration = Duration::from_secs(1);
 
 /// Makes a newly elected leader lose its leadership through another candidate's vote request, and
 /// checks that the cluster soon has a leader again. The other candidate is the partitioned node
@@ -74,6 +76,7 @@ pub async fn check_vote_survives(callers: &Callers) -> Result<()> {
     vote_for(rival, &leader, node, &status(callers, node).await?).await?;
     callers.control.request(FaultRequest::Stop(node)).await;
     callers.control.request(FaultRequest::Start(node)).await;
+    sleep(START_DURATION).await;
 
     let term = status(callers, node).await?.term;
     uphold!(Votes, term > leader.term, "node {node} is back in term {term}, before its vote");

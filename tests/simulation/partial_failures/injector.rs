@@ -62,7 +62,7 @@ impl<'c> PartialFaultInjector<'c> {
     pub fn new(callers: &'c Callers, scenario: &Scenario) -> Self {
         Self {
             callers,
-            limits: scenario.time_limits(callers.cluster.timing),
+            limits: scenario.time_limits(&callers.cluster),
             election_timeout: callers.cluster.timing.timers().election_min,
             topology: Topology::new(callers.cluster.voters),
             nodes_to_restart: BTreeSet::new(),

@@ -7,6 +7,7 @@ use jeton_harness::availability::TimeLimits;
 use jeton_server::config::Timing;
 use rand::Rng as _;
 
+use crate::node::ClusterConfig;
 use crate::world::{chance, choose, pick};
 
 /// The duration of the faults in a random scenario.
@@ -142,12 +143,13 @@ impl Scenario {
         scenario.then(delay, second.kind, second.target)
     }
 
-    pub fn time_limits(&self, timing: Timing) -> TimeLimits {
-        let limits = match timing {
+    pub fn time_limits(&self, cluster: &ClusterConfig) -> TimeLimits {
+        let limits = match cluster.timing {
             Timing::Local => TimeLimits::LOCAL,
             Timing::Regions => TimeLimits::REGIONS,
         };
-        if self.second_fault.is_some() { limits.with_slow_failover() } else { limits }
+        let limits = if self.second_fault.is_some() { limits.with_slow_failover() } else { limits };
+        limits.with_local_checks(cluster.local_checks)
     }
 
     /// Returns whether the faults are so mild that the cluster must not react to them.

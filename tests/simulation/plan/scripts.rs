@@ -89,6 +89,12 @@ const SCRIPTS: &[Script] = &[
         plan.cluster.has_spare_node = true;
         plan
     }),
+    ("removed-members-address-is-reused", || {
+        let scenario = Scenario::single(ForeignCluster, Follower);
+        let mut plan = partial(Scenario { changes_members: true, has_outage: true, ..scenario });
+        plan.cluster.has_spare_node = true;
+        plan
+    }),
     ("leader-with-cut-link", || Plan {
         priorities: vec![2, 0, 2],
         ..partial(Scenario::single(CutLink, Leader).lasting(seconds(100)))

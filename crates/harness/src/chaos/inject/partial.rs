@@ -135,7 +135,8 @@ impl Injector<'_> {
     fn time_limits(&self, fault: Fault) -> TimeLimits {
         let has_regions = self.plan.round_trips.is_some();
         let limits = if has_regions { TimeLimits::REGIONS } else { TimeLimits::LOCAL };
-        if fault == Fault::Double { limits.with_slow_failover() } else { limits }
+        let limits = if fault == Fault::Double { limits.with_slow_failover() } else { limits };
+        limits.with_local_checks(self.plan.local_checks)
     }
 
     fn fault_duration(&self, fault: Fault) -> Duration {
