@@ -182,8 +182,8 @@ impl Introductions {
     /// directory, even after this node has restarted.
     async fn persist_boot_history(&self) {
         let Some(dir) = self.dir.upgrade() else { return };
-        let boot_history = self.boot_ids.lock().clone();
-        let write_result = worker::run("jeton-lives", move || boot_history.write(&dir)).await;
+        let boot_ids = Arc::clone(&self.boot_ids);
+        let write_result = worker::run("jeton-lives", move || boot_ids.write(&dir)).await;
         if let Err(error) = write_result.and_then(|written| written) {
             tracing::debug!(%error, "the incarnations of the members were not written");
         }
@@ -196,8 +196,7 @@ impl Introductions {
         if let Ok(Some(_)) = boot_history::read(&dir) {
             return Ok(());
         }
-        let boot_history = self.boot_ids.lock().clone();
-        boot_history.write(&dir)?;
+        self.boot_ids.write(&dir)?;
         tracing::warn!("the file LIVES was missing or damaged, and was written again");
         Ok(())
     }

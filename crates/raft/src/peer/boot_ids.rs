@@ -5,15 +5,22 @@
 //! faster. So a vote request and its response each name the receiver's latest boot id that the
 //! sender knows. A receiver that has never had this id neither votes nor counts the vote.
 
+use std::io;
+
 use jeton_core::planted::PlantedFault;
 use jeton_storage::boot_history::BootHistory;
+use jeton_storage::data_dir::DataDir;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::types::NodeId;
 
 /// The ids of this node's starts, and of the latest known start of each member.
 #[derive(Default)]
-pub struct BootIds(Mutex<BootHistory>);
+pub struct BootIds {
+    history: Mutex<BootHistory>,
+    /// Held while the history is copied and written, so that no older copy replaces a newer one.
+    write_lock: Mutex<()>,
+}
 
 /// A member knows a start of this node that its data directory doesn't contain.
 #[derive(Debug, thiserror::Error)]
@@ -29,11 +36,18 @@ impl From<OldCopy> for tonic::Status {
 impl BootIds {
     /// `history` must already include the current start.
     pub(crate) fn new(history: BootHistory) -> Self {
-        Self(Mutex::new(history))
+        Self { history: Mutex::new(history), write_lock: Mutex::default() }
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, BootHistory> {
-        self.0.lock()
+        self.history.lock()
+    }
+
+    /// Durably writes the current history to `dir`. Blocks.
+    pub(crate) fn write(&self, dir: &DataDir) -> io::Result<()> {
+        let _guard = self.write_lock.lock();
+        let history = self.lock().clone();
+        history.write(dir)
     }
 
     /// Returns the id of the latest start of `node` that this node knows.
