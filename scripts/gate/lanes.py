@@ -419,7 +419,8 @@ LONG = [
     Part(
         "long-fresh-seeds",
         STATIC,
-        'day=$(date -u +%Y%m%d); scripts/simulate --seeds "${day}000..${day}999"',
+        'day=$(date -u +%Y%m%d); scripts/simulate --seeds "${day}000..${day}999"; '
+        'scripts/simulate --scripts "${day}0..${day}3"',
         needs="cargo",
         locks="cargo",
     ),

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use jeton_client::admin::{ClusterStatus, SettingsChange};
+use jeton_client::admin::{Admin, ClusterStatus, SettingsChange};
 use jeton_client::{Client, Config, Reach, Tenant};
 use tokio::time::sleep;
 
@@ -115,6 +115,12 @@ impl Callers {
         let last_voter = self.cluster.voters + usize::from(self.spare_client.get().is_some());
         let removed_nodes = self.control.removed.borrow();
         (1..=last_voter).filter(|node| !removed_nodes.contains(node)).collect()
+    }
+
+    /// Returns an admin client for the leader, which alone can change the members. It may be the
+    /// spare node, which `cluster_client` doesn't know.
+    pub async fn leader_admin(&self) -> Result<Admin> {
+        Ok(self.client(self.leader_status().await?.0).admin())
     }
 
     /// Returns the leader and the other voters.

@@ -46,6 +46,7 @@ impl Run {
     /// Returns the run that the environment selects for this process, if any.
     pub fn from_env() -> Result<Option<Self>> {
         let Ok(seed) = std::env::var(SEED_ENV) else { return Ok(None) };
+        ensure!(std::env::args().len() == 1, "{SEED_ENV} replaces the tests: unset it to run them");
         let fault = std::env::var(FAULT_ENV).ok().map(|name| planted::find(&name)).transpose()?;
         let script = std::env::var(SCRIPT_ENV).ok();
         Ok(Some(Self { seed: seed.parse().context(SEED_ENV)?, script, fault }))

@@ -26,12 +26,11 @@ pub async fn replace(callers: &Callers, suspects: &[usize]) -> Result<()> {
     }
 
     let leaving_node = suspects.first().copied().unwrap_or_else(|| pick(&callers.voters()));
-    let change = async {
-        let id = add_spare_node(callers).await?;
-        let _ = callers.cluster_client.admin().transfer_leader(Some(id), ATTEMPT_TIMEOUT).await;
-        remove(callers, leaving_node).await
-    };
-    callers.control.features.during(Feature::MemberChanges, change).await
+    let id = add_spare_node(callers).await?;
+    let _ = callers.cluster_client.admin().transfer_leader(Some(id), ATTEMPT_TIMEOUT).await;
+    remove(callers, leaving_node).await?;
+    callers.control.features.set(Feature::MemberChanges, false);
+    Ok(())
 }
 
 /// Asks a leader to add the spare node while that leader reaches only the spare node. The addition
@@ -57,6 +56,7 @@ async fn add_spare_node(callers: &Callers) -> Result<u64> {
     let mut last_error = None;
     let id = loop {
         let (_, status) = callers.leader_status().await?;
+        callers.control.features.set(Feature::MemberChanges, true);
         match status.members.iter().find(|member| member.peer_address == address) {
             Some(member) if member.voter => break member.node_id,
             Some(_) => {}

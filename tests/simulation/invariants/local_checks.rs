@@ -58,12 +58,14 @@ pub async fn beside(callers: &Callers, step: impl Future<Output = Result<()>>) -
     let users = Users { callers };
     users.enable().await?;
     let user_tasks = try_join_all((0..USERS).map(|_| users.log_in_and_out()));
-    tokio::select! {
+    let result = tokio::select! {
         biased;
-        result = callers.control.features.during(Feature::LocalChecks, step) => result,
+        result = step => result,
         Err(error) = user_tasks => Err(error),
         never = users.change_setting() => match never {},
-    }
+    };
+    callers.control.features.set(Feature::LocalChecks, false);
+    result
 }
 
 /// Revokes logins just after each of `faults` has hit a follower, whose clock runs slow.
@@ -87,6 +89,7 @@ impl Users<'_> {
             ensure!(now() < deadline, "local checks can't be turned on: {error}");
             sleep_random(50..100).await;
         }
+        self.callers.control.features.set(Feature::LocalChecks, true);
         Ok(())
     }
 
@@ -97,6 +100,7 @@ impl Users<'_> {
         loop {
             sleep_random(1_000..5_000).await;
             if chance(50) {
+                self.callers.control.features.set(Feature::LocalChecks, false);
                 _ = admin.disable_local_checks(CALL_TIMEOUT / 10).await
             } else {
                 _ = admin

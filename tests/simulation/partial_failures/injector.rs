@@ -398,11 +398,11 @@ impl<'c> PartialFaultInjector<'c> {
     /// Removes a member, and adds its machine again with an empty disk.
     async fn replace(&self, member: &OutdatedMember) -> Result<()> {
         let OutdatedMember { node, id } = *member;
-        let admin = self.callers.cluster_client.admin();
         self.request(FaultRequest::Stop(node)).await;
 
         // A call may take effect although it fails, so the status decides.
         let is_removed = async || {
+            let Ok(admin) = self.callers.leader_admin().await else { return false };
             let _ = admin.remove_member(id, CALL_TIMEOUT).await;
             let Ok((_, status)) = self.callers.leader_status().await else { return false };
             status.members.iter().all(|member| member.node_id != id)
@@ -414,6 +414,7 @@ impl<'c> PartialFaultInjector<'c> {
         let address = self.callers.cluster.advertised_address(node);
         let is_voter = true;
         let is_added = async || {
+            let Ok(admin) = self.callers.leader_admin().await else { return false };
             let _ = admin.add_member(&address, is_voter, CALL_TIMEOUT).await;
             self.is_ready(node).await
         };

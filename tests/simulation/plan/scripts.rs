@@ -91,7 +91,8 @@ const SCRIPTS: &[Script] = &[
     }),
     ("removed-members-address-is-reused", || {
         let scenario = Scenario::single(ForeignCluster, Follower);
-        let mut plan = partial(Scenario { changes_members: true, has_outage: true, ..scenario });
+        let scenario = Scenario { changes_members: true, has_outage: true, ..scenario };
+        let mut plan = with_five_voters(partial(scenario));
         plan.cluster.has_spare_node = true;
         plan
     }),

@@ -68,7 +68,9 @@ pub fn run() -> Result<()> {
         }
         result.is_ok()
     });
-    ensure!(!passed.contains(&false), "some tests failed");
+    let failed_count = passed.iter().filter(|has_passed| !**has_passed).count();
+    println!("{} passed; {failed_count} failed", passed.len() - failed_count);
+    ensure!(failed_count == 0, "some tests failed");
     Ok(())
 }
 
