@@ -120,7 +120,8 @@ impl Plan {
     /// Returns the length of the simulation's ticks, to which all delays are rounded up.
     pub fn tick_ms(&self) -> u64 {
         let measures_latency = self.steps.iter().any(|step| matches!(step, Step::Latency));
-        // Long ticks save much CPU time, above all in a partial failure, where nodes are mostly idle.
+        // Long ticks save much CPU time, above all in a partial failure, where nodes are mostly
+        // idle.
         match (self.scenario(), self.cluster.regions) {
             _ if measures_latency => 2,
             (Some(_), Some(_)) => 10,

@@ -43,9 +43,8 @@ pub fn measure(seeds: &str) -> Result<()> {
         let (invariant, script) = planted::expectation(fault);
         let Finds { by_invariant, otherwise } = count_finds(&seeds, None, fault, invariant)?;
         let scripted = count_finds(&seeds, Some(script), fault, invariant)?.by_invariant;
-        println!(
-            "| `{fault:?}` | `{invariant:?}` | {by_invariant} | {otherwise} | `{script}` | {scripted} |"
-        );
+        let drawn_columns = format!("`{invariant:?}` | {by_invariant} | {otherwise}");
+        println!("| `{fault:?}` | {drawn_columns} | `{script}` | {scripted} |");
         if scripted * 4 < seeds.len() {
             weak_scripts.push(fault);
         }
