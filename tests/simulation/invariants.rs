@@ -10,4 +10,5 @@ pub mod local_checks;
 pub mod outages;
 pub mod overlapping_elections;
 pub mod replicas;
+pub mod restarts;
 pub mod times;

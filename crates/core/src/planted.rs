@@ -105,11 +105,17 @@ faults! {
     UnnoticedStall,
     /// Injected bug: a node takes part in elections although a member knows it as an old copy.
     OutdatedVote,
-    /// Injected bug: a disk that is too slow for an election counts as healthy.
+    /// Injected bug: a disk that is too slow for a timely election counts as healthy.
     UnnoticedSlowDisk,
     /// Injected bug: a distant follower sometimes waits for the leader's reply to a command that it
     /// has already applied.
     MissedShortcut,
+    /// Injected bug: a node campaigns without a pause, however many elections have failed.
+    EagerCandidate,
+    /// Injected bug: a node remembers only its last thousand starts.
+    ForgottenStarts,
+    /// Injected bug: a node supports a candidate whose log lacks entries that the node has applied.
+    ShortenedLog,
 }
 
 /// The number of the enabled fault, or `u8::MAX` if there is none.

@@ -46,7 +46,9 @@ pub enum Invariant {
     Votes,
     /// A node that has lost acknowledged entries neither serves nor votes.
     OldCopies,
-    /// A node with an intact disk keeps running.
+    /// A node whose log has lost its end elects no leader that lacks what the node has applied.
+    LostTails,
+    /// A node with an intact disk keeps running, however often it has crashed.
     IntactNodes,
     /// If a majority has working disks and links, writes succeed in time.
     Availability,

@@ -145,11 +145,11 @@ impl Timers {
         self.heartbeat / 2
     }
 
-    /// The longest fsync with which an election succeeds. The candidate's fsync, a round trip and
-    /// a voter's fsync follow each other, and must end before the election times out.
+    /// The longest fsync with which an election succeeds without a backoff. The candidate's fsync,
+    /// a round trip and a voter's fsync follow each other, and must end before its timeout.
     pub(crate) fn fsync_max(&self) -> Duration {
         if PlantedFault::UnnoticedSlowDisk.is_planted() {
-            return self.election_max * 2;
+            return self.election_max * 10;
         }
         self.election_min / 3
     }

@@ -108,7 +108,7 @@ struct NodeResources {
     /// Stops the peer server when a value is sent, or when the sender is dropped.
     server_shutdown: oneshot::Sender<()>,
     checkpointer: jeton_storage::state::Checkpointer,
-    apply_watchdog: Option<Arc<crate::store::apply_watch::ApplyWatchdog>>,
+    apply_watchdog: Arc<crate::store::apply_watch::ApplyWatchdog>,
     data_dir: Arc<jeton_storage::data_dir::DataDir>,
 }
 
@@ -808,9 +808,7 @@ async fn stop(parts: &NodeComponents, resources: NodeResources) {
     let apply_watchdog = resources.apply_watchdog;
     let state = replica.state().clone();
     let close_storage = worker::run("jeton-stop", move || {
-        if let Some(watch) = apply_watchdog {
-            watch.close();
-        }
+        apply_watchdog.close();
         drop(checkpointer);
         state.close();
         log.shutdown();

@@ -22,6 +22,7 @@
 //! announces the new address and proves its identity: [`crate::membership::introductions`].
 
 mod addresses;
+pub(crate) mod applied_floor;
 pub(crate) mod boot_ids;
 mod client;
 pub(crate) mod convert;

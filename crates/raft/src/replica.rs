@@ -34,6 +34,7 @@ use tokio::time::Instant;
 
 use crate::config::NodeConfig;
 use crate::peer::Peers;
+use crate::peer::applied_floor::AppliedFloor;
 use crate::peer::boot_ids::BootIds;
 use crate::peer::handler::NodeIdentity;
 use crate::peer::member_names::MemberNames;
@@ -122,6 +123,7 @@ impl Replica {
             skipped,
             older_cluster_state: yield_state,
             watchdog,
+            applied_before,
         } = stores;
         let sync_log = {
             let log = log.clone();
@@ -161,7 +163,11 @@ impl Replica {
 
         let peers =
             Peers::new(dependencies.connector.clone(), identity, Arc::clone(&dependencies.disk))
-                .for_replication(&config, boot_ids, Arc::clone(&progress.follower_waiters));
+                .for_replication(&config, boot_ids, Arc::clone(&progress.follower_waiters))
+                .for_elections(
+                    AppliedFloor(applied_before),
+                    Arc::clone(&log_store.election_backoff),
+                );
         names.set_addresses(Arc::clone(peers.addresses()));
 
         let raft_config = config.to_openraft_config(identity.cluster.to_string());

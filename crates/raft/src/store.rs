@@ -1,6 +1,6 @@
 //! The log and the state machine as openraft uses them, on top of `jeton_storage`.
 
-mod applied_file;
+pub(crate) mod applied_file;
 pub(crate) mod applier;
 pub(crate) mod apply_watch;
 pub(crate) mod awaited_replies;

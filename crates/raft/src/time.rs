@@ -4,6 +4,7 @@
 pub(crate) mod backoff;
 pub(crate) mod clock;
 pub(crate) mod cluster_clock;
+pub(crate) mod election_backoff;
 pub(crate) mod flapping;
 pub(crate) mod stalls;
 pub(crate) mod work;

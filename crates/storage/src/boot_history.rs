@@ -5,7 +5,8 @@
 //! *life*. The node appends it to `<data>/LIVES` before reporting it to any peer. Each member
 //! stores the latest boot id that it has seen from every peer. The peer's real directory has that
 //! id in its history. A copy that was made before that boot never has it, however often the copy is
-//! started.
+//! started. No id is ever dropped: a member may know only the oldest one, after any number of
+//! crashes.
 //!
 //! | a crash after | leaves |
 //! |---|---|
@@ -18,16 +19,13 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use jeton_core::planted::PlantedFault;
+
 use crate::data_dir::{DataDir, Incarnation, LIVES};
 use crate::disk;
 
 const MAGIC: [u8; 8] = *b"JETONLIV";
 const FORMAT: u32 = 1;
-/// The maximum number of its own boot ids that a node stores. Each start adds one id.
-///
-/// If a node restarts this often without contact with a peer, it drops the last id that the peer
-/// has seen. The peer then mistakes the node's data directory for an old copy.
-const BOOT_IDS_MAX: usize = 1024;
 /// Encoded size of a peer's node id, incarnation and latest boot id.
 const PEER_BYTES: usize = 8 + 16 + 8;
 
@@ -58,7 +56,7 @@ impl BootHistory {
     pub fn record_boot(dir: &DataDir, boot_id: u64) -> io::Result<Self> {
         let previous_history = read(dir)?;
         let mut history = previous_history.clone().unwrap_or_default();
-        if history.boot_ids.len() >= BOOT_IDS_MAX {
+        if PlantedFault::ForgottenStarts.is_planted() && history.boot_ids.len() >= 1_000 {
             history.boot_ids.remove(0);
         }
         history.boot_ids.push(boot_id);
@@ -191,14 +189,13 @@ mod tests {
     }
 
     #[test]
-    fn oldest_boot_id_is_dropped_at_the_limit() {
+    fn no_boot_id_is_ever_dropped() {
         let disk = MemDisk::new();
         let dir = open(&disk);
-        let history =
-            BootHistory { boot_ids: (0..BOOT_IDS_MAX as u64).collect(), ..BootHistory::default() };
+        let history = BootHistory { boot_ids: (0..100_000).collect(), ..BootHistory::default() };
         history.write(&dir).unwrap();
-        let boot_ids = BootHistory::record_boot(&dir, 7_777).unwrap().boot_ids;
-        assert_eq!((boot_ids.len(), boot_ids[0], boot_ids.last()), (BOOT_IDS_MAX, 1, Some(&7_777)));
+        let boot_ids = BootHistory::record_boot(&dir, 100_000).unwrap().boot_ids;
+        assert!(boot_ids.into_iter().eq(0..=100_000));
     }
 
     #[test]

@@ -8,17 +8,20 @@ use futures::future::{FutureExt as _, select_ok};
 use jeton_client::{NewRecord, Tenant, digest};
 use jeton_harness::uphold;
 use jeton_server::config::Timing;
+use rand::Rng as _;
 use tokio::time::sleep;
 
 use crate::callers::{CALL_TIMEOUT, Callers};
 use crate::control::FaultRequest;
-use crate::world::now;
+use crate::world::{choose, now};
 
 /// The time that HTTP/2 keepalive pings need to detect that a one-way partition has broken a
 /// connection.
 const FAILURE_DETECTION_DELAY: Duration = Duration::from_secs(2);
 /// The time in which every node notices that it can't serve, or that its clock is wrong.
 const TROUBLE_DURATION: Duration = Duration::from_secs(8);
+/// With slow disks, a failover may take as long as this many fsyncs.
+const SLOW_FAILOVER_FSYNCS_MAX: u32 = 25;
 
 /// Returns the maximum time until an unreachable leader is replaced.
 fn election_timeout(timing: Timing) -> Duration {
@@ -82,6 +85,28 @@ pub async fn verify(callers: &Callers) -> Result<()> {
 
     println!("writes after {after_faults:?}, and {without_leader:?} without the leader");
     callers.control.request(FaultRequest::HealAll).await;
+    Ok(())
+}
+
+/// Stops the leader while each fsync takes `fsync_time`, and checks that a write succeeds in time.
+pub async fn check_slow_election(callers: &Callers, fsync_time: Duration) -> Result<()> {
+    let set_fsync_time =
+        |time| callers.machines.iter().for_each(|machine| machine.extra_fsync_time.set(time));
+    let (leader, followers) = callers.leader_and_followers().await?;
+    set_fsync_time(fsync_time);
+    sleep(choose(|rng| rng.random_range(Duration::ZERO..fsync_time * 10))).await;
+
+    callers.control.request(FaultRequest::Stop(leader)).await;
+    let started_at = now();
+    let limit = fsync_time * SLOW_FAILOVER_FSYNCS_MAX;
+    let tenant = callers.tenant_on(followers[0])?;
+    let write = tenant.put_record(NewRecord::new("alive", digest("alive")), limit).await;
+    uphold!(Availability, write.is_ok(), "no write succeeds within {limit:?}: {write:?}");
+    println!("writes after {:?} with fsyncs of {fsync_time:?}", now() - started_at);
+
+    set_fsync_time(Duration::ZERO);
+    callers.control.request(FaultRequest::Start(leader)).await;
+    sleep(TROUBLE_DURATION).await;
     Ok(())
 }
 

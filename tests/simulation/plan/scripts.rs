@@ -37,6 +37,11 @@ const SCRIPTS: &[Script] = &[
         ])
     }),
     ("failover", || Plan::new([Step::Failover])),
+    ("slow-election", || {
+        Plan::new([200, 400, 1_000].map(|fsync_ms| Step::SlowElection { fsync_ms }))
+    }),
+    ("crash-loop", || Plan::new([Step::CrashLoop, Step::Replicas])),
+    ("lost-tail", || Plan::new([Step::LostTail, Step::Replicas])),
     ("retry", || Plan::new([Step::Retry, Step::Replicas])),
     ("delayed-requests", || Plan::new([Step::DelayedRequests])),
     ("lease", || Plan::new([Step::Lease])),
@@ -65,7 +70,7 @@ const SCRIPTS: &[Script] = &[
     ("brief-hang", || Plan { priorities: vec![2, 1, 1], ..single(BriefHang, Leader) }),
     ("failing-disk", || single(FailingDisk, Leader)),
     ("slow-disks", || single(SlowPeerDisks(30), Leader)),
-    ("very-slow-disks", || single(SlowPeerDisks(80), Leader)),
+    ("very-slow-disks", || single(SlowPeerDisks(400), Leader)),
     ("unreadable-sector", || single(UnreadableSector, Leader)),
     ("older-disk", || single(OlderDisk, Follower)),
     ("older-disk-in-election", || single(OlderDiskInElection, Follower)),

@@ -12,7 +12,7 @@ use crate::control::FaultRequest;
 use crate::invariants::local_checks::{self, FollowerFault};
 use crate::invariants::{
     acknowledged, delayed_requests, latency, liveness, outages, overlapping_elections, replicas,
-    times,
+    restarts, times,
 };
 use crate::partial_failures::{self, Scenario};
 use crate::world::choose;
@@ -42,6 +42,11 @@ pub enum Step {
     /// Revocations in the worst cases for local checks.
     Revocations(&'static [FollowerFault]),
     Failover,
+    SlowElection {
+        fsync_ms: u64,
+    },
+    CrashLoop,
+    LostTail,
     DelayedRequests,
     Retry,
     Latency,
@@ -82,6 +87,11 @@ impl Step {
             }
             Self::Revocations(faults) => local_checks::verify(callers, faults).await,
             Self::Failover => liveness::verify(callers).await,
+            Self::SlowElection { fsync_ms } => {
+                liveness::check_slow_election(callers, Duration::from_millis(fsync_ms)).await
+            }
+            Self::CrashLoop => restarts::check_crash_loop(callers).await,
+            Self::LostTail => restarts::check_lost_tail(callers).await,
             Self::DelayedRequests => delayed_requests::verify(callers).await,
             Self::Retry => delayed_requests::check_retry(callers).await,
             Self::Latency => latency::verify(callers).await,

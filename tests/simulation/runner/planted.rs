@@ -54,6 +54,9 @@ pub fn expectation(fault: PlantedFault) -> (Invariant, &'static str) {
         F::OutdatedVote => (I::OldCopies, "older-disk-in-election-in-regions"),
         F::UnnoticedStall => (I::HonestCheck, "hung-follower-in-regions"),
         F::UnnoticedSlowDisk => (I::HonestCheck, "very-slow-disks"),
+        F::EagerCandidate => (I::Availability, "slow-election"),
+        F::ForgottenStarts => (I::IntactNodes, "crash-loop"),
+        F::ShortenedLog => (I::LostTails, "lost-tail"),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Detects a disk on which every fsync is slow, or many are very slow.
 //!
 //! Such a member never falls far behind, because each fsync covers all entries that have arrived.
-//! But once the cluster needs it for a majority, elections and writes time out.
+//! But once the cluster needs it for a majority, elections and writes are slow.
 
 use std::time::Duration;
 
@@ -57,8 +57,9 @@ impl SlowDiskDetector {
 
     pub(super) fn alarm(&self) -> Option<Alarm> {
         let latency_ms = self.is_reported.then_some(self.slow_latency)?.as_millis();
-        let description =
-            format!("its disk takes {latency_ms} ms for a write, which is too slow for elections");
+        let description = format!(
+            "its disk takes {latency_ms} ms for a write, which delays writes and elections"
+        );
         let advice = "check that disk and its load; if it can't be faster, lengthen the timers on \
                       all nodes (timing = \"regions\", or a higher election_min_ms)";
         Some(Alarm::new(AlarmKind::DiskSlow, description, advice))

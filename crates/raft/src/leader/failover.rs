@@ -244,7 +244,8 @@ async fn campaign_again(replica: &Replica, current: &Leadership, deposed_vote: V
     let release_requests = others.map(|(node, member)| {
         replica.peers().release_lease(*node, member, deposed_vote, round_trip)
     });
-    join(join_all(release_requests), sleep(round_trip)).await;
+    let pause = round_trip.max(replica.peers().election_backoff().remaining_pause());
+    join(join_all(release_requests), sleep(pause)).await;
 
     if replica.health() != NodeHealth::Stopping {
         tracing::info!("this node was deposed just after its election: it campaigns again");

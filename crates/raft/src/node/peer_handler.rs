@@ -18,6 +18,7 @@ use super::NodeComponents;
 use crate::health::status::NodeStatus;
 use crate::host::worker;
 use crate::maintenance::state_repair;
+use crate::peer::applied_floor::AppliedFloor;
 use crate::peer::boot_ids::BootIds;
 use crate::peer::handler::{
     ClusterView, Forwarded, HealthReport, Introduction, IntroductionResponse, PeerHandler,
@@ -54,6 +55,10 @@ impl PeerHandler for NodeComponents {
 
     fn boot_ids(&self) -> Arc<BootIds> {
         Arc::clone(self.replica.peers().boot_ids())
+    }
+
+    fn applied_floor(&self) -> AppliedFloor {
+        self.replica.peers().applied_floor()
     }
 
     fn raft(&self) -> &Raft {

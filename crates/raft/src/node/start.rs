@@ -153,7 +153,7 @@ impl OpenedNode {
         // Watch for a full disk before the replica starts, because its log replay may fill the
         // disk.
         let log_full = disk_space::watch_log(&stores.stores.log);
-        let watchdog = stores.watchdog.clone();
+        let watchdog = Arc::clone(&stores.watchdog);
 
         let (replica, checkpointer) =
             Replica::start(config, &dependencies, identity, stores, boot_ids, &names).await?;

@@ -33,6 +33,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::addresses::MemberAddresses;
+use super::applied_floor::AppliedFloor;
 use super::boot_ids::BootIds;
 use super::convert::health::{alarm_to_pb, health_from_pb};
 use super::convert::{
@@ -52,6 +53,7 @@ use super::pb::raft_service_client::RaftServiceClient;
 use super::{MESSAGE_BYTES_MAX, pb};
 use crate::config::{NodeConfig, Timers};
 use crate::store::follower_waiters::FollowerWaiters;
+use crate::time::election_backoff::ElectionBackoff;
 use crate::types::leadership::{ConfirmedIndex, LeadershipId};
 use crate::types::{AppendResult, LogId, Member, NodeId, TypeConfig, Vote};
 use acknowledgements::Acknowledgements;
@@ -81,6 +83,8 @@ pub struct Peers {
     connections: Arc<Connections>,
     addresses: Arc<MemberAddresses>,
     boot_ids: Arc<BootIds>,
+    applied_floor: AppliedFloor,
+    election_backoff: Arc<ElectionBackoff>,
     recipients: Arc<LogRecipients>,
     acknowledgements: Arc<Acknowledgements>,
     base_requests: Arc<BaseRequests>,
@@ -110,6 +114,8 @@ impl Peers {
             connections: Arc::new(Connections::new(connector)),
             addresses: Arc::default(),
             boot_ids: Arc::default(),
+            applied_floor: AppliedFloor::default(),
+            election_backoff: Arc::default(),
             recipients: Arc::default(),
             acknowledgements: Arc::default(),
             base_requests: Arc::default(),
@@ -136,6 +142,15 @@ impl Peers {
     ) -> Self {
         let own_address = Some(config.peer_addr.as_str().into());
         Self { waiters, timers: config.timers, own_address, boot_ids: Arc::new(boot_ids), ..self }
+    }
+
+    /// Sets what keeps this node from campaigning.
+    pub(crate) fn for_elections(
+        self,
+        applied_floor: AppliedFloor,
+        election_backoff: Arc<ElectionBackoff>,
+    ) -> Self {
+        Self { applied_floor, election_backoff, ..self }
     }
 
     /// Returns and clears the error of the last snapshot transfer that may have failed because this
@@ -179,6 +194,16 @@ impl Peers {
     /// The boot ids of this node and of the members.
     pub(crate) fn boot_ids(&self) -> &Arc<BootIds> {
         &self.boot_ids
+    }
+
+    /// The shortest log that this node helps to elect.
+    pub(crate) fn applied_floor(&self) -> AppliedFloor {
+        self.applied_floor
+    }
+
+    /// The pause that this node makes before it campaigns.
+    pub(crate) fn election_backoff(&self) -> &ElectionBackoff {
+        &self.election_backoff
     }
 
     /// The entries that the followers have acknowledged to this leader.

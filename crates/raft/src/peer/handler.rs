@@ -16,6 +16,7 @@ use jeton_storage::data_dir::Incarnation;
 use jeton_tls::SubjectAltNames;
 use tokio::time::Instant;
 
+use super::applied_floor::AppliedFloor;
 use super::boot_ids::BootIds;
 /// How well a member is suited to lead. `peer.proto` describes the fields.
 pub use super::pb::Candidacy;
@@ -50,6 +51,11 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// Returns the boot ids by which elections recognize an old copy of a data directory.
     fn boot_ids(&self) -> Arc<BootIds> {
         Arc::default()
+    }
+
+    /// Returns the shortest log that this node helps to elect.
+    fn applied_floor(&self) -> AppliedFloor {
+        AppliedFloor::default()
     }
 
     /// Returns the openraft instance, which handles appends, votes, pre-votes, snapshots and

@@ -293,6 +293,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
 
         let is_transfer = request.get_ref().leadership_transfer;
         let mut request = vote_request_from_pb(request.into_inner())?;
+        node.handler.applied_floor().check(&request)?;
         // Releases up to 0.3.0 don't name the leader that has requested the election. Assume that
         // it is this node's leader, whose lease would otherwise prevent the vote.
         if is_transfer && request.leadership_transfer_from.is_none() {
@@ -312,6 +313,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         let boot_ids = node.handler.boot_ids();
         boot_ids.check_own(vote.voter_boot_id)?;
         let request = vote_request_from_pb(vote)?;
+        node.handler.applied_floor().check(&request)?;
 
         // Reject the pre-vote if the current leader is known to be reachable.
         let response = match node.handler.protected_vote() {

@@ -3,7 +3,7 @@
 //! If a command crashes or hangs every node, an operator can [skip](super::skipped_commands) it.
 //! Skipping a command that was already applied would undo an acknowledged write, so a starting node
 //! checks this file first. The state can't show what was applied, because a crash resets it to its
-//! last checkpoint.
+//! last checkpoint. [Elections](crate::peer::applied_floor) use the index, too.
 //!
 //! The [watchdog](super::apply_watch), which monitors running commands, writes the file. A command
 //! that fails, or takes too much time or memory, is a *suspect*. The stored index is either *exact*

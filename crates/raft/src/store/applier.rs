@@ -82,7 +82,7 @@ pub(crate) struct Applier {
     /// The number of upcoming entries that the Raft task passes to the apply thread without trying
     /// to apply them itself.
     inline_backoff: u32,
-    /// Logs commands that may stop the node. `None` in offline tools and simulations.
+    /// Logs commands that may stop the node. `None` in offline tools.
     watchdog: Option<Arc<ApplyWatchdog>>,
     /// Logs why entries were slow. `None` in offline tools.
     slow_entries: Option<Arc<SlowEntries>>,
@@ -133,16 +133,12 @@ impl Applier {
 
     /// Attaches a watchdog. Replayed entries are then never applied inline, since only the apply
     /// thread is monitored.
-    pub(crate) fn with_watchdog(self, watchdog: Option<Arc<ApplyWatchdog>>) -> Self {
+    pub(crate) fn with_watchdog(self, watchdog: Arc<ApplyWatchdog>) -> Self {
         let next_index = |id: Option<LogId>| id.map_or(0, |id| id.index() + 1);
         let entries_to_replay =
             next_index(self.last_log_id_at_startup).saturating_sub(next_index(self.last_applied));
-        let inline_backoff = if watchdog.is_some() {
-            u32::try_from(entries_to_replay).unwrap_or(u32::MAX)
-        } else {
-            0
-        };
-        Self { inline_backoff, watchdog, ..self }
+        let inline_backoff = u32::try_from(entries_to_replay).unwrap_or(u32::MAX);
+        Self { inline_backoff, watchdog: Some(watchdog), ..self }
     }
 
     pub(super) fn with_slow_entries(self, slow_entries: Arc<SlowEntries>) -> Self {

@@ -63,6 +63,8 @@ pub(crate) struct ApplyWatchdog {
     is_replaying: AtomicBool,
     replay: Mutex<Option<ApplyingFile>>,
     applied_file: AppliedFile,
+    /// Whether a thread polls the commands, and writes the `APPLIED` file.
+    has_thread: bool,
 }
 
 struct WatchedEntry {
@@ -86,6 +88,16 @@ impl ApplyWatchdog {
         Ok(watchdog)
     }
 
+    /// Creates a watchdog for a simulation, which has no threads. It writes the `APPLIED` file
+    /// after each entry.
+    pub(crate) fn without_thread(
+        dir: &DataDir,
+        cluster: ClusterId,
+        replay_upto: Option<u64>,
+    ) -> Arc<Self> {
+        Arc::new(Self { has_thread: false, ..Self::new(dir, cluster, replay_upto) })
+    }
+
     fn new(dir: &DataDir, cluster: ClusterId, replay_upto: Option<u64>) -> Self {
         let replay = ApplyingFile::open(dir, replay_upto);
         Self {
@@ -95,6 +107,7 @@ impl ApplyWatchdog {
             is_replaying: AtomicBool::new(replay.is_some()),
             applied_file: AppliedFile::open(dir, replay.is_some()),
             replay: Mutex::new(replay),
+            has_thread: true,
         }
     }
 
@@ -154,6 +167,9 @@ impl ApplyWatchdog {
     /// Records that the entry at `index` has taken effect. Call this before sending its replies.
     pub(crate) fn record_applied(&self, index: u64) {
         self.applied_file.advance(index, self.is_replaying.load(Ordering::Relaxed));
+        if !self.has_thread {
+            self.applied_file.write();
+        }
     }
 
     /// Records that the node has stopped and sends no more replies.

@@ -35,6 +35,7 @@ use super::applier::EntryChunk;
 use super::skipped_commands::SkippedCommands;
 use super::slow_entries::SlowEntries;
 use super::timeline::EntryTimeline;
+use crate::time::election_backoff::ElectionBackoff;
 use crate::types::durations::DurationHistogram;
 use crate::types::encoding::{
     decode_log_id, decode_record, decode_record_header, decode_vote, encode_log_id, encode_record,
@@ -64,6 +65,8 @@ pub struct LogStore {
     /// The latency of appends, including the fsync.
     pub(crate) append_latencies: Arc<DurationHistogram>,
     pub(super) slow_entries: Arc<SlowEntries>,
+    /// Follows the votes and commits that are saved here.
+    pub(crate) election_backoff: Arc<ElectionBackoff>,
     /// The write times of entries, if tracing is enabled.
     pub(crate) timeline: Option<Arc<EntryTimeline>>,
     /// The commands that an operator has configured this node not to apply, or `None` if there are
@@ -112,6 +115,7 @@ impl LogStore {
             append_counts,
             append_latencies,
             slow_entries: Arc::default(),
+            election_backoff: Arc::default(),
             timeline: None,
             skipped: None,
         })
@@ -383,8 +387,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
         let (callback, write_finished) = completion_channel();
         self.log.save_vote(encode_vote(vote), callback);
-        write_finished.await?;
+        // The news that the candidate has won binds this node to nothing new, and precedes that
+        // leader's entries in the log. Waiting for it would double the fsyncs of an election.
+        let is_same_candidate =
+            self.persisted_vote().is_some_and(|saved| saved.leader_id == vote.leader_id);
+        if !is_same_candidate {
+            write_finished.await?;
+        }
         self.shared.lock().vote = Some(*vote);
+        self.election_backoff.record_vote(vote.leader_id.term);
         Ok(())
     }
 
@@ -392,6 +403,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if let Some(id) = committed {
             self.log.save_committed(encode_log_id(&id));
             self.shared.lock().committed = Some(id);
+            self.election_backoff.record_commit(id.committed_leader_id().term);
         }
         Ok(())
     }

@@ -15,6 +15,7 @@ use jeton_storage::log::{LogOptions, LogState, RaftLog};
 use jeton_storage::ownership::NodeDirs;
 use jeton_storage::state::{LostState, State, StateOptions};
 
+use super::applied_file::AppliedIndex;
 use super::apply_watch::ApplyWatchdog;
 use super::older_cluster::OlderClusterState;
 use super::skipped_commands::SkippedCommands;
@@ -35,8 +36,10 @@ pub(crate) struct ClaimedStores {
     pub(crate) stores: Stores,
     pub(crate) skipped: SkippedCommands,
     pub(crate) older_cluster_state: OlderClusterState,
-    /// Logs commands that may stop the node. `None` in a simulation, which has no threads.
-    pub(crate) watchdog: Option<Arc<ApplyWatchdog>>,
+    /// Logs commands that may stop the node.
+    pub(crate) watchdog: Arc<ApplyWatchdog>,
+    /// The highest index that earlier runs are known to have applied.
+    pub(crate) applied_before: u64,
 }
 
 /// Opens the log. [`open_state`] then checks that it belongs to this node.
@@ -184,7 +187,7 @@ impl Stores {
         let dir = Arc::clone(dir);
         let to_skip = config.skip_commands.clone();
         let accepted_clusters = config.other_clusters.clone();
-        let needs_watchdog = !background::is_simulated();
+        let is_simulated = background::is_simulated();
         let log_dir = log_dir(config);
         let state_dir = state_dir(config);
 
@@ -201,14 +204,36 @@ impl Stores {
 
             // If the log is ahead of the state, the entries up to this index remain to be applied.
             let replay_upto = self.log.state().last.filter(|last| Some(*last) > applied_index);
-            let watchdog = if needs_watchdog {
-                Some(ApplyWatchdog::start(&dir, cluster, replay_upto).map_err(StartError::Thread)?)
+            let applied_before = AppliedIndex::read(&dir).index;
+            warn_of_lost_entries(&self.log, applied_index, applied_before);
+            let watchdog = if is_simulated {
+                ApplyWatchdog::without_thread(&dir, cluster, replay_upto)
             } else {
-                None
+                ApplyWatchdog::start(&dir, cluster, replay_upto).map_err(StartError::Thread)?
             };
-            Ok(ClaimedStores { stores: self, skipped, older_cluster_state, watchdog })
+            Ok(ClaimedStores {
+                stores: self,
+                skipped,
+                older_cluster_state,
+                watchdog,
+                applied_before,
+            })
         };
         worker::run("jeton-claim", claim).await.map_err(StartError::Thread)?
+    }
+}
+
+/// Warns if the log and the state end before an entry that the node has applied. That is no reason
+/// to refuse the start: a node may apply an entry that a majority has synced before its own fsync.
+fn warn_of_lost_entries(log: &RaftLog, state_index: Option<u64>, applied_index: u64) {
+    let last_index = log.state().last.max(state_index).unwrap_or(0);
+    if last_index < applied_index {
+        tracing::warn!(
+            last_index,
+            applied_index,
+            "the log lacks entries that this node has applied: its disk may lose synced writes. \
+             Only another member can supply them"
+        );
     }
 }
 

@@ -108,7 +108,7 @@ impl PeerNetwork {
     async fn request_vote(&self, rpc: &VoteRequest, option: &RPCOption) -> VoteResult {
         let address = &self.address();
         let mut client = self.peers.raft_client(self.target, address, Lane::Liveness)?;
-        let message = self.vote_message(rpc);
+        let message = self.vote_message(address, rpc)?;
         let call = client.vote(self.peers.request_to(message, self.target));
         let mut call =
             pin!(call_with_timeout(option.hard_ttl() + LATE_VOTE_TIMEOUT, address, call));
@@ -129,7 +129,7 @@ impl PeerNetwork {
     async fn request_pre_vote(&self, rpc: &VoteRequest, option: &RPCOption) -> VoteResult {
         let address = &self.address();
         let mut client = self.peers.raft_client(self.target, address, Lane::Liveness)?;
-        let message = pb::PreVoteRequest { vote: Some(self.vote_message(rpc)) };
+        let message = pb::PreVoteRequest { vote: Some(self.vote_message(address, rpc)?) };
         let call = client.pre_vote(self.peers.request_to(message, self.target));
         let vote = self
             .await_response(address, call_with_timeout(option.hard_ttl(), address, call))
@@ -140,9 +140,16 @@ impl PeerNetwork {
         self.accept_vote(address, vote.map_err(|reason| PeerCallError::malformed(address, reason))?)
     }
 
-    fn vote_message(&self, rpc: &VoteRequest) -> pb::VoteRequest {
+    /// Encodes this node's request for a vote. Fails if the node's own log must not win.
+    fn vote_message(
+        &self,
+        address: &str,
+        rpc: &VoteRequest,
+    ) -> Result<pb::VoteRequest, PeerCallError> {
+        let log_check = self.peers.applied_floor.check(rpc);
+        log_check.map_err(|short_log| PeerCallError::from_status(address, &short_log.into()))?;
         let voter_boot_id = self.peers.boot_ids.latest_of(self.target);
-        pb::VoteRequest { voter_boot_id, ..vote_request_to_pb(rpc) }
+        Ok(pb::VoteRequest { voter_boot_id, ..vote_request_to_pb(rpc) })
     }
 
     /// Decodes a voter's response. Fails if the response shows that this node is an old copy.
@@ -277,6 +284,15 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest, option: RPCOption) -> RpcResult<VoteResponse> {
+        // Except in a hand-over, every campaign begins here, whichever timer has started it.
+        if !self.peers.election_backoff.remaining_pause().is_zero() {
+            return Ok(VoteResponse {
+                vote: Vote::new(0, 0),
+                vote_granted: false,
+                last_log_id: None,
+            });
+        }
+
         let vote = self.request_pre_vote(&rpc, &option).await;
         self.peers.log_vote_failure(self.target, &vote);
         Ok(vote?)
