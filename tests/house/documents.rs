@@ -256,3 +256,22 @@ fn documentation_contains_no_vague_words() {
 
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
+
+#[test]
+fn the_manual_names_every_limit_that_refuses_a_call() {
+    let root = super::root();
+    let manual = std::fs::read_to_string(root.join("docs/reference/limits.md")).expect("a page");
+    let mut limits = Vec::new();
+    for path in super::files(&root.join("crates"), "rs") {
+        let source = std::fs::read_to_string(&path).expect("source is text");
+        let names =
+            source.split("Refusal::limit(\"").skip(1).filter_map(|rest| rest.split_once('"'));
+        limits.extend(names.map(|(name, _)| name.to_owned()));
+    }
+    assert!(limits.len() > 15, "the search has found only {limits:?}");
+
+    // No caller can fill a log entry beyond `BATCH_COMMANDS_MAX`, or use up all key ids.
+    limits.retain(|name| !["BATCH_COMMANDS_MAX", "Kid"].contains(&name.as_str()));
+    limits.retain(|name| !manual.contains(&format!("`{name}`")));
+    assert!(limits.is_empty(), "add these to docs/reference/limits.md: {limits:?}");
+}

@@ -67,9 +67,8 @@ pub trait ReadTables {
 /// Read and write access to the rows while a log entry is applied. Reads see the entry's own
 /// writes.
 ///
-/// Keys whose first byte is below [`PINNED_END`] are *pinned*: the store keeps all of them in
-/// memory, so reading them needs no disk. These are the rows that every rotation reads, such as
-/// tenants, keys and cutoffs.
+/// Rows of the [`PINNED_KINDS`] are *pinned*: the store keeps all of them in memory, so reading
+/// them needs no disk. These are few rows that many commands read, such as tenants and their keys.
 pub trait Tables: ReadTables {
     /// Writes a row.
     fn put(&mut self, key: Vec<u8>, value: Vec<u8>);
@@ -78,8 +77,16 @@ pub trait Tables: ReadTables {
     fn delete(&mut self, key: &[u8]);
 }
 
-/// Rows whose key starts with a byte below this value are pinned in memory.
-pub const PINNED_END: u8 = 0x40;
+/// The row kinds (first key bytes) that are pinned in memory, in ascending order. Cutoffs and
+/// suspensions lie between the ranges: callers can create any number of them.
+pub const PINNED_KINDS: [std::ops::Range<u8>; 2] = [0x00..0x03, 0x06..0x40];
+
+/// Returns whether the row with this key is pinned in memory.
+#[inline]
+#[must_use]
+pub fn is_pinned(key: &[u8]) -> bool {
+    key.first().is_none_or(|kind| PINNED_KINDS.iter().any(|kinds| kinds.contains(kind)))
+}
 
 /// The row kinds (first key bytes) that are seldom read before they expire, such as stored replies
 /// and index entries. A store need not cache them in memory.

@@ -5,9 +5,9 @@
 //! lifted. Logins continue to expire while they are suspended. Resuming does not reactivate a login
 //! that was also revoked.
 //!
-//! The suspension of a subject, client or tenant is a row that is pinned in memory. It is only
-//! looked up if the tenant's row records that this kind of root has ever been suspended. The
-//! suspension of a family is stored in the family's own row.
+//! The suspension of a subject, client or tenant is a row. It is only looked up if the tenant's row
+//! records that this kind of root has ever been suspended. The suspension of a family is stored in
+//! the family's own row.
 
 use std::sync::Arc;
 

@@ -5,8 +5,8 @@
 //! ```
 //!
 //! The length makes every key unambiguous, so kinds and tenants never share a namespace.
-//! [`crate::rows::kinds`] lists all kinds. The store keeps kinds below
-//! [`crate::tables::PINNED_END`] in memory. Rows without a tenant have the length 0, which no
+//! [`crate::rows::kinds`] lists all kinds. The store keeps the
+//! [`crate::tables::PINNED_KINDS`] in memory. Rows without a tenant have the length 0, which no
 //! tenant has.
 //!
 //! A function with a noun as its name, such as `family`, builds the key of that kind of row.
@@ -24,12 +24,14 @@ use crate::ids::{
     TenantId, UnixMs,
 };
 use crate::rows::kinds::every_kind;
-use crate::tables::{COLD_KINDS, EXPIRY_KIND, LOGIN_KINDS, PINNED_END};
+use crate::tables::{COLD_KINDS, EXPIRY_KIND, LOGIN_KINDS, PINNED_KINDS};
 
 pub(crate) use crate::rows::kinds::kind;
 
 // The `tables` module repeats some kind numbers for the storage engine. Check that they match.
-const _: () = assert!(kind::DELETED_TENANT < PINNED_END && kind::FAMILY >= PINNED_END);
+const _: () = assert!(PINNED_KINDS[0].end == kind::CUTOFF);
+const _: () = assert!(PINNED_KINDS[1].start == kind::CLOCK_JUMP);
+const _: () = assert!(PINNED_KINDS[1].end == kind::FAMILY);
 const _: () = assert!(kind::EXPIRY == EXPIRY_KIND);
 const _: () = assert!(matches!(LOGIN_KINDS, [kind::FAMILY, kind::SESSION, kind::RECORD]));
 const _: () = assert!(matches!(

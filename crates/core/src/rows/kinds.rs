@@ -38,17 +38,16 @@ macro_rules! every_kind {
             /// The MAC keys with which a tenant's tokens are authenticated. Always in memory.
             0x02 TENANT_KEYS tenant_keys [tenant] [crate::tenant::TenantKeysRow]
                 clock [stays "an old key is kept longer"] person [nobody] backup [kept] due [never]
-            /// A cutoff, which revokes all earlier logins of a subject, client or similar. Always
-            /// in memory.
+            /// A cutoff, which revokes all earlier logins of a subject, client or similar.
             0x03 CUTOFF cutoff [tenant, cutoff] [crate::revocation::Cutoff]
                 clock [moves |by, row| by.shift(&mut row.at)]
                 person [named |row| row.position] backup [kept] due [by crate::revocation::visit]
-            /// The suspension of a subject, client or tenant. Always in memory.
+            /// The suspension of a subject, client or tenant.
             0x04 SUSPENSION suspension [tenant, suspension]
                 [crate::revocation::suspension::SuspensionRow]
                 clock [moves |by, row| by.shift(&mut row.at)]
                 person [named |row| row.into_revoked_by().position] backup [kept] due [never]
-            /// The newest `RequireReauthentication` of a subject. Always in memory.
+            /// The newest `RequireReauthentication` of a subject.
             0x05 REAUTHENTICATION reauthentication [tenant, text subject]
                 [crate::revocation::Cutoff]
                 clock [moves |by, row| by.shift(&mut row.at)]

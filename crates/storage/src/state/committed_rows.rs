@@ -9,12 +9,12 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jeton_core::tables::PINNED_END;
+use jeton_core::tables::{PINNED_KINDS, is_pinned};
 use parking_lot::{Mutex, RwLock};
 
 use super::error::RowsError;
 use super::gaps::EmptyKeyRanges;
-use super::layers::{WriteSet, is_pinned};
+use super::layers::WriteSet;
 use super::packed::{Row, WriteNumber};
 use super::rows::{ReadMode, RowLookup, Rows};
 use super::sled_engine::Database;
@@ -120,20 +120,34 @@ impl CommittedRows {
         mode: ReadMode,
         mut visitor: impl FnMut(Bytes, Bytes) -> ControlFlow<()>,
     ) -> Result<(), RowsError> {
-        // Pinned rows sort first, and come from their own map.
-        for (key, value) in read_lock(&self.pinned_rows).range::<[u8], _>(key_range(from, to)) {
-            if visitor(key.clone(), value.clone()).is_break() {
-                return Ok(());
+        // Pinned rows come from their own map, so split the scan where pinned kinds begin and end.
+        let borders = PINNED_KINDS.iter().flat_map(|kinds| [&kinds.start, &kinds.end]);
+        let borders = borders.map(std::slice::from_ref).filter(|key| from < *key && *key < to);
+        let mut start = from;
+        for end in borders.chain([to]) {
+            let flow = if is_pinned(start) {
+                let pinned_rows = read_lock(&self.pinned_rows);
+                let mut rows = pinned_rows.range::<[u8], _>(key_range(start, end));
+                rows.try_for_each(|(key, value)| visitor(key.clone(), value.clone()))
+            } else {
+                self.visit_unpinned(start, end, mode, &mut visitor)?
+            };
+            if flow.is_break() {
+                break;
             }
+            start = end;
         }
+        Ok(())
+    }
 
-        // `[PINNED_END]` is the smallest key that is not pinned. The rest of the scan starts no
-        // earlier than that key.
-        let from = from.max(&[PINNED_END]);
-        if from >= to {
-            return Ok(());
-        }
-
+    /// Like [`Self::visit`], for a range without pinned rows. Returns the visitor's last result.
+    fn visit_unpinned(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        mode: ReadMode,
+        mut visitor: impl FnMut(Bytes, Bytes) -> ControlFlow<()>,
+    ) -> Result<ControlFlow<()>, RowsError> {
         // Skip a range that is known to be empty.
         let empty_ranges = self.empty_ranges.lock();
         let start = empty_ranges.skip_empty_range(from, to);
@@ -143,6 +157,7 @@ impl CommittedRows {
         // Count the tombstones before the first row, so that later scans can skip them.
         let mut tombstone_count = 0;
         let mut first_key = None;
+        let mut flow = ControlFlow::Continue(());
         let each_row = |row: Row<'_>| {
             let Some(value) = row.value else {
                 if first_key.is_none() {
@@ -155,7 +170,8 @@ impl CommittedRows {
             if first_key.is_none() {
                 first_key = Some(key.clone());
             }
-            visitor(key, Bytes::copy_from_slice(value))
+            flow = visitor(key, Bytes::copy_from_slice(value));
+            flow
         };
 
         match self.sled().filter(|_| mode != ReadMode::Table) {
@@ -169,7 +185,7 @@ impl CommittedRows {
         if empty_ranges.commit_count == commit_count {
             empty_ranges.record_gap(from, first_key.as_deref().unwrap_or(to), tombstone_count);
         }
-        Ok(())
+        Ok(flow)
     }
 }
 

@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use jeton_core::tables::digest::row_digest;
-use jeton_core::tables::{COLD_KINDS, PINNED_END};
+use jeton_core::tables::{COLD_KINDS, is_pinned};
 
 use super::filter::{BloomFilter, hash};
 use super::row_file::{BASE_FRAME_BYTES, FrameLocation};
@@ -15,10 +15,10 @@ use super::row_file::{BASE_FRAME_BYTES, FrameLocation};
 const UNSPLIT_ROWS_MAX: u64 = 64;
 
 /// Returns whether a row is *cold*: rarely read from the in-memory table, and so cached only while
-/// in use. A key's first byte is its row kind. The kinds below `PINNED_END` count as cold, too,
-/// because reads get those rows from a separate map.
+/// in use. A key's first byte is its row kind. Pinned rows count as cold, too, because reads get
+/// them from a separate map.
 pub(super) fn is_cold(key: &[u8]) -> bool {
-    key.first().is_none_or(|kind| *kind < PINNED_END || COLD_KINDS.contains(kind))
+    is_pinned(key) || key.first().is_some_and(|kind| COLD_KINDS.contains(kind))
 }
 
 /// A frame's location, row count, digest and key filter.

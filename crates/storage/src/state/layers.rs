@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jeton_core::tables::{EXPIRY_KIND, PINNED_END};
+use jeton_core::tables::{EXPIRY_KIND, is_pinned};
 use parking_lot::{Mutex, RwLock};
 
 use super::change_size::{ChangeSize, ChangeSizeTracker};
@@ -60,12 +60,6 @@ pub(super) struct MemoryLayers {
     undo_logs: UndoLogs,
     /// The keys of recent writes, for a reader that tracks changes incrementally.
     key_collector: Mutex<TouchedKeyCollector>,
-}
-
-/// Returns whether the row with this key is pinned, which means that it always stays in memory.
-pub(super) fn is_pinned(key: &[u8]) -> bool {
-    // A key's first byte is its row kind, and the pinned kinds have the lowest numbers.
-    key.first().is_none_or(|kind| *kind < PINNED_END)
 }
 
 /// Estimates the memory usage of a pinned row.
@@ -197,8 +191,7 @@ impl MemoryLayers {
             }
         }
 
-        // Pinned keys sort first, so stop at the first other key.
-        for (key, value) in writes.into_iter().take_while(|(key, _)| is_pinned(key)) {
+        for (key, value) in writes.into_iter().filter(|(key, _)| is_pinned(key)) {
             let mut pinned_rows = write_lock(&self.committed.pinned_rows);
             if let Some(old) = pinned_rows.remove(&key[..]) {
                 self.pinned_bytes -= pinned_bytes(&key, &old);

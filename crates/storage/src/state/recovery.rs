@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
-use jeton_core::tables::PINNED_END;
+use jeton_core::tables::PINNED_KINDS;
 use jeton_core::tables::digest::row_digest;
 use jeton_core::text::error_chain;
 
@@ -436,20 +436,25 @@ impl LoadedBase {
     ) -> Result<Self, StateError> {
         let mut pinned_rows = BTreeMap::new();
         let frames = base.frames();
-        let end = [PINNED_END].as_slice();
         let copy = Bytes::copy_from_slice;
 
-        for frame in frames.iter_from(b"").take_while(|frame| frames.lower_bound(*frame) < end) {
-            let payload = base.payload(frame)?;
-            let rows = base_rows(&payload)?.into_iter().take_while(|(key, _)| *key < end);
-            pinned_rows.extend(rows.map(|(key, value)| (copy(key), copy(value))));
-        }
+        for kinds in &PINNED_KINDS {
+            // The empty key counts as pinned, and precedes kind 0.
+            let start = if kinds.start == 0 { &[] } else { std::slice::from_ref(&kinds.start) };
+            let end = std::slice::from_ref(&kinds.end);
+            for frame in frames.iter_from(start).take_while(|at| frames.lower_bound(*at) < end) {
+                let payload = base.payload(frame)?;
+                let is_in_range = |key: &[u8]| start <= key && key < end;
+                let rows = base_rows(&payload)?.into_iter().filter(|(key, _)| is_in_range(key));
+                pinned_rows.extend(rows.map(|(key, value)| (copy(key), copy(value))));
+            }
 
-        for row in changes.table.range((&[], Some(end))) {
-            match row.value {
-                Some(value) => pinned_rows.insert(row.key().into(), copy(value)),
-                None => pinned_rows.remove(&row.key()[..]),
-            };
+            for row in changes.table.range((start, Some(end))) {
+                match row.value {
+                    Some(value) => pinned_rows.insert(row.key().into(), copy(value)),
+                    None => pinned_rows.remove(&row.key()[..]),
+                };
+            }
         }
 
         let marker = base.info().map(|info| info.marker.clone());

@@ -25,11 +25,13 @@ fn model_scan(
 
 /// Generates short keys, both for rows that always stay in memory (pinned rows) and for other rows.
 fn small_key() -> impl Strategy<Value = Vec<u8>> {
-    (0x3e_u8..0x43, proptest::option::of(0_u8..12)).prop_map(|(first, second)| {
-        let mut key = vec![first];
-        key.extend(second);
-        key
-    })
+    (prop_oneof![0x02_u8..0x07, 0x3e_u8..0x43], proptest::option::of(0_u8..12)).prop_map(
+        |(first, second)| {
+            let mut key = vec![first];
+            key.extend(second);
+            key
+        },
+    )
 }
 
 fn small_entry(writes_max: usize) -> impl Strategy<Value = Entry> {

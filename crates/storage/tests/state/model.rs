@@ -26,7 +26,8 @@ enum Step {
 
 fn key() -> impl Strategy<Value = Vec<u8>> {
     // A small key space that includes pinned keys, and keys that are prefixes of others.
-    (prop_oneof![Just(0x10_u8), Just(0x3f), Just(0x40), Just(0xf0)], 0_u8..6, 0_usize..3)
+    let kinds = prop::sample::select(vec![0x02_u8, 0x03, 0x05, 0x06, 0x3f, 0x40, 0xf0]);
+    (kinds, 0_u8..6, 0_usize..3)
         .prop_map(|(first, second, length)| [vec![first, second], vec![0; length]].concat())
 }
 
