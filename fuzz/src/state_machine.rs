@@ -57,7 +57,7 @@ static INITIAL_STATE: LazyLock<(StateMeta, MemTables)> = LazyLock::new(|| {
 });
 
 fn new_entry(commands: Vec<Arc<Command>>) -> Entry {
-    Entry { stamp: GOLDEN_TIMESTAMP, lease_advance: DurationMs(1), commands }
+    Entry::new(GOLDEN_TIMESTAMP, DurationMs(1), commands)
 }
 
 /// Puts validated commands into a log entry, asserts that the entry is unchanged after encoding and

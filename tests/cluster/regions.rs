@@ -171,6 +171,13 @@ async fn lagging_node_revokes_a_reference_token_whose_kind_it_does_not_know_yet(
     tenant.put_record(record.lifetime(Duration::from_secs(600)), CALL_TIMEOUT).await?;
     tenant.get_record("at", key, Consistency::Linearizable, CALL_TIMEOUT).await?;
 
+    // The first revocation finds no kind, and the follower remembers that.
+    let url = format!("{}/oauth2/revoke", world.cluster.endpoints()[follower]);
+    let form = format!("token={TOKEN}&client_id=support&client_secret={}", secret.reveal());
+    let revoke =
+        || Command::new("curl").args(["-sS", "--fail-with-body", "--data", &form, &url]).spawn();
+    ensure!(revoke()?.wait().await?.success(), "the first revocation failed");
+
     // The follower misses the only client that names the token's kind.
     world.cluster.cut_off(Some(follower))?;
     let mut web = OauthClient::new(TENANT, "web");
@@ -178,10 +185,7 @@ async fn lagging_node_revokes_a_reference_token_whose_kind_it_does_not_know_yet(
     web.access_token_kind = Some("at".to_owned());
     admin.set_oauth_client(&web, Some((secret.hash(), None)), CALL_TIMEOUT).await?;
 
-    let url = format!("{}/oauth2/revoke", world.cluster.endpoints()[follower]);
-    let form = format!("token={TOKEN}&client_id=support&client_secret={}", secret.reveal());
-    let mut revocation =
-        Command::new("curl").args(["-sS", "--fail-with-body", "--data", &form, &url]).spawn()?;
+    let mut revocation = revoke()?;
     // The partition lasts for one more commit, during which the request arrives.
     admin.create_tenant("other", SettingsChange::new(), CALL_TIMEOUT).await?;
     world.cluster.cut_off(None)?;

@@ -1,7 +1,9 @@
 //! The invariants that every simulation checks, in addition to the workloads' own checks.
 
 pub mod acknowledged;
+pub mod clock_steps;
 pub mod delayed_requests;
+pub mod failed_rotations;
 pub mod keys;
 pub mod latency;
 pub mod listings;

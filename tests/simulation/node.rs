@@ -207,6 +207,10 @@ impl Machine {
         self.clock.ahead_ms.store(ahead_ms, Ordering::Relaxed);
     }
 
+    pub fn wall_time(&self) -> UnixMs {
+        self.clock.wall()
+    }
+
     /// Makes the uptime clock run slow, or at its normal speed.
     pub fn set_drifting(&self, is_drifting: bool) {
         let now = self.clock.now();

@@ -4,6 +4,7 @@
 //! never leaves a partial change: the store writes all changes of an entry and the machine's
 //! counters atomically.
 
+pub mod caller_clock;
 pub mod clock;
 pub(crate) mod expiry;
 pub mod level;
@@ -18,6 +19,7 @@ use serde::Serialize;
 
 use crate::budget::Work;
 use crate::codec::encode;
+use crate::context::caller_clock::CallerClock;
 use crate::context::level::Level;
 use crate::error::ApplyResult;
 use crate::ids::{FamilyId, LeaseMs, Position, TenantId, UnixMs};
@@ -58,6 +60,17 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// Returns the clock with which this command compares callers' times.
+    pub(crate) fn caller_clock(&self) -> RowsResult<CallerClock> {
+        CallerClock::load(self.tables, self.now)
+    }
+
+    /// Returns when all access tokens that `tenant` has issued so far have expired, whichever clock
+    /// their issuer follows.
+    pub(crate) fn tokens_expired_at(&self, tenant: &Tenant) -> RowsResult<UnixMs> {
+        Ok(tenant.tokens_expired_at(self.caller_clock()?.latest()))
+    }
+
     /// Returns a view of a tenant's rows at the current time.
     pub(crate) fn tenant_rows<'a>(&'a self, tenant: &'a Tenant) -> TenantRows<'a> {
         tenant.rows(self.tables, self.now)

@@ -72,7 +72,7 @@ pub mod read;
 // These modules are private, because only `machine` may call their rules. Re-export the parts that
 // other crates need.
 pub use admin::{audit, identity, local_checks, member_name, oauth_client, trust};
-pub use context::{clock, level, outages};
+pub use context::{caller_clock, clock, level, outages};
 pub use maintenance::{backup, inspect, personal_data};
 pub use revocation::{access, feed};
 pub use signals::{issuer, signal, status_list, stream, tracked};

@@ -110,7 +110,7 @@ mod tests {
             let tenant = Some(tenant.clone());
             let request = Some(request);
             let commands = vec![Arc::new(Command { tenant, request, operation, caller: None })];
-            let entry = Entry { stamp: UnixMs(1), lease_advance: DurationMs(5), commands };
+            let entry = Entry::new(UnixMs(1), DurationMs(5), commands);
             let index = LogIndex(u64::from(index));
             machine.apply(&mut tables, index, &entry, &mut NoReplies).unwrap();
         }

@@ -8,6 +8,7 @@
 use crate::admin::{audit, identity, local_checks, member_name, oauth_client, trust};
 use crate::budget::{Budget, Work};
 use crate::command::{Command, Entry, Operation, RequestName};
+use crate::context::caller_clock::OffsetCache;
 use crate::context::clock::ClockJumpCache;
 use crate::context::level::{self, Level, UnsupportedLevel};
 use crate::context::{Context, TenantCache, clock, outages};
@@ -52,6 +53,7 @@ pub struct Machine {
     supported_level: Level,
     /// The cluster's feature level; `None` until the first entry is applied.
     level: Option<Level>,
+    clock_offset: OffsetCache,
 }
 
 impl Default for Machine {
@@ -75,6 +77,7 @@ impl Machine {
             tenants: TenantCache::new(),
             supported_level: Level::KNOWN,
             level: None,
+            clock_offset: OffsetCache::default(),
         }
     }
 
@@ -135,11 +138,14 @@ impl Machine {
         // gap since the previous log entry, record it as a clock jump or an outage.
         self.meta.lease_clock = self.meta.lease_clock.plus(entry.lease_advance);
         self.meta.position = first_position;
+        let mut clock_offset = self.clock_offset;
         let mut ctx = self.ctx(tables, replies);
         let previous_time = ctx.now;
         clock::advance(&mut ctx, entry.stamp.min(CLOCK_MAX))?;
-        outages::record_gap(&mut ctx, previous_time)?;
+        outages::record_gap(&mut ctx, previous_time, entry.refuses_rotations)?;
+        clock_offset.record(&mut ctx, entry.hosts_ahead_ms)?;
         self.meta.clock = ctx.now;
+        self.clock_offset = clock_offset;
 
         let enforces_work_limits = level >= Level::OF_BUDGETS;
         let mut work_spent = Work::NONE;
@@ -214,6 +220,9 @@ impl Machine {
         let Context { level, now, .. } = ctx;
         self.level = Some(level);
         self.meta.clock = now;
+        if let Operation::SetClockBack(_) = command.operation {
+            self.clock_offset = OffsetCache::default();
+        }
         Ok(reply)
     }
 

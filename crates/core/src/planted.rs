@@ -116,6 +116,10 @@ faults! {
     ForgottenStarts,
     /// Injected bug: a node supports a candidate whose log lacks entries that the node has applied.
     ShortenedLog,
+    /// Injected bug: a node doesn't report the rotations that it has failed to answer.
+    UnreportedFailure,
+    /// Injected bug: callers' times are compared only with the cluster's clock.
+    IgnoredClockStep,
 }
 
 /// The number of the enabled fault, or `u8::MAX` if there is none.

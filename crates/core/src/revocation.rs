@@ -25,7 +25,7 @@
 //! so that replies still name the revocation that came first.
 //!
 //! A tenant's row records which masks its cutoffs have ever used. Checking a login only looks up
-//! cutoffs with those masks, and cutoff rows are always in memory.
+//! cutoffs with those masks.
 
 pub mod access;
 pub(crate) mod denial;
@@ -59,19 +59,20 @@ pub(crate) use jeton_types::mask::{
 
 use crate::codec::{decode_row, read_row};
 use crate::command::{Criteria, Except, RequireReauthentication, RevokeWhere};
+use crate::context::caller_clock::{CallerClock, CallerTime};
 use crate::context::expiry::{self, SweepAction};
 use crate::context::level::{self, Level};
 use crate::context::{Context, clock};
-use crate::error::ApplyResult;
+use crate::error::{ApplyResult, Error};
 use crate::ids::{self, DurationMs, Position, UnixMs};
 use crate::limits;
 use crate::planted::PlantedFault;
 use crate::record::logins;
 use crate::reply::{EventKind, Refusal, RevocationCause, RevokedBy, RevokedWhere, Success};
 use crate::revocation::access::{Claims, RevocationMark};
-use crate::revocation::roots::Roots;
+use crate::revocation::roots::{FirstRevocation, Roots};
 use crate::rows::keys;
-use crate::tables::{ReadTables, RowsResult};
+use crate::tables::{ReadTables, RowsResult, unmetered};
 use crate::tenant::{self, RestoreEffects, Tenant, TenantRow, TenantRows};
 
 use spared::SparedLogins;
@@ -96,9 +97,16 @@ pub(crate) struct Cutoff {
     /// Identifies the archive of the older cutoffs that had the same row key. The id is the
     /// position of the first of those cutoffs. `None` if no older cutoff was archived.
     series: Option<Position>,
+    /// How far the hosts' clocks were ahead of `at`.
+    hosts_lead: DurationMs,
 }
 
 impl Cutoff {
+    /// Returns the time of the cutoff on the later clock. It revokes the tokens issued until then.
+    fn latest_at(&self) -> UnixMs {
+        self.at.plus(self.hosts_lead)
+    }
+
     pub(crate) fn ends_at(&self) -> UnixMs {
         self.at.plus(CUTOFF_LIFETIME)
     }
@@ -144,7 +152,8 @@ fn put(
         Some(old) => replaced::save(ctx, tenant, old)?,
         None => None,
     };
-    let cutoff = Cutoff { position, at, reason, spared, series };
+    let hosts_lead = ctx.caller_clock()?.hosts_lead();
+    let cutoff = Cutoff { position, at, reason, spared, series, hosts_lead };
     expiry::write(ctx, key, &cutoff, cutoff.ends_at())
 }
 
@@ -158,7 +167,7 @@ pub(crate) fn cutoff_mark(
     claims: &Claims<'_>,
 ) -> RowsResult<Option<RevocationMark>> {
     let Some(cutoff) = read_row::<Cutoff>(rows.tables, key)? else { return Ok(None) };
-    let mark = RevocationMark { cause, position: cutoff.position, at: cutoff.at };
+    let mark = RevocationMark { cause, position: cutoff.position, at: cutoff.latest_at() };
     let cutoff_applies = cutoff.is_in_force(rows)? && !cutoff.spared.spares_claims(claims);
     Ok(cutoff_applies.then_some(mark))
 }
@@ -314,28 +323,42 @@ pub(crate) fn find_cutoff_since(
         candidates.push((key, RevocationCause::Reauthentication));
     }
 
+    let mut first = FirstRevocation::new(unmetered(rows.tables, level::in_force)?);
     for (key, cause) in candidates {
-        if let Some(Cutoff { position, at, reason, .. }) = read_row(rows.tables, &key)?
-            && issued_at <= at
-        {
-            return Ok(Some(RevokedBy { cause, position, at, reason }));
-        }
+        first.search(|| -> RowsResult<_> {
+            let cutoff = read_row::<Cutoff>(rows.tables, &key)?;
+            let cutoff = cutoff.filter(|cutoff| issued_at <= cutoff.latest_at());
+            let to_revocation =
+                |Cutoff { position, at, reason, .. }| RevokedBy { cause, position, at, reason };
+            Ok(cutoff.map(to_revocation))
+        })?;
     }
 
     // A restore loses the revocations made after the backup. Any of them may have covered this
     // login, so treat it as revoked unless the operator chose to keep logins.
     let revoking_restore =
         tenant.restored.as_ref().filter(|restore| !restore.kept && issued_at <= restore.at);
-    Ok(revoking_restore.map(RestoreEffects::to_revocation))
+    first.search(|| RowsResult::Ok(revoking_restore.map(RestoreEffects::to_revocation)))?;
+    Ok(first.into_inner())
 }
 
-/// Refuses criteria whose `created_before` is in the future.
-fn check_created_before(matching: &Criteria, now: UnixMs) -> Result<(), Refusal> {
-    if matching.created_before.is_some_and(|before| before > now) {
+/// Returns the criteria with their `created_before` on the cluster's clock, by which logins are
+/// created. Refuses a time in the future.
+fn resolve_created_before(rows: TenantRows<'_>, matching: &Criteria) -> Result<Criteria, Error> {
+    let Some(before) = matching.created_before else { return Ok(matching.clone()) };
+    let clock = CallerClock::load(rows.tables, rows.now)?;
+    let is_future = if unmetered(rows.tables, level::in_force)? >= Level::OF_CLOCK_OFFSETS {
+        clock.is_future(CallerTime(before))
+    } else {
+        before > rows.now
+    };
+    if is_future {
         let problem = "lies in the future: give a time up to now";
-        return Err(Refusal::invalid("created_before", problem));
+        return Err(Refusal::invalid("created_before", problem).into());
     }
-    Ok(())
+
+    let created_before = Some(clock.latest_cluster_time(CallerTime(before)));
+    Ok(Criteria { created_before, ..matching.clone() })
 }
 
 /// Returns whether the tenant has ever had a cutoff with this mask. `cutoff_masks` is a set of
@@ -363,9 +386,10 @@ pub(crate) fn revoke_where(
     tenant: &Tenant,
     command: &RevokeWhere,
 ) -> ApplyResult {
-    let RevokeWhere { matching, except, .. } = command;
     command.check()?;
-    check_created_before(matching, ctx.now)?;
+    let matching = resolve_created_before(ctx.tenant_rows(tenant), &command.matching)?;
+    let command = &RevokeWhere { matching, ..command.clone() };
+    let RevokeWhere { matching, except, .. } = command;
 
     let is_predicate = !matching.is_exact();
     if is_predicate && usize::from(tenant.predicates) >= limits::PREDICATES_MAX {

@@ -22,10 +22,10 @@ use bytes::Bytes;
 use crate::codec::{decode_row, encode};
 use crate::command::Proof;
 use crate::context::Context;
+use crate::context::caller_clock::CallerTime;
 use crate::context::expiry::SweepAction;
 use crate::error::Error;
 use crate::ids::{Position, SessionId, SubjectId, UnixMs};
-use crate::limits;
 use crate::reply::{Refusal, RevocationCause, RevokedBy};
 use crate::revocation::liveness::Liveness;
 use crate::revocation::{self, denial, outliving, predicate, roots, suspension};
@@ -176,11 +176,11 @@ pub(crate) fn ended(
 
 /// Returns the details of a user's authentication with its time filled in; the default is now.
 /// Refuses a time that is further in the future than clock skew explains.
-fn resolve_proof(ctx: &Context<'_>, proof: &Proof) -> Result<Proof, Refusal> {
+fn resolve_proof(ctx: &Context<'_>, proof: &Proof) -> Result<Proof, Error> {
     let at = proof.at.unwrap_or(ctx.now);
-    if at > ctx.now.plus(limits::ACCESS_SKEW) {
+    if ctx.caller_clock()?.is_future(CallerTime(at)) {
         let problem = "lies in the future: send when the user signed in, in milliseconds";
-        return Err(Refusal::invalid("proof.at_unix_ms", problem));
+        return Err(Refusal::invalid("proof.at_unix_ms", problem).into());
     }
     Ok(Proof { at: Some(at.min(ctx.now)), ..proof.clone() })
 }

@@ -318,9 +318,10 @@ pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetTenant) -
     let settings = command.changes.applied_to(&tenant.settings);
     let mut updated_row = TenantRow { settings, version, ..tenant.row.clone() };
 
-    let latest_old_expiry = tenant.latest_token_expiry(ctx.now);
+    let latest_now = ctx.caller_clock()?.latest();
+    let latest_old_expiry = tenant.latest_token_expiry(latest_now);
     let old_tokens_outlive_new_ttl =
-        ctx.now.plus(updated_row.settings.access_ttl_max) < latest_old_expiry;
+        latest_now.plus(updated_row.settings.access_ttl_max) < latest_old_expiry;
     // If `access_ttl_max` is lowered, record the latest expiry of the tokens already issued. At
     // older feature levels, the last branch resets the field, as earlier releases do: all replicas
     // must write the same row.

@@ -52,7 +52,7 @@ fn apply(state: &mut State, operations: Vec<Operation>) -> EntryReport {
     let commands =
         operations.into_iter().map(|operation| state.command("acme", operation, DurationMs(0)));
     let commands = commands.collect();
-    let entry = Entry { stamp: state.now, lease_advance: DurationMs(0), commands };
+    let entry = Entry::new(state.now, DurationMs(0), commands);
     state.index += 1;
     let index = LogIndex(state.index);
 

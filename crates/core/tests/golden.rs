@@ -296,7 +296,7 @@ fn operations() -> Vec<(&'static str, Operation)> {
         ("mark key compromised", Operation::MarkKeyCompromised(MarkKeyCompromised { kid: Kid(1) })),
         ("create family", Operation::CreateFamily(Box::new(sample_create_family()))),
         ("rotate", Operation::Rotate(Box::new(sample_rotate(0)))),
-        ("touch", Operation::Touch(Touch { token: token(1).into(), undelivered: false })),
+        ("touch", Operation::Touch(Touch::new(token(1).into(), false))),
         ("update family", Operation::UpdateFamily(Box::new(update))),
         ("revoke family", Operation::RevokeFamily(revoke)),
         ("revoke token", Operation::RevokeToken(RevokeToken { token: token(9).into(), client })),
@@ -495,7 +495,7 @@ fn sample_transaction() -> Transact {
     then.extend([
         Part::CreateFamily(Box::new(sample_create_family())),
         Part::Rotate(Box::new(sample_rotate(0))),
-        Part::Touch(Touch { token: token(1).into(), undelivered: false }),
+        Part::Touch(Touch::new(token(1).into(), false)),
         Part::UpdateFamily(Box::new(update)),
         Part::RevokeFamily(RevokeFamily {
             family: FamilyId([0xfa; 16]),
@@ -516,7 +516,7 @@ fn sample_transaction() -> Transact {
         Comparison::LockHeld { lock, fence },
     ];
 
-    let otherwise = vec![Part::Touch(Touch { token: token(1).into(), undelivered: false })];
+    let otherwise = vec![Part::Touch(Touch::new(token(1).into(), false))];
     Transact { compare, then, otherwise }
 }
 
@@ -540,7 +540,7 @@ pub fn entry(request_number: usize, operation: Operation) -> Entry {
         RequestName { id: RequestId([request_number as u8; 16]), age: DurationMs(5) };
     let command =
         Command { tenant: Some(acme()), request: Some(request_name), operation, caller: None };
-    Entry { stamp: TIMESTAMP, lease_advance: DurationMs(2), commands: vec![Arc::new(command)] }
+    Entry::new(TIMESTAMP, DurationMs(2), vec![Arc::new(command)])
 }
 
 #[test]
@@ -1266,7 +1266,7 @@ fn status_list_indices_are_evenly_spread_and_stable() {
         let request = Some(RequestName { id, age: DurationMs(1) });
         let commands =
             vec![Arc::new(Command { tenant: Some(acme()), request, operation, caller: None })];
-        let entry = Entry { stamp: TIMESTAMP, lease_advance: DurationMs(1), commands };
+        let entry = Entry::new(TIMESTAMP, DurationMs(1), commands);
         machine.apply(&mut tables, LogIndex(index), &entry, &mut replies).unwrap();
     }
 
@@ -1364,7 +1364,7 @@ fn encodings_of_login_records_thefts_and_revokers_are_stable() {
         login.clone().into(),
         theft.into(),
         login.into(),
-        Operation::Touch(Touch { token: token(1).into(), undelivered: true }),
+        Operation::Touch(Touch::new(token(1).into(), true)),
         RevokeFamily { family: FamilyId([1; 16]), reason: None, reused_from }.into(),
         Suspend { what: Suspendable::Tenant, reason: None }.into(),
     ];
@@ -1387,6 +1387,41 @@ fn encodings_of_login_records_thefts_and_revokers_are_stable() {
         tables.rows().filter(|(key, _)| ["record", "revoker"].contains(&inspect::kind_name(key)));
     lines.extend(rows.map(|(key, value)| (hex::encode(key), hex::encode(value))));
     assert_eq!(golden("login-records-1.txt", &lines).len(), 11);
+}
+
+#[test]
+fn encodings_of_clock_offsets_and_failure_reports_are_stable() {
+    let cut = |matching| RevokeWhere { matching, ..RevokeWhere::default() };
+    let subject = Criteria { subject: SubjectId::new("alice").ok(), ..Criteria::default() };
+    let older = Criteria { created_before: Some(TIMESTAMP), ..Criteria::default() };
+    let report = Touch { token: token(1).into(), undelivered: true, only_own_rotation: true };
+    let operations = [
+        Operation::RaiseLevel(Level::OF_CLOCK_OFFSETS),
+        crate::fixture::tenant(),
+        Operation::RevokeWhere(Box::new(cut(subject))),
+        Operation::RevokeWhere(Box::new(cut(older))),
+        Operation::Touch(report),
+    ];
+
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
+    let mut lines = Vec::new();
+    for (index, operation) in (1..).zip(operations) {
+        let mut entry = entry(index as usize, operation);
+        entry.hosts_ahead_ms = if index > 1 { 9_000 } else { 0 };
+        entry.refuses_rotations = index > 2;
+        let bytes = codec::encode_entry(&entry);
+        assert_eq!(codec::decode_entry(&bytes).unwrap(), entry);
+        lines.push((format!("entry-{index}"), hex::encode(&bytes)));
+        machine
+            .apply(&mut tables, LogIndex(index), &entry, &mut ReplyCollector(Vec::new()))
+            .unwrap();
+    }
+
+    let kinds = ["clock_offset", "cutoff", "predicate", "feed"];
+    let rows = tables.rows().filter(|(key, _)| kinds.contains(&inspect::kind_name(key)));
+    lines.extend(rows.map(|(key, value)| (hex::encode(key), hex::encode(value))));
+    assert_eq!(golden("clock-offsets-1.txt", &lines).len(), 9);
 }
 
 #[test]

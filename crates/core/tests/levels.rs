@@ -30,7 +30,7 @@ impl ApplyObserver for DiscardedReplies {
 fn entry(operation: Operation) -> Entry {
     let command = Command { tenant: None, request: None, operation, caller: None };
     let commands = vec![Arc::new(command)];
-    Entry { stamp: UnixMs(1), lease_advance: DurationMs(0), commands }
+    Entry::new(UnixMs(1), DurationMs(0), commands)
 }
 
 fn apply(

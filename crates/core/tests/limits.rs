@@ -503,7 +503,7 @@ fn entry_holds_at_most_1024_commands() {
     assert_eq!(commands.len(), BATCH_COMMANDS_MAX);
     let entry = |commands: &[Arc<Command>]| {
         let commands = commands.to_vec();
-        codec::encode_entry(&Entry { stamp: T0, lease_advance: DurationMs(0), commands })
+        codec::encode_entry(&Entry::new(T0, DurationMs(0), commands))
     };
 
     assert!(codec::decode_entry(&entry(&commands)).is_ok());

@@ -63,7 +63,7 @@ fn apply(state: &mut State, operation: impl Into<Operation>) -> Applied {
 
 fn apply_after(state: &mut State, lease_advance: DurationMs, operation: Operation) -> Applied {
     let commands = vec![state.command("acme", operation, DurationMs(0))];
-    let entry = Entry { stamp: state.now, lease_advance, commands };
+    let entry = Entry::new(state.now, lease_advance, commands);
     state.index += 1;
 
     let budget = Budget::new(Work::UNLIMITED);

@@ -212,7 +212,7 @@ impl World {
         };
 
         let commands = vec![Arc::new(command)];
-        let entry = Entry { stamp: self.now, lease_advance: DurationMs(0), commands };
+        let entry = Entry::new(self.now, DurationMs(0), commands);
         let mut collector = ReplyCollector::default();
         let index = LogIndex(self.index);
         self.machine.apply(&mut self.tables, index, &entry, &mut collector).unwrap();
@@ -320,10 +320,9 @@ impl World {
                 })),
                 None,
             ),
-            Step::Touch { name } => (
-                Operation::Touch(Touch { token: self.current_token(*name), undelivered: false }),
-                None,
-            ),
+            Step::Touch { name } => {
+                (Operation::Touch(Touch::new(self.current_token(*name), false)), None)
+            }
             Step::Update { name, region: region_number } => {
                 let family = self.family_id(*name);
                 let view = read::family(&self.tables, self.now, &tenant(), family);

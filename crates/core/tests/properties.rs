@@ -71,7 +71,7 @@ pub fn assert_restored_state_works(world: &World, keep_logins: bool) {
         let operation = Operation::Sweep(Sweep { rows_max: 1_000 });
         let command = Arc::new(Command { tenant: None, request: None, operation, caller: None });
         let lease_advance = DurationMs(1);
-        let entry = Entry { stamp, lease_advance, commands: vec![command] };
+        let entry = Entry::new(stamp, lease_advance, vec![command]);
         let mut collector = ReplyCollector::default();
         machine.apply(&mut tables, LogIndex(index), &entry, &mut collector).unwrap();
         assert_eq!(world::digest(&tables), machine.meta().rows);
@@ -323,7 +323,7 @@ proptest! {
             let mut collector = ReplyCollector::default();
             for (batch_index, commands) in commands.chunks(size).enumerate() {
                 let commands = commands.to_vec();
-                let entry = Entry { stamp: world::T0, lease_advance: DurationMs(0), commands };
+                let entry = Entry::new(world::T0, DurationMs(0), commands);
                 let index = LogIndex(batch_index as u64 + 1);
                 machine.apply(&mut tables, index, &entry, &mut collector).unwrap();
             }
@@ -406,7 +406,7 @@ proptest! {
 
             let lease_advance = DurationMs(*stamp);
             let stamp = UnixMs(*stamp);
-            let entry = Entry { stamp, lease_advance, commands };
+            let entry = Entry::new(stamp, lease_advance, commands);
             let entry = codec::decode_entry(&codec::encode_entry(&entry)).unwrap();
             let index = LogIndex(last_log_index + 1 + round as u64);
             let mut collector = ReplyCollector::default();
@@ -558,7 +558,7 @@ fn commands_beyond_the_entry_limit_are_refused() {
         Arc::new(Command { tenant: None, request, operation: Operation::DigestAt, caller: None })
     };
     let commands = vec![command(None); 3_000];
-    let entry = Entry { stamp: world::T0, lease_advance: DurationMs(0), commands };
+    let entry = Entry::new(world::T0, DurationMs(0), commands);
     assert!(codec::decode_entry(&codec::encode_entry(&entry)).is_err());
 
     // The decoder rejects an entry with too many commands, so pass the entry directly to the state

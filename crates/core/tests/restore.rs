@@ -81,7 +81,7 @@ impl World {
         let tenant = Some(tenant());
         let request = Some(request);
         let commands = vec![Arc::new(Command { tenant, request, operation, caller: None })];
-        let entry = Entry { stamp: self.now, lease_advance: DurationMs(1), commands };
+        let entry = Entry::new(self.now, DurationMs(1), commands);
 
         let mut replies = ReplyCollector::default();
         let index = LogIndex(self.index);

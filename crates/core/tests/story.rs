@@ -3,6 +3,8 @@
 //!
 //! ```text
 //! clock +5s                                  advances the clock
+//! hosts ahead=10m · hosts behind=9s · hosts  sets the hosts' clocks against the cluster's
+//! disk full · disk free                      whether the leader refuses rotations
 //! tenant acme burst=2 rate=1 shadow=on       creates a tenant, which later commands use
 //! in acme                                    switches to an existing tenant
 //! create f subject=alice client=web          a family; its first token is f.0; `opaque=yes`
@@ -138,6 +140,9 @@ pub struct Story<S> {
     /// The time by which the next entry advances the lease clock, which measures the leases of
     /// locks.
     pending_lease_time: DurationMs,
+    /// The offset of the hosts' clocks, which each entry carries.
+    hosts_ahead_ms: i64,
+    is_disk_full: bool,
     tenant: TenantId,
     /// The digests of issued tokens, by family name and generation.
     tokens: BTreeMap<(String, u64), SecretDigest>,
@@ -185,6 +190,8 @@ impl<S: Store> Story<S> {
             index: 0,
             now: T0,
             pending_lease_time: DurationMs(0),
+            hosts_ahead_ms: 0,
+            is_disk_full: false,
             tenant: TenantId::new("nobody").unwrap(),
             tokens: BTreeMap::new(),
             opaque_families: BTreeSet::new(),
@@ -388,6 +395,7 @@ impl<S: Store> Story<S> {
             "touch" => Operation::Touch(Touch {
                 token: self.token(words),
                 undelivered: words.get("undelivered").is_some(),
+                only_own_rotation: words.get("own").is_some(),
             }),
             "update" => Operation::UpdateFamily(Box::new(UpdateFamily {
                 family: FamilyId(id_from_name(words.noun())),
@@ -538,7 +546,11 @@ impl<S: Store> Story<S> {
         self.index += 1;
         let index = LogIndex(self.index);
         let lease_advance = std::mem::take(&mut self.pending_lease_time);
-        let entry = Entry { stamp: self.now, lease_advance, commands };
+        let entry = Entry {
+            hosts_ahead_ms: self.hosts_ahead_ms,
+            refuses_rotations: self.is_disk_full,
+            ..Entry::new(self.now, lease_advance, commands)
+        };
         let rows_before =
             matches!(read_path_result, Some(RotationDryRun::Settled(_))).then(|| self.store.rows());
         let mut collector = ReplyCollector::default();

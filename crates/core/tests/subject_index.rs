@@ -154,7 +154,7 @@ impl AccessCountingTables<'_> {
 /// Applies an operation as one entry, and returns its result and its table accesses.
 fn apply_counted(state: &mut State, operation: Operation) -> (Success, TableAccessCounts) {
     let commands = vec![state.command("acme", operation, DurationMs(0))];
-    let entry = Entry { stamp: state.now, lease_advance: DurationMs(0), commands };
+    let entry = Entry::new(state.now, DurationMs(0), commands);
     let mut tables = AccessCountingTables::new(&mut state.tables);
     let mut collector = ReplyCollector::default();
 

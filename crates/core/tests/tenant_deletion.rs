@@ -21,7 +21,7 @@ fn apply(world: &mut World, delay: DurationMs, operation: Operation) -> bool {
     world.log.push((index, Default::default()));
     let commands = vec![Arc::new(Command { tenant: None, request: None, operation, caller: None })];
     let stamp = world.machine.meta().clock.plus(delay);
-    let entry = Entry { stamp, lease_advance: delay, commands };
+    let entry = Entry::new(stamp, delay, commands);
 
     let mut collector = ReplyCollector::default();
     world.machine.apply(&mut world.tables, LogIndex(index), &entry, &mut collector).unwrap();

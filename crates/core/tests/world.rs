@@ -368,9 +368,7 @@ impl World {
                 binding,
                 origin: Origin { device: Some(device), ip },
             })),
-            Action::Touch => {
-                Operation::Touch(Touch { token: self.token(step), undelivered: false })
-            }
+            Action::Touch => Operation::Touch(Touch::new(self.token(step), false)),
             Action::Update => Operation::UpdateFamily(Box::new(UpdateFamily {
                 family,
                 version: 1 + u64::from(step.selector % 4),
@@ -545,7 +543,7 @@ impl World {
         let first_reply = self.output.replies.len();
         let first_notice = self.output.notices.len();
 
-        let entry = Entry { stamp: self.now, lease_advance, commands };
+        let entry = Entry::new(self.now, lease_advance, commands);
         self.log.push((index, codec::encode_entry(&entry)));
         self.machine.apply(&mut self.tables, LogIndex(index), &entry, &mut self.output).unwrap();
 

@@ -34,6 +34,8 @@ pub enum Invariant {
     LateRequests,
     /// The cluster's own failure never makes an honest retry count as reuse.
     HonestRetries,
+    /// After a step of the hosts' clocks, revoked tokens stay revoked, and fresh ones are accepted.
+    ClockSteps,
     /// An acknowledged write survives power cuts.
     Durability,
     /// A read sees every write that was acknowledged before it began.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use futures::future::{join, join_all, try_join_all};
 use jeton_client::{NewFamily, RefreshToken, Refusal, RotateContext, Rotation, Tenant};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::{uphold, violate};
 
@@ -24,6 +24,9 @@ const APP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for all calls except the refreshes that are sent during the outage.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const CLIENT: &str = "outage-app";
+/// A rotation that takes this long may include an attempt that a node has failed. That node then
+/// extends the spent token's grace until the successor is used.
+pub(crate) const SLOW_ROTATION_TIME: Duration = Duration::from_secs(1);
 
 /// The refresh tokens that legitimate apps and simulated thieves hold during a cluster outage.
 pub struct OutageLogins {
@@ -38,8 +41,9 @@ pub struct OutageLogins {
     /// a text that explains why, for error messages.
     stolen: [(RefreshToken, &'static str); 2],
     /// A spent token that a thief presents long after the outage. The token's grace restarts when
-    /// the cluster recovers, but has expired again by the time of the theft.
-    stolen_late: RefreshToken,
+    /// the cluster recovers, but has expired again by the time of the theft. `None` if its rotation
+    /// was slow.
+    stolen_late: Option<RefreshToken>,
 }
 
 impl OutageLogins {
@@ -57,7 +61,9 @@ impl OutageLogins {
         // Discard the successors, as if the responses had been lost.
         let tokens_to_spend =
             response_lost.iter().chain([&no_grace_token, &stolen_late, &successor]);
+        let started_at = Instant::now();
         try_join_all(tokens_to_spend.map(|token| refresh(&tenant, token))).await?;
+        let stolen_late = (started_at.elapsed() < SLOW_ROTATION_TIME).then_some(stolen_late);
 
         let stolen =
             [(no_grace_token, "without a grace"), (superseded_token, "after its successor's use")];
@@ -106,7 +112,9 @@ impl OutageLogins {
     /// Returns the number of those apps. Call this after the cluster has been available for
     /// [`Self::max_grace`].
     pub async fn check(&self) -> Result<usize> {
-        ensure_theft_is_detected(&self.tenant, &self.stolen_late, "after two graces").await?;
+        if let Some(token) = &self.stolen_late {
+            ensure_theft_is_detected(&self.tenant, token, "after two graces").await?;
+        }
         let app_tokens = self.in_flight.iter().chain(&self.response_lost);
         Ok(try_join_all(app_tokens.map(|token| refresh(&self.tenant, token))).await?.len())
     }

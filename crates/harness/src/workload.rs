@@ -198,6 +198,13 @@ impl Workload {
 
         let key = FamilyKey { tenant: tenant_id.clone(), family: token.family() };
         self.recorder.record_creation(invoked_at, key.clone(), roots.clone(), position);
-        Ok(OwnedFamily { tenant, key, roots, token, spent_tokens: VecDeque::new() })
+        Ok(OwnedFamily {
+            tenant,
+            key,
+            roots,
+            token,
+            spent_tokens: VecDeque::new(),
+            may_be_undelivered: false,
+        })
     }
 }

@@ -485,6 +485,13 @@ impl Node {
         self.inner.components.reads.is_lagging()
     }
 
+    /// Returns a number that rises whenever the OAuth clients in this node's state may have changed.
+    #[must_use]
+    pub fn oauth_client_changes(&self) -> u64 {
+        let progress = self.inner.components.replica.progress();
+        progress.oauth_client_changes.load(std::sync::atomic::Ordering::Acquire)
+    }
+
     /// Returns whether this node has recently received commands for any tenant other than `tenant`.
     #[must_use]
     pub fn has_other_tenant(&self, tenant: &TenantId) -> bool {

@@ -13,6 +13,7 @@ pub(crate) mod disk_space;
 pub(crate) mod forwarding;
 pub(crate) mod pacing;
 mod rotations;
+mod undelivered;
 mod younger_cluster;
 
 use std::sync::Arc;
@@ -38,6 +39,7 @@ use batcher::OpenBatches;
 use command_queue::{CommandQueue, PendingCommand};
 use disk_space::DiskSpace;
 use pacing::WorkCharge;
+use undelivered::UndeliveredReports;
 
 /// Timeout of the node's own proposals.
 const INTERNAL_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -59,6 +61,7 @@ pub(crate) struct WriteCoordinator {
     /// and are then evaluated against this node's state.
     pending_rotations: Mutex<Vec<PendingCommand>>,
     rotation_notify: Notify,
+    undelivered: UndeliveredReports,
     /// Whether the last proposed or forwarded batch was rejected because the leader is not ready,
     /// or has changed.
     last_batch_rejected: AtomicBool,
@@ -91,6 +94,7 @@ impl WriteCoordinator {
             open_batches: OpenBatches::default(),
             pending_rotations: Mutex::default(),
             rotation_notify: Notify::new(),
+            undelivered: UndeliveredReports::default(),
             last_batch_rejected: AtomicBool::new(false),
             login_refusal_reason: Mutex::default(),
             tenants: Mutex::default(),
@@ -186,6 +190,7 @@ impl WriteCoordinator {
     /// Delivers a result that this node has produced. The reply to a revocation is delayed until no
     /// node's local checks can miss the revocation.
     fn reply(&self, pending: PendingCommand, result: Result<Reply, ProposeError>) {
+        self.report_if_undelivered(&pending, &result);
         self.release_duplicates(&pending, result.is_ok());
         let position_to_await =
             |reply| self.local_checks.position_awaited_by(&pending.command.operation, reply);
@@ -208,6 +213,7 @@ impl WriteCoordinator {
     /// delay a revocation's reply until the local checks of all nodes see the revocation, because
     /// the leader has already waited for that.
     fn relay_reply(&self, pending: PendingCommand, result: Result<Reply, ProposeError>) {
+        self.report_if_undelivered(&pending, &result);
         self.release_duplicates(&pending, result.is_ok());
         pending.reply(result);
     }
@@ -333,10 +339,17 @@ impl WriteCoordinator {
             .map(|counter| counter.load(Ordering::Relaxed))
     }
 
+    /// Closes the queue to new commands. Returns those that wait in it, or for a report.
+    fn close_queue(&self) -> Vec<PendingCommand> {
+        let mut commands = self.queue.close();
+        commands.extend(self.undelivered.take_retries(|_| true));
+        commands
+    }
+
     /// Closes the queue for shutdown, fails the queued commands, and waits up to [`DRAIN_TIMEOUT`]
     /// for the proposed batches to complete.
     pub(crate) async fn drain(&self) {
-        self.fail_all(self.queue.close(), ProposeError::Shutdown);
+        self.fail_all(self.close_queue(), ProposeError::Shutdown);
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         while !self.open_batches.is_empty() && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -347,6 +360,6 @@ impl WriteCoordinator {
     /// that wait for a read.
     pub(crate) fn close(&self) {
         let remaining = std::mem::take(&mut *self.pending_rotations.lock());
-        self.fail_all(self.queue.close().into_iter().chain(remaining), ProposeError::Shutdown);
+        self.fail_all(self.close_queue().into_iter().chain(remaining), ProposeError::Shutdown);
     }
 }

@@ -25,6 +25,7 @@ mod reference_tokens;
 mod revoke;
 pub mod settings;
 mod signed_tokens;
+pub mod token_kinds;
 mod visibility;
 
 use std::sync::Arc;
@@ -91,6 +92,7 @@ pub struct Endpoints {
     pub token_keys: TokenVerifier,
     /// The identity providers whose user ids serve as each tenant's subjects.
     pub subject_issuers: Vec<SubjectIssuer>,
+    pub token_kinds: token_kinds::TokenKindCache,
 }
 
 /// A request whose client is not yet authenticated.

@@ -95,8 +95,9 @@ pub use transact::{Comparison, NotTransactional, Part, Transact};
 
 /// One entry of the Raft log: a batch of commands with one timestamp.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "Entry")]
 pub struct Entry {
-    /// Median of the wall clocks that a majority of voters reported to the leader.
+    /// The time on the cluster's clock.
     pub stamp: UnixMs,
     /// The time by which this entry advances the clock for lock leases. It is the time on the
     /// leader's monotonic clock since the same leader's previous entry, and 0 for the first entry
@@ -105,6 +106,19 @@ pub struct Entry {
     /// The commands, at most [`BATCH_COMMANDS_MAX`].
     #[serde(deserialize_with = "deserialize_commands")]
     pub commands: Vec<Arc<Command>>,
+    /// The median of the voters' wall clocks minus `stamp`, or 0 if they differ by less than a
+    /// second.
+    pub hosts_ahead_ms: i64,
+    /// Whether the leader refuses rotations because a disk is full.
+    pub refuses_rotations: bool,
+}
+
+impl Entry {
+    /// Creates an entry of a cluster whose clocks and disks are in order.
+    #[must_use]
+    pub fn new(stamp: UnixMs, lease_advance: DurationMs, commands: Vec<Arc<Command>>) -> Self {
+        Self { stamp, lease_advance, commands, hosts_ahead_ms: 0, refuses_rotations: false }
+    }
 }
 
 /// Deserializes an entry's commands, and checks their count before allocating. An encoded command
@@ -688,6 +702,18 @@ pub struct Touch {
     /// If set, the command reports a failed delivery instead of confirming one: `token` has been
     /// rotated, but its successor never reached the OAuth client.
     pub undelivered: bool,
+    /// If set, the report of a failed delivery applies only if the request with this command's id
+    /// has rotated `token`. Only a node sets this, for a rotation that it has failed to answer.
+    pub only_own_rotation: bool,
+}
+
+impl Touch {
+    /// Creates a caller's command.
+    #[inline]
+    #[must_use]
+    pub fn new(token: PresentedRefreshToken, undelivered: bool) -> Self {
+        Self { token, undelivered, only_own_rotation: false }
+    }
 }
 
 /// See [`Operation::UpdateFamily`]. A field that is `None` does not change.

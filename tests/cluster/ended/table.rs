@@ -297,6 +297,7 @@ fn effect_on_access(kind: RowKind) -> RowEffectOnAccess {
         | Row::local_checks
         | Row::tenant_keys
         | Row::clock_jump
+        | Row::clock_offset
         | Row::outages
         | Row::resumed
         | Row::record_kind

@@ -42,6 +42,8 @@ const SCRIPTS: &[Script] = &[
     }),
     ("crash-loop", || Plan::new([Step::CrashLoop, Step::Replicas])),
     ("lost-tail", || Plan::new([Step::LostTail, Step::Replicas])),
+    ("clock-steps", || Plan::new([Step::ClockSteps, Step::Replicas])),
+    ("failed-rotations", || Plan::new([Step::FailedRotations, Step::Replicas])),
     ("retry", || Plan::new([Step::Retry, Step::Replicas])),
     ("delayed-requests", || Plan::new([Step::DelayedRequests])),
     ("lease", || Plan::new([Step::Lease])),

@@ -11,8 +11,8 @@ use crate::callers::{Callers, members, workloads};
 use crate::control::FaultRequest;
 use crate::invariants::local_checks::{self, FollowerFault};
 use crate::invariants::{
-    acknowledged, delayed_requests, latency, liveness, outages, overlapping_elections, replicas,
-    restarts, times,
+    acknowledged, clock_steps, delayed_requests, failed_rotations, latency, liveness, outages,
+    overlapping_elections, replicas, restarts, times,
 };
 use crate::partial_failures::{self, Scenario};
 use crate::world::choose;
@@ -47,6 +47,8 @@ pub enum Step {
     },
     CrashLoop,
     LostTail,
+    ClockSteps,
+    FailedRotations,
     DelayedRequests,
     Retry,
     Latency,
@@ -92,6 +94,8 @@ impl Step {
             }
             Self::CrashLoop => restarts::check_crash_loop(callers).await,
             Self::LostTail => restarts::check_lost_tail(callers).await,
+            Self::ClockSteps => clock_steps::verify(callers).await,
+            Self::FailedRotations => failed_rotations::verify(callers).await,
             Self::DelayedRequests => delayed_requests::verify(callers).await,
             Self::Retry => delayed_requests::check_retry(callers).await,
             Self::Latency => latency::verify(callers).await,

@@ -57,6 +57,8 @@ pub fn expectation(fault: PlantedFault) -> (Invariant, &'static str) {
         F::EagerCandidate => (I::Availability, "slow-election"),
         F::ForgottenStarts => (I::IntactNodes, "crash-loop"),
         F::ShortenedLog => (I::LostTails, "lost-tail"),
+        F::UnreportedFailure => (I::HonestRetries, "failed-rotations-in-regions"),
+        F::IgnoredClockStep => (I::ClockSteps, "clock-steps"),
     }
 }
 

@@ -21,6 +21,9 @@ const QUICK_SCRIPTS: &[&str] = &[
     "durability-in-regions",
     "visibility-in-regions",
     "foreign-cluster-in-regions",
+    "clock-steps",
+    "failed-rotations",
+    "lost-tail",
 ];
 /// The script that runs twice, to check that a seed determines everything.
 const REPEATED_SCRIPT: &str = "random-faults-in-regions";

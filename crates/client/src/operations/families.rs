@@ -237,7 +237,7 @@ impl Tenant {
     ) -> Result<Position, Error> {
         let (token, mac) = token.to_presented();
         let header = self.default_header()?.mac(mac.as_ref());
-        let response = self.mutate(header, &Touch { token, undelivered: false }, deadline).await?;
+        let response = self.mutate(header, &Touch::new(token, false), deadline).await?;
         into_position(response)
     }
 
@@ -255,7 +255,7 @@ impl Tenant {
     ) -> Result<Position, Error> {
         let (token, mac) = token.to_presented();
         let header = self.default_header()?.mac(mac.as_ref());
-        let response = self.mutate(header, &Touch { token, undelivered: true }, deadline).await?;
+        let response = self.mutate(header, &Touch::new(token, true), deadline).await?;
         into_position(response)
     }
 

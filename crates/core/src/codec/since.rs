@@ -40,7 +40,8 @@ since! {
     "Consume" { keep_value: OF_GRANTS }
     "SeenOnce" { issued_at: OF_PROOF_TIMES }
     "Command" { caller: OF_REVOKERS }
-    "Touch" { undelivered: OF_UNDELIVERED_TOKENS }
+    "Entry" { hosts_ahead_ms: OF_CLOCK_OFFSETS, refuses_rotations: OF_REPORTED_FAILURES }
+    "Touch" { undelivered: OF_UNDELIVERED_TOKENS, only_own_rotation: OF_REPORTED_FAILURES }
     "RevokeFamily" { reused_from: OF_REPORTED_THEFTS }
     "PutRecord" {
         ends_at: OF_GRANTS, idle: OF_GRANTS, made_from: OF_GRANTS, created: OF_CREATED,
@@ -63,13 +64,14 @@ since! {
     "LockRow" { roll_call: OF_ROLL_CALLS }
     "CurrentLease" { unclaimed_place: OF_ROLL_CALLS }
     "Waiter" { confirmed_at: OF_ROLL_CALLS }
-    "CutoffRow" { series: OF_REPLACED_CUTOFFS }
+    "CutoffRow" { series: OF_REPLACED_CUTOFFS, hosts_lead: OF_CLOCK_OFFSETS }
+    "FeedRow" { hosts_lead: OF_CLOCK_OFFSETS }
     "Remembered" { kept_until: OF_DOUBTED_JUMPS }
     "RecordView" { idle: OF_GRANTS }
     "Links" { trail: OF_ROTATION_TRAILS, is_undelivered: OF_UNDELIVERED_TOKENS }
     "TenantSettings" { grace_until_used: OF_DEFAULT_AWAITED_USE }
     "SettingsChange" { grace_until_used: OF_DEFAULT_AWAITED_USE }
-    "PredicateRow" { ignores_ports: OF_IGNORED_PORTS }
+    "PredicateRow" { ignores_ports: OF_IGNORED_PORTS, hosts_lead: OF_CLOCK_OFFSETS }
     "SessionRow" { proof: OF_GRANTS }
     "TenantRow" {
         older_tokens_until: OF_SIGNALS, last_predicate: OF_PREDICATES_ON_CODES,

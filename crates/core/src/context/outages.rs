@@ -4,7 +4,8 @@
 //! An idle leader writes an empty entry every [`IDLE_ENTRY_INTERVAL`], and appends nothing once it
 //! has been without a majority for an election timeout. A longer gap between the timestamps of two
 //! entries therefore indicates an outage. The first entry after the gap records the outage before
-//! its commands are applied.
+//! its commands are applied. A leader with a full disk writes only revocations, and marks their
+//! entries, so that these don't hide the outage.
 
 use serde::{Deserialize, Serialize};
 
@@ -74,9 +75,15 @@ pub(crate) fn load_recent(tables: &dyn ReadTables) -> RowsResult<Interruptions> 
     Ok(read_row(tables, &keys::outages())?.unwrap_or_default())
 }
 
-/// Records an outage if more than [`OUTAGE_THRESHOLD`] has passed since the previous log entry.
-pub(crate) fn record_gap(ctx: &mut Context<'_>, previous_entry_at: UnixMs) -> RowsResult<()> {
-    let is_outage = ctx.now.since(previous_entry_at) > OUTAGE_THRESHOLD;
+/// Records the time since the previous log entry as an outage, if it exceeds [`OUTAGE_THRESHOLD`]
+/// or if the leader `refuses_rotations`.
+pub(crate) fn record_gap(
+    ctx: &mut Context<'_>,
+    previous_entry_at: UnixMs,
+    refuses_rotations: bool,
+) -> RowsResult<()> {
+    let gap = ctx.now.since(previous_entry_at);
+    let is_outage = gap > OUTAGE_THRESHOLD || (refuses_rotations && gap.0 > 0);
     // A planted fault is a deliberate bug, which only tests enable.
     if !is_outage
         || ctx.level < Level::OF_INTERRUPTED_GRACE

@@ -28,6 +28,7 @@ use crate::ids::{FamilyId, TenantId, UnixMs};
 use crate::record::{RecordRow, consume, owner};
 use crate::reply::{FamilyCreated, LoginEventKind, Refusal, Success};
 use crate::request::admission;
+use crate::revocation::roots::FirstRevocation;
 use crate::revocation::{denial, exchange, outliving, predicate, roots};
 use crate::rows::keys::{self, Root};
 use crate::tenant::{Tenant, TenantRows};
@@ -77,9 +78,8 @@ pub(crate) fn create(
     }
     row.assert_invariants();
 
-    check_roots(ctx.tenant_rows(tenant), command.family, &row)?;
     let code_row = code.as_ref().map(|(_, code)| &code.row);
-    check_predicates(ctx.tenant_rows(tenant), command, code_row, &row)?;
+    check_not_revoked(ctx, tenant, command, code_row, &row)?;
     check_grant_capacity(ctx.tenant_rows(tenant), &row)?;
 
     let key = keys::family(tenant_id, command.family);
@@ -134,33 +134,30 @@ fn inherit_from_code(row: &mut FamilyRow, code: &RecordRow) {
     }
 }
 
-/// Refuses a family that would be suspended or revoked from the start.
-fn check_roots(rows: TenantRows<'_>, family: FamilyId, row: &FamilyRow) -> Result<(), Error> {
-    let family_roots = row.roots(family);
-    if let Some(suspension) = roots::suspended_by(rows, &family_roots)? {
-        return Err(Refusal::Suspended(suspension).into());
-    }
-    if let Some(revocation) = roots::revoked_by(rows, &family_roots)? {
-        return Err(revocation.refusal().into());
-    }
-    Ok(())
-}
-
-/// Refuses a family that matches a predicate which is newer than the family's authorization code.
-/// Without a code, the authentication that the caller has named counts instead.
-fn check_predicates(
-    rows: TenantRows<'_>,
+/// Refuses a family that would be suspended or revoked from the start. That includes a predicate
+/// which is newer than the family's authorization code or, without a code, its authentication.
+fn check_not_revoked(
+    ctx: &Context<'_>,
+    tenant: &Tenant,
     command: &CreateFamily,
     code: Option<&RecordRow>,
     row: &FamilyRow,
 ) -> Result<(), Error> {
-    let fields = row.matched_fields();
+    let rows = ctx.tenant_rows(tenant);
     let roots = row.roots(command.family);
-    match (code, command.authenticated_at) {
-        (Some(code), _) => predicate::check_code(rows, code, fields, &roots),
-        (None, Some(begun)) => predicate::check_login_in_progress(rows, begun, fields, &roots),
-        (None, None) => Ok(()),
+    if let Some(suspension) = roots::suspended_by(rows, &roots)? {
+        return Err(Refusal::Suspended(suspension).into());
     }
+
+    let fields = row.matched_fields();
+    let mut first = FirstRevocation::new(ctx.level);
+    first.search(|| roots::revoked_by(rows, &roots))?;
+    first.search(|| match (code, command.authenticated_at) {
+        (Some(code), _) => predicate::find_for_code(rows, code, fields, &roots),
+        (None, Some(begun)) => predicate::find_for_login_in_progress(rows, begun, fields, &roots),
+        (None, None) => Ok(None),
+    })?;
+    Ok(first.refuse_if_found()?)
 }
 
 /// Refuses a family whose grant already has the maximum number of families.

@@ -7,7 +7,8 @@
 //!
 //! With `undelivered`, an authorization server reports the opposite: it has rotated the token, and
 //! then failed to respond. The spent token's grace period, in which it may be presented again, then
-//! lasts until its successor is used.
+//! lasts until its successor is used. A node makes the same report for a rotation that it has
+//! failed to answer, under that rotation's request id.
 
 use crate::command::{RequestName, Touch};
 use crate::context::Context;
@@ -32,6 +33,9 @@ pub(crate) fn touch(
     loaded.liveness_for_request(ctx.now, presented_at).require_active()?;
 
     let newest_generation = loaded.row.head.generation;
+    // Anybody can make a node fail, so its report counts only for the request that spent the token.
+    let is_reporter_trusted = !command.only_own_rotation
+        || loaded.row.ring.first().is_some_and(|spent| spent.request == request.id);
     // `Head` is the newest token, and `Ring(0)` its predecessor. Other `Ring` tokens and `Older`
     // ones were spent earlier. A `Foreign` token doesn't match the family's stored tokens.
     match loaded.row.locate(&token) {
@@ -44,7 +48,7 @@ pub(crate) fn touch(
             );
             Err(Refusal::Integrity { head: newest_generation }.into())
         }
-        ChainLocation::Ring(0) if command.undelivered => {
+        ChainLocation::Ring(0) if command.undelivered && is_reporter_trusted => {
             mark_undelivered(ctx, tenant, token.family, loaded)
         }
         // The rotation never happened, so the OAuth client can simply repeat it.

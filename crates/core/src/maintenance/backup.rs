@@ -359,7 +359,8 @@ pub fn restore(
     }
 
     if plan.ends_outage {
-        outages::record_gap(&mut ctx, header.meta.clock)?;
+        let refuses_rotations = false;
+        outages::record_gap(&mut ctx, header.meta.clock, refuses_rotations)?;
     }
     if plan.revokes_credentials {
         credentials::revoke_all(&mut ctx)?;

@@ -32,7 +32,7 @@ use crate::codec::{decode_row, encode, read_row};
 use crate::command::SetClockBack;
 use crate::context::clock::{self, ClockJump};
 use crate::context::level::Level;
-use crate::context::{Context, expiry};
+use crate::context::{Context, caller_clock, expiry};
 use crate::error::ApplyResult;
 use crate::family::FamilyRow;
 use crate::family::opaque::OpaqueTokenRow;
@@ -97,6 +97,7 @@ pub(crate) fn set_clock_back(ctx: &mut Context<'_>, command: SetClockBack) -> Ap
     })?;
 
     clock::record_set_back(ctx)?;
+    caller_clock::reset_offset(ctx)?;
     Ok(Success::ClockSetBack(offset))
 }
 

@@ -138,7 +138,7 @@ fn begin_erasure(ctx: &mut Context<'_>, tenant: &Tenant, subject: &SubjectId) ->
     republish_suspension_state(ctx, tenant, subject)?;
     ctx.is_erasure = false;
 
-    let tokens_expire_at = tenant.tokens_expired_at(ctx.now);
+    let tokens_expire_at = ctx.tokens_expired_at(tenant)?;
     let retention_end = feed::retention_end(ctx.now, tokens_expire_at);
     // Below this feature level, the mark can't record that the erasure is unfinished.
     let open = ctx.level >= Level::OF_LASTING_REVOCATIONS;

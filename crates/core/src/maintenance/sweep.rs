@@ -37,8 +37,8 @@ pub fn next_expiry_due(tables: &dyn ReadTables) -> RowsResult<Option<UnixMs>> {
 }
 
 /// Decides whether the sweep removes a due row or visits it again later. Some rows record that a
-/// token is revoked, or that a one-time proof was used. Their expiry is evaluated as if a recent
-/// clock jump had not happened, because the clock may still be set back.
+/// token is revoked, or that a one-time proof was used. They stay until they have expired on the
+/// hosts' clocks, too, and as if a recent clock jump had not happened, which may still be undone.
 fn visit_row(
     ctx: &mut Context<'_>,
     key: &[u8],
@@ -48,23 +48,25 @@ fn visit_row(
     // The handlers read `ctx.now`, so set it back for the duration of the visit. Rows that name an
     // erased subject are not kept longer.
     let now = ctx.now;
-    if clock::must_outlast_jump(ctx.level, key)
-        && let Some(time_without_jump) = clock::without_recent_jump(ctx.tables, now)?
-        && !crate::signals::retention::names_erased_subject(ctx.tables, key, row)?
-    {
-        ctx.now = time_without_jump;
+    if clock::must_outlast_jump(ctx.level, key) {
+        let time_without_jump = clock::without_recent_jump(ctx.tables, now)?;
+        let earliest = ctx.caller_clock()?.earliest();
+        if (time_without_jump.is_some() || earliest < now)
+            && !crate::signals::retention::names_erased_subject(ctx.tables, key, row)?
+        {
+            ctx.now = time_without_jump.unwrap_or(now).min(earliest);
+        }
     }
 
-    let jump_offset = now.since(ctx.now);
+    let offset = now.since(ctx.now);
     let result = dispatch::visit_due(ctx, key, row, rows_max);
     ctx.now = now;
 
-    // The row may have been evaluated with the clock set back by a recent jump. Add that offset
-    // again to the time of the row's next visit.
+    // If the row was evaluated at an earlier time, add that offset to the time of its next visit.
     Ok(match result? {
-        SweepAction::Reschedule(due, new_value) if jump_offset > DurationMs(0) => {
+        SweepAction::Reschedule(due, new_value) if offset > DurationMs(0) => {
             SweepAction::Reschedule(
-                due.plus(jump_offset).min(now.plus(clock::LATE_CORRECTION_WINDOW)),
+                due.plus(offset).min(now.plus(clock::LATE_CORRECTION_WINDOW)),
                 new_value,
             )
         }

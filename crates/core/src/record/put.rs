@@ -20,9 +20,11 @@ use crate::context::level::Level;
 use crate::error::{ApplyResult, Error};
 use crate::ids::{DurationMs, KeyDigest, Position, RecordKind, UnixMs};
 use crate::planted::PlantedFault;
-use crate::reply::{Refusal, Success};
+use crate::reply::{Refusal, RevokedBy, Success};
 use crate::request::admission;
+use crate::revocation::roots::FirstRevocation;
 use crate::revocation::{predicate, roots};
+use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 use crate::{limits, session};
 
@@ -39,19 +41,23 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
         kind::settings(ctx.tables, tenant_id, &command.kind)?.on_expiry == OnExpiry::Keep;
     let ends_at = ends_at(ctx, command.lifetime, command.ends_at)?;
     let mut row = new_row(ctx, previous_row, command, keep_after_expiry, ends_at);
+    let rows = ctx.tenant_rows(tenant);
+    let mut first = FirstRevocation::new(ctx.level);
     if let Some(source) = &command.made_from {
-        inherit_from_source(ctx, tenant, source, &mut row)?;
+        inherit_from_source(ctx, tenant, source, &mut row, &mut first)?;
     } else if let Some(authenticated_at) = command.authenticated_at {
-        check_new_login(ctx.tenant_rows(tenant), authenticated_at, &row, previous_row)?;
+        first.search(|| find_for_new_login(rows, authenticated_at, &row, previous_row))?;
     }
+    first.refuse_if_decided()?;
 
-    inherit_from_session(ctx.tenant_rows(tenant), &mut row)?;
+    inherit_from_session(rows, &mut row)?;
     if row.login.is_some() {
         // A login always has an authentication, so that `RequireReauthentication` applies to it.
         row.authenticated_at.get_or_insert(row.origin);
     }
 
-    check_not_revoked(ctx.tenant_rows(tenant), &command.kind, &row, loaded.as_ref())?;
+    search_revocations(rows, &command.kind, &row, loaded.as_ref(), &mut first)?;
+    first.refuse_if_found()?;
 
     let old = loaded.as_ref().map(|loaded| (&loaded.bytes, &loaded.row));
     let path = RecordPath { id: tenant_id, kind: &command.kind, key: &command.key };
@@ -60,20 +66,20 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
     Ok(Success::RecordPut { version: row.version })
 }
 
-/// Refuses a record that becomes a user's login, if a predicate that is newer than the
-/// authentication matches it. A record that already was this user's login was compared itself.
-fn check_new_login(
+/// Returns a predicate that is newer than the authentication, and matches a record that becomes a
+/// user's login. A record that already was this user's login was compared itself.
+fn find_for_new_login(
     rows: TenantRows<'_>,
     authenticated_at: Position,
     row: &RecordRow,
     previous: Option<&RecordRow>,
-) -> Result<(), Error> {
-    let Some(fields) = row.matched_fields() else { return Ok(()) };
+) -> Result<Option<RevokedBy>, Error> {
+    let Some(fields) = row.matched_fields() else { return Ok(None) };
     let previous_fields = previous.and_then(RecordRow::matched_fields);
     if previous_fields.is_some_and(|previous| previous.subject == fields.subject) {
-        return Ok(());
+        return Ok(None);
     }
-    predicate::check_login_in_progress(rows, authenticated_at, fields, &row.roots())
+    predicate::find_for_login_in_progress(rows, authenticated_at, fields, &row.roots())
 }
 
 /// Moves the record's authentication and origin back to its session's authentication, if that is
@@ -89,40 +95,33 @@ fn inherit_from_session(rows: TenantRows<'_>, row: &mut RecordRow) -> Result<(),
     Ok(())
 }
 
-/// Refuses a new row that would be revoked or suspended from the start. `stored` is the record that
-/// has the same key, whether or not it is still active.
-fn check_not_revoked(
+/// Adds to `first` whatever would revoke or suspend a new row from the start. `stored` is the record
+/// that has the same key, whether or not it is still active.
+fn search_revocations(
     rows: TenantRows<'_>,
     kind: &RecordKind,
     row: &RecordRow,
     stored: Option<&LoadedRecord>,
+    first: &mut FirstRevocation,
 ) -> Result<(), Error> {
     let tenant = rows.tenant;
     let previous_row = stored.and_then(|stored| stored.visible_row(rows.now));
 
     // If a predicate (a revocation by IP address, for example) has revoked the stored login, a
     // request that began before that revocation must not write the login back.
-    if let Some(revocation) = stored.and_then(|stored| stored.row.revoking_predicate(tenant))
-        && row.origin < revocation.position
-    {
-        return Err(revocation.refusal().into());
-    }
+    let predicate = stored.and_then(|stored| stored.row.revoking_predicate(tenant));
+    first.search(|| RowsResult::Ok(predicate.filter(|by| row.origin < by.position)))?;
 
-    let new_roots = logins::new_roots(rows, kind, row, previous_row)?;
-    if let Some(revocation) = roots::revoked_by(rows, &new_roots)? {
-        return Err(revocation.refusal().into());
-    }
+    first.search(|| -> Result<_, Error> {
+        Ok(roots::revoked_by(rows, &logins::new_roots(rows, kind, row, previous_row)?)?)
+    })?;
 
     // After a restore, also refuse a new record that derives from a code or authentication from
     // before the restore. That code or login may have been revoked after the backup.
-    if let Some(restored) = &tenant.restored
-        && restored.ends_record(row.origin)
-        && previous_row.is_none()
-        && !row.is_permanent()
-    {
-        return Err(restored.to_revocation().refusal().into());
-    }
-    Ok(())
+    let restore = tenant.restored.as_ref().filter(|restored| {
+        restored.ends_record(row.origin) && previous_row.is_none() && !row.is_permanent()
+    });
+    Ok(first.search(|| RowsResult::Ok(restore.map(|restored| restored.to_revocation())))?)
 }
 
 /// Checks that the command may write to this key, given its conditions and the stored record. A
@@ -197,12 +196,13 @@ pub(super) fn index_keys(
 }
 
 /// Copies the origin and grant of the record `source` to `row`, which is derived from it. Refuses
-/// if the source is missing, revoked or suspended. The source is usually a consumed code.
+/// if the source is missing, and adds its revocations to `first`. It is usually a consumed code.
 fn inherit_from_source(
     ctx: &Context<'_>,
     tenant: &Tenant,
     source: &RecordKey,
     row: &mut RecordRow,
+    first: &mut FirstRevocation,
 ) -> Result<(), Error> {
     // If the source's kind limits failed lookups, accept only a consumed source. Otherwise callers
     // could use this command to guess keys without being counted.
@@ -217,15 +217,14 @@ fn inherit_from_source(
         return Err(Refusal::NotFound.into());
     };
 
-    if let Some(revocation) = super::revoked_by(ctx.tenant_rows(tenant), source_kind, &source)? {
-        return Err(revocation.refusal().into());
-    }
+    let rows = ctx.tenant_rows(tenant);
+    first.search(|| super::revoked_by(rows, source_kind, &source))?;
 
     // A predicate can't match a code, which has no address yet, so compare the login that the code
     // creates. A source that is a login was compared itself.
     let is_new_login = row.version == 1 && source.login.is_none();
     if is_new_login && let Some(fields) = row.matched_fields() {
-        predicate::check_code(ctx.tenant_rows(tenant), &source, fields, &row.roots())?;
+        first.search(|| predicate::find_for_code(rows, &source, fields, &row.roots()))?;
     }
 
     // A login that moves to another record keeps what predicates compare: its age, and its address

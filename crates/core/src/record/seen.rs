@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::decode_row;
 use crate::command::SeenOnce;
+use crate::context::caller_clock::{CallerClock, CallerTime};
 use crate::context::{Context, expiry};
 use crate::error::ApplyResult;
 use crate::ids::{DurationMs, UnixMs};
@@ -27,10 +28,11 @@ pub(crate) struct SeenProofRow {
 /// Records a single-use proof. Refuses it if it has expired or may have been presented before.
 pub(crate) fn seen_once(ctx: &mut Context<'_>, tenant: &Tenant, command: &SeenOnce) -> ApplyResult {
     let expires_at = command.expires_at;
-    if ctx.now >= expires_at {
+    let clock = ctx.caller_clock()?;
+    if clock.has_ever_passed(CallerTime(expires_at)) {
         return Err(Refusal::Expired { absolute: expires_at, idle: expires_at }.into());
     }
-    if expires_at > ctx.now.plus(limits::SEEN_LIFETIME_MAX) {
+    if clock.is_beyond(CallerTime(expires_at), limits::SEEN_LIFETIME_MAX) {
         let problem = format!("give at most {} ms from now", limits::SEEN_LIFETIME_MAX.0);
         return Err(Refusal::invalid("expires_at", &problem).into());
     }
@@ -44,7 +46,8 @@ pub(crate) fn seen_once(ctx: &mut Context<'_>, tenant: &Tenant, command: &SeenOn
         expiry::put(ctx, key, old_bytes.as_ref(), &SeenProofRow { expires_at }, expires_at)?;
     }
 
-    if ctx.now < stored_expiry || may_predate_restore(tenant, command, ctx.now) {
+    let is_remembered = !clock.has_ever_passed(CallerTime(stored_expiry));
+    if is_remembered || may_predate_restore(tenant, command, clock) {
         return Err(Refusal::Replay.into());
     }
     Ok(Success::Fresh)
@@ -52,7 +55,7 @@ pub(crate) fn seen_once(ctx: &mut Context<'_>, tenant: &Tenant, command: &SeenOn
 
 /// Returns whether a single-use proof may have been presented after a backup was taken and before
 /// it was restored. The restored state has no row for such a proof, so it could be a replay.
-fn may_predate_restore(tenant: &Tenant, proof: &SeenOnce, now: UnixMs) -> bool {
+fn may_predate_restore(tenant: &Tenant, proof: &SeenOnce, clock: CallerClock) -> bool {
     // `kept` means that the operator has exempted the tenant from the restore's revocation.
     let Some(last_restore) = tenant.restored.as_ref().filter(|last_restore| !last_restore.kept)
     else {
@@ -61,7 +64,7 @@ fn may_predate_restore(tenant: &Tenant, proof: &SeenOnce, now: UnixMs) -> bool {
 
     // Ignore a time of issue that is further in the future than clock skew explains. A verifier
     // that accepts such a proof now may have accepted it before the restore, too.
-    let issued_at = proof.issued_at.filter(|issued_at| *issued_at <= now.plus(PROOF_SKEW));
+    let issued_at = proof.issued_at.filter(|at| !clock.is_beyond(CallerTime(*at), PROOF_SKEW));
     let is_issued_after_restore =
         issued_at.is_some_and(|issued_at| issued_at > last_restore.at.plus(PROOF_SKEW));
     // The restore chose `proofs_until` as the latest expiry of the proofs that it may have lost.

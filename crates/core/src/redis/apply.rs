@@ -115,6 +115,7 @@ fn plan_changes(
     loop {
         let mut draft =
             Draft::new(rows, ctx.now, ctx.position).with_budget(hard_limit).at_level(ctx.level);
+        draft.latest_caller_time = ctx.caller_clock()?.latest();
         draft.owner_rules = &command.owner_rules;
         draft.search_cost = (searches_sessions && !command.whole).then_some(Work::NONE);
         let BatchResult { replies, exceeded_limit } = draft.run_all(redis_commands, soft_limit)?;

@@ -111,6 +111,8 @@ pub(super) enum FlushScope {
 pub struct Draft<'a> {
     source: Box<dyn KeySource + 'a>,
     pub(super) now: UnixMs,
+    /// The later of `now` and the time on the hosts' clocks.
+    pub(super) latest_caller_time: UnixMs,
     /// The log position of the entry that is being applied, if any.
     pub(super) position: Position,
     cached_keys: BTreeMap<Bytes, CachedKey>,
@@ -198,6 +200,7 @@ impl<'a> Draft<'a> {
         Self {
             source: Box::new(source),
             now,
+            latest_caller_time: now,
             position,
             cached_keys: BTreeMap::new(),
             flushed: None,
@@ -541,7 +544,7 @@ impl<'a> Draft<'a> {
     /// Runs `JETON.ADOPT`: records that the session in the key `name` began no earlier than
     /// `since`. A key without an owner is marked as changed, so that an owner is assigned to it.
     pub(super) fn adopt(&mut self, name: &Bytes, since: UnixMs) -> Result<(), CommandAbort> {
-        if since > self.now.plus(limits::ACCESS_SKEW) {
+        if since > self.latest_caller_time.plus(limits::ACCESS_SKEW) {
             let message = "ERR the time is in the future: give it in Unix milliseconds";
             return Err(RedisError::new(message).into());
         }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, read_row};
 use crate::command::RevokeAccessToken;
+use crate::context::caller_clock::{CallerClock, CallerTime};
 use crate::context::level::Level;
 use crate::context::{Context, clock, expiry};
 use crate::error::ApplyResult;
@@ -45,7 +46,13 @@ impl DenyListEntry {
 /// Returns the denial under this key, if it is in force.
 pub(crate) fn in_force(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<DenyListEntry>> {
     let Some(denial) = read_row::<DenyListEntry>(rows.tables, key)? else { return Ok(None) };
-    Ok(clock::is_in_force(rows.tables, rows.now, denial.until)?.then_some(denial))
+    Ok(lasts_until_now(rows, denial.until)?.then_some(denial))
+}
+
+/// Returns whether a denial that ends at `until` still applies, on any clock.
+pub(crate) fn lasts_until_now(rows: TenantRows<'_>, until: UnixMs) -> RowsResult<bool> {
+    Ok(clock::is_in_force(rows.tables, rows.now, until)?
+        || !CallerClock::load(rows.tables, rows.now)?.has_passed(CallerTime(until)))
 }
 
 /// Denies all access tokens of a family that has no row, because its authorization code was
@@ -57,7 +64,7 @@ pub(crate) fn deny_family(
 ) -> RowsResult<()> {
     let key = keys::denied_family(&tenant.id, family);
     if ctx.tables.get(&key)?.is_none() {
-        let until = tenant.tokens_expired_at(ctx.now);
+        let until = ctx.tokens_expired_at(tenant)?;
         let denial = DenyListEntry { position: ctx.position, at: ctx.now, until };
         expiry::write(ctx, key, &denial, until)?;
         let cause = RevocationCause::CodeReplay;
@@ -106,11 +113,13 @@ pub(crate) fn revoke_access_token(
     tenant: &Tenant,
     command: &RevokeAccessToken,
 ) -> ApplyResult {
-    let latest_expiry = tenant.latest_token_expiry(ctx.now);
+    let caller_clock = ctx.caller_clock()?;
+    let has_expired = |until| caller_clock.has_passed(CallerTime(until));
+    let latest_expiry = tenant.latest_token_expiry(caller_clock.latest());
     let until = denial_expiry(command.expires_at, latest_expiry)?;
 
     // An expired token needs no denial, unless it only appears expired after a clock jump.
-    if until <= ctx.now && until <= confirmed_time(ctx)? {
+    if has_expired(until) && until <= confirmed_time(ctx)? {
         return Ok(Success::NothingToRevoke);
     }
 
@@ -118,7 +127,7 @@ pub(crate) fn revoke_access_token(
     let old_row = ctx.tables.get(&key)?;
     let existing_denial: Option<DenyListEntry> =
         old_row.as_ref().map(|row| decode_row(row)).transpose()?;
-    let unexpired_denial = existing_denial.filter(|existing| ctx.now < existing.until);
+    let unexpired_denial = existing_denial.filter(|existing| !has_expired(existing.until));
     if unexpired_denial.as_ref().is_some_and(|existing| until <= existing.until) {
         return Ok(Success::Revoked { already: true });
     }

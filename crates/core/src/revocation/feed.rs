@@ -19,12 +19,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{decode_row, read_rows};
+use crate::codec::{decode_row, read_row, read_rows};
+use crate::context::caller_clock::CallerClock;
 use crate::context::subject_index::{self, NameDigest};
 use crate::context::{Context, clock, expiry};
 use crate::ids::{DurationMs, Position, TenantId, UnixMs};
 use crate::limits;
 use crate::planted::PlantedFault;
+use crate::revocation::horizon::FeedStart;
 pub use crate::revocation::horizon::{HorizonCursor, is_incomplete};
 use crate::revocation::report;
 use crate::revocation::suspension::{self, SuspensionRow};
@@ -37,15 +39,33 @@ pub use jeton_types::feed::{Change, Ended, FeedEntry, Horizon};
 
 /// The stored value of a feed entry. The row's key contains the position.
 #[derive(Debug, Serialize, Deserialize)]
+#[serde(rename = "FeedRow")]
 pub(crate) struct FeedRow {
     pub(crate) at: UnixMs,
     /// The time by which all access tokens that were issued before this feed entry will have
     /// expired.
     pub(crate) until: UnixMs,
     pub(crate) changes: Vec<Change>,
+    /// How far the hosts' clocks were ahead of `at`.
+    hosts_lead: DurationMs,
+}
+
+/// A feed entry as watchers receive it.
+#[derive(Debug)]
+pub struct WatchedEntry {
+    /// The entry. Views compare its time with `iat`, so that time is on the later of the hosts'
+    /// clocks and the cluster's.
+    pub entry: FeedEntry,
+    /// The entry's time on the cluster's clock.
+    pub applied_at: UnixMs,
 }
 
 impl FeedRow {
+    /// Returns the row's time on the later of the hosts' clocks and the cluster's.
+    pub(crate) fn latest_at(&self) -> UnixMs {
+        self.at.plus(self.hosts_lead)
+    }
+
     /// Returns when the row's retention ends.
     pub(crate) fn ends_at(&self) -> UnixMs {
         retention_end(self.at, self.until)
@@ -85,7 +105,7 @@ pub(super) fn write_changes(ctx: &mut Context<'_>) -> Result<(), TablesError> {
         pending_changes = rest;
 
         let Some(tenant) = ctx.tenant(&tenant_id)? else { continue };
-        let until = tenant.tokens_expired_at(ctx.now);
+        let until = ctx.tokens_expired_at(&tenant)?;
         let changes = tenant_changes.into_iter().map(|(_, change)| change).collect();
         write(ctx, &tenant_id, until, changes)?;
     }
@@ -101,7 +121,8 @@ pub(crate) fn write(
     changes: Vec<Change>,
 ) -> Result<(), TablesError> {
     let key = keys::feed(tenant_id, ctx.position);
-    let row = FeedRow { at: ctx.now, until, changes };
+    let hosts_lead = ctx.caller_clock()?.hosts_lead();
+    let row = FeedRow { at: ctx.now, until, changes, hosts_lead };
     subject_index::update(ctx, &key, &[], &row.names())?;
     let old_value = None;
     expiry::put(ctx, key, old_value, &row, row.ends_at())
@@ -126,12 +147,12 @@ pub fn is_undone(at: UnixMs, now: UnixMs) -> bool {
 ///
 /// A view discards expired revocations according to the time that the node sends it. A forward jump
 /// of the clock would make it discard them too early. So while a jump may still be undone, views
-/// receive the time without that jump.
+/// receive the time without that jump. Nor do they receive a time that the hosts have not reached.
 #[derive(Debug, Clone, Copy)]
 pub struct FeedClock {
     now: UnixMs,
-    /// How far the clock has recently jumped forward, as long as that jump may still be undone.
-    /// Otherwise zero.
+    /// How far the clock has recently jumped forward, as long as that jump may still be undone, or
+    /// how far it is ahead of the hosts. Usually zero.
     unconfirmed_jump: DurationMs,
     /// The position at which the clock was last set back, if any.
     set_back_at: Option<Position>,
@@ -143,7 +164,9 @@ impl FeedClock {
     /// # Errors
     /// Returns [`TablesError`] if the underlying store fails.
     pub fn load(tables: &dyn ReadTables, meta: &StateMeta) -> Result<Self, TablesError> {
-        let unconfirmed_jump = meta.clock.since(clock::real_time_lower_bound(tables, meta.clock)?);
+        let without_jump = clock::real_time_lower_bound(tables, meta.clock)?;
+        let earliest = CallerClock::load(tables, meta.clock)?.earliest_floor();
+        let unconfirmed_jump = meta.clock.since(without_jump.min(earliest));
         Ok(Self { now: meta.clock, unconfirmed_jump, set_back_at: clock::set_back_at(tables)? })
     }
 
@@ -189,12 +212,47 @@ pub fn entries(
     after: Position,
     rows_max: usize,
 ) -> Result<Vec<FeedEntry>, TablesError> {
+    let watched = watched_entries(tables, tenant, after, rows_max)?.into_iter();
+    Ok(watched.map(|watched| FeedEntry { at: watched.applied_at, ..watched.entry }).collect())
+}
+
+/// Like [`entries`], in the form that watchers receive.
+///
+/// # Errors
+/// Returns [`TablesError`] if the underlying store fails.
+pub fn watched_entries(
+    tables: &dyn ReadTables,
+    tenant: &TenantId,
+    after: Position,
+    rows_max: usize,
+) -> Result<Vec<WatchedEntry>, TablesError> {
     let (_, to) = keys::tenant_range(kind::FEED, tenant);
     let from = keys::feed(tenant, Position(after.0.saturating_add(1)));
     let rows: Vec<(_, FeedRow)> = read_rows(tables, (from, to), rows_max, keys::feed_position)?;
-    let entry =
-        |(position, FeedRow { at, until, changes })| FeedEntry { position, at, until, changes };
-    Ok(rows.into_iter().map(entry).collect())
+    let to_entry = |(position, row): (Position, FeedRow)| WatchedEntry {
+        applied_at: row.at,
+        entry: FeedEntry { position, at: row.latest_at(), until: row.until, changes: row.changes },
+    };
+    Ok(rows.into_iter().map(to_entry).collect())
+}
+
+/// Returns the time on the cluster's clock of the place from which a watcher resumes. It differs
+/// from `at` if that is the time of a [`WatchedEntry`] from when the hosts were ahead. Returns
+/// `None` if the sweep has removed an entry that follows the place.
+///
+/// # Errors
+/// Returns [`TablesError`] if the underlying store fails.
+pub fn resumed_at(
+    tables: &dyn ReadTables,
+    tenant: &TenantId,
+    position: Position,
+    at: UnixMs,
+) -> Result<Option<UnixMs>, TablesError> {
+    if position < FeedStart::load(tables, tenant)?.removed {
+        return Ok(None);
+    }
+    let row: Option<FeedRow> = read_row(tables, &keys::feed(tenant, position))?;
+    Ok(Some(row.filter(|row| row.latest_at() == at).map_or(at, |row| row.at)))
 }
 
 /// A cursor that reads all revocations in force, in several parts, while commands continue to be
@@ -233,7 +291,7 @@ impl FeedSnapshotCursor {
     ) -> Result<(Vec<FeedEntry>, bool), TablesError> {
         let (start_position, start_time) = *self
             .start
-            .get_or_insert((meta.position, clock::real_time_lower_bound(tables, meta.clock)?));
+            .get_or_insert((meta.position, FeedClock::load(tables, meta)?.confirmed_now()));
 
         if !self.suspensions_done {
             let (part, next_cursor) =
@@ -243,7 +301,8 @@ impl FeedSnapshotCursor {
             return Ok((part, false));
         }
 
-        let mut entry_page = entries(tables, tenant, self.after, rows_max)?;
+        let entry_page = watched_entries(tables, tenant, self.after, rows_max)?.into_iter();
+        let mut entry_page: Vec<_> = entry_page.map(|watched| watched.entry).collect();
         let is_last_page = entry_page.len() < rows_max;
         if let Some(last_entry) = entry_page.last() {
             self.after = last_entry.position;

@@ -116,7 +116,8 @@ impl HorizonCursor {
 
     fn advance_past(&mut self, position: Position, at: UnixMs) {
         if position > self.horizon.position {
-            self.horizon = Horizon { issued_at: at.plus(limits::ACCESS_SKEW), position };
+            let issued_at = at.plus(limits::ACCESS_SKEW).max(self.horizon.issued_at);
+            self.horizon = Horizon { issued_at, position };
         }
     }
 
@@ -130,7 +131,8 @@ impl HorizonCursor {
         now: UnixMs,
     ) -> RowsResult<()> {
         let entry_after = |position| -> RowsResult<Option<FeedEntry>> {
-            Ok(feed::entries(tables, tenant_id, position, 1)?.pop())
+            let watched = feed::watched_entries(tables, tenant_id, position, 1)?.pop();
+            Ok(watched.map(|watched| watched.entry))
         };
 
         while let Some(next) = entry_after(self.horizon.position)? {

@@ -128,7 +128,7 @@ pub(crate) fn denial(
     let last_token_issued_at =
         if counts_late_rotations { last_issued_at(ended_at) } else { ended_at };
     let tokens_expire_at = rows.tenant.tokens_expired_at(last_token_issued_at);
-    if !clock::is_in_force(rows.tables, rows.now, tokens_expire_at)? {
+    if !denial::lasts_until_now(rows, tokens_expire_at)? {
         return Ok(None);
     }
 
@@ -144,7 +144,7 @@ pub(crate) fn denial(
 
     let until = rows.tenant.tokens_expired_at(revoked_by.at.min(last_token_issued_at));
     let denial = DenyListEntry { position: revoked_by.position, at: revoked_by.at, until };
-    Ok(clock::is_in_force(rows.tables, rows.now, until)?.then_some(denial))
+    Ok(denial::lasts_until_now(rows, until)?.then_some(denial))
 }
 
 /// Stores a deny-list entry for a revoked family or session, so that its access tokens stay

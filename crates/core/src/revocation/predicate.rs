@@ -35,11 +35,13 @@ use crate::context::subject_index::NameDigest;
 use crate::error::Error;
 use crate::family::index;
 use crate::ids::ip::without_port;
-use crate::ids::{ClientId, DeviceId, Position, SessionId, SubjectId, TenantId, UnixMs};
+use crate::ids::{
+    ClientId, DeviceId, DurationMs, Position, SessionId, SubjectId, TenantId, UnixMs,
+};
 use crate::limits;
 use crate::record::RecordRow;
 use crate::reply::{EventKind, Refusal, RevocationCause, RevocationView, RevokedBy, SweepProgress};
-use crate::revocation::roots::Roots;
+use crate::revocation::roots::{FirstRevocation, Roots};
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult, unmetered};
 use crate::tenant::{self, Tenant, TenantRow, TenantRows};
@@ -66,6 +68,8 @@ pub(crate) struct Predicate {
     /// Whether the port is stripped from a login's address before it is compared. For predicates of
     /// older releases it isn't, so an address with a port never matches them.
     ignores_ports: bool,
+    /// How far the hosts' clocks were ahead of `at`.
+    hosts_lead: DurationMs,
 }
 
 /// The stages of a predicate's sweep. They are stored by their index, so `Records` is listed last,
@@ -198,59 +202,62 @@ pub(crate) fn find_match_since(
     fields: &MatchedFields<'_>,
 ) -> Result<Option<RevokedBy>, Error> {
     let applies = |predicate: &Predicate| {
-        fields.created_at <= predicate.at
+        fields.created_at <= predicate.at.plus(predicate.hosts_lead)
             && matches(&predicate.matching, fields, predicate.ignores_ports)
     };
     find(rows, Position::default(), &applies)
 }
 
-/// Refuses to create a login from an authorization code if a predicate that is newer than the code
-/// matches the login. Its `fields` are compared as if it had been created together with the code.
-pub(crate) fn check_code(
+/// Returns a predicate that is newer than an authorization code, and matches the login that the
+/// code creates. Its `fields` are compared as if it had been created together with the code.
+pub(crate) fn find_for_code(
     rows: TenantRows<'_>,
     code: &RecordRow,
     fields: MatchedFields<'_>,
     roots: &Roots<'_>,
-) -> Result<(), Error> {
+) -> Result<Option<RevokedBy>, Error> {
     let fields = MatchedFields { created_at: code.created_at, ..fields };
-    check_login_in_progress(rows, code.created, fields, roots)
+    find_for_login_in_progress(rows, code.created, fields, roots)
 }
 
-/// Refuses to create a login that began at the position `begun`, if a later predicate matches it.
-/// That predicate couldn't revoke the login, because the login had no row yet.
-pub(crate) fn check_login_in_progress(
+/// Returns a predicate that matches a new login, and is later than the position `begun` at which
+/// the login began. That predicate couldn't revoke the login, because the login had no row yet.
+pub(crate) fn find_for_login_in_progress(
     rows: TenantRows<'_>,
     begun: Position,
     fields: MatchedFields<'_>,
     roots: &Roots<'_>,
-) -> Result<(), Error> {
+) -> Result<Option<RevokedBy>, Error> {
     // `last_predicate` is only set from `Level::OF_PREDICATES_ON_CODES` on.
     let has_newer_predicate = rows.tenant.last_predicate.is_some_and(|last| last > begun);
     if !has_newer_predicate {
-        return Ok(());
+        return Ok(None);
     }
 
     let fields = MatchedFields { written: begun, ..fields };
-    let revocation = find(rows, begun, &|predicate| predicate.applies(&fields, roots))?;
-    match revocation {
-        Some(revoked_by) => Err(Refusal::Revoked(revoked_by).into()),
-        None => Ok(()),
-    }
+    find(rows, begun, &|predicate| predicate.applies(&fields, roots))
 }
 
-/// Returns the revocation of a predicate for which `applies` returns `true`. Searches all active
-/// predicates, and then the finished ones from position `first_position` on. Fails if the budget
-/// runs out.
+/// Returns the revocation of the first predicate for which `applies` returns `true`. Searches all
+/// active predicates, and the finished ones from position `first_position` on.
 fn find(
     rows: TenantRows<'_>,
     first_position: Position,
     applies: &dyn Fn(&Predicate) -> bool,
 ) -> Result<Option<RevokedBy>, Error> {
-    if let Some(active) = rows.tenant.active_predicates.iter().find(|predicate| applies(predicate))
-    {
-        return Ok(Some(active.to_revocation()));
-    }
+    let active = rows.tenant.active_predicates.iter().find(|predicate| applies(predicate));
+    let mut first = FirstRevocation::new(unmetered(rows.tables, level::in_force)?);
+    first.search(|| RowsResult::Ok(active.map(Predicate::to_revocation)))?;
+    first.search(|| find_finished(rows, first_position, applies))?;
+    Ok(first.into_inner())
+}
 
+/// Like [`find`], but searches only the finished predicates. Fails if the budget runs out.
+fn find_finished(
+    rows: TenantRows<'_>,
+    first_position: Position,
+    applies: &dyn Fn(&Predicate) -> bool,
+) -> Result<Option<RevokedBy>, Error> {
     let mut from = keys::revocation(rows.id(), first_position);
     let (_, to) = keys::tenant_range(kind::REVOCATION, rows.id());
     while !rows.tables.is_spent() {
@@ -297,6 +304,7 @@ pub(super) fn begin(
         stage: Stage::Families,
         after: None,
         ignores_ports: command.matching.ip.is_some() && ctx.level >= Level::OF_IGNORED_PORTS,
+        hosts_lead: ctx.caller_clock()?.hosts_lead(),
     };
     ctx.put(keys::predicate(tenant_id, ctx.position), None, encode(&predicate));
 

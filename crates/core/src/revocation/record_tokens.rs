@@ -48,7 +48,7 @@ pub(super) fn deny(
         return Ok(());
     }
 
-    let until = tenant.tokens_expired_at(ctx.now);
+    let until = ctx.tokens_expired_at(tenant)?;
     let denial = DenyListEntry { position: revoked_by.position, at: revoked_by.at, until };
     expiry::write(ctx, keys::denied_root(&tenant.id, Root::Family(family)), &denial, until)?;
     ctx.event(&tenant.id, Some(family), EventKind::FamilyRevoked { cause: revoked_by.cause });

@@ -17,7 +17,7 @@
 //! before a revocation therefore can't use it to create a login that escapes the revocation.
 //!
 //! A tenant's row records which kinds of revocations the tenant has ever used. Only those kinds are
-//! looked up, and their rows are in memory.
+//! looked up.
 
 use crate::context::level::{self, Level};
 use crate::ids::{ClientId, DeviceId, FamilyId, GrantId, Position, SessionId, SubjectId, UnixMs};
@@ -101,6 +101,44 @@ pub(crate) fn earliest(left: Option<RevokedBy>, right: Option<RevokedBy>) -> Opt
     }
     let revocations = left.into_iter().chain(right);
     revocations.min_by_key(|by| (!by.is_permanent(), by.at, by.position))
+}
+
+/// Finds the revocation that a refusal names, when several searches may each find one.
+pub(crate) struct FirstRevocation {
+    found: Option<RevokedBy>,
+    /// Whether the first search that finds anything decides, as in releases up to 0.4.0.
+    stops_early: bool,
+}
+
+impl FirstRevocation {
+    pub(crate) fn new(level: Level) -> Self {
+        Self { found: None, stops_early: level < Level::OF_FIRST_REVOCATIONS }
+    }
+
+    /// Runs `search` unless the result is already decided, and keeps the earlier revocation.
+    pub(crate) fn search<E>(
+        &mut self,
+        search: impl FnOnce() -> Result<Option<RevokedBy>, E>,
+    ) -> Result<(), E> {
+        if self.found.is_none() || !self.stops_early {
+            self.found = earliest(self.found.take(), search()?);
+        }
+        Ok(())
+    }
+
+    /// Refuses if the result is already decided.
+    pub(crate) fn refuse_if_decided(&mut self) -> Result<(), Refusal> {
+        self.found.take_if(|_| self.stops_early).map_or(Ok(()), |by| Err(by.refusal()))
+    }
+
+    /// Refuses if any search has found a revocation.
+    pub(crate) fn refuse_if_found(self) -> Result<(), Refusal> {
+        self.found.map_or(Ok(()), |by| Err(by.refusal()))
+    }
+
+    pub(crate) fn into_inner(self) -> Option<RevokedBy> {
+        self.found
+    }
 }
 
 /// Returns the earliest revocation of any of these roots, or else the earliest suspension. Returns

@@ -9,7 +9,7 @@
 use super::predicate::{Predicate, matches_now};
 use super::spared::SparedLogins;
 use super::sweep::{CandidateSource, can_match_sessions};
-use super::{check_created_before, cutoff_mask, replaced, report};
+use super::{cutoff_mask, replaced, report, resolve_created_before};
 use crate::codec::read_row;
 use crate::command::{Criteria, Except};
 use crate::error::Error;
@@ -232,7 +232,7 @@ impl LoginMatchCounter {
         {
             self.matching.check()?;
             except.check()?;
-            check_created_before(&self.matching, now)?;
+            self.matching = resolve_created_before(rows, &self.matching)?;
             self.spared = Some(SparedLogins::resolve(rows, &self.matching, except)?);
         }
 

@@ -206,6 +206,10 @@ pub(crate) fn outages() -> [u8; 3] {
     [kind::OUTAGES, 0, 0]
 }
 
+pub(crate) fn clock_offset() -> [u8; 3] {
+    [kind::CLOCK_OFFSET, 0, 0]
+}
+
 pub(crate) fn clock_jump() -> [u8; 3] {
     [kind::CLOCK_JUMP, 0, 0]
 }

@@ -11,6 +11,7 @@ use crate::context::{Context, expiry};
 use crate::error::ApplyResult;
 use crate::reply::{Refusal, SessionCreated, Success};
 use crate::request::admission;
+use crate::revocation::roots::FirstRevocation;
 use crate::revocation::{self, outliving, predicate, suspension};
 use crate::rows::keys::{self, Root};
 use crate::tenant::Tenant;
@@ -36,12 +37,13 @@ pub(crate) fn create(
 
     // Refuse the session if the user was revoked between the authentication and this command.
     let roots = row.roots(&command.session);
-    if let Some(cause) = revocation::find_cutoff(ctx.tenant_rows(tenant), &roots)? {
-        return Err(Refusal::Revoked(cause).into());
-    }
+    let rows = ctx.tenant_rows(tenant);
     let fields = row.matched_fields(&command.session);
     let begun = row.authenticated_at;
-    predicate::check_login_in_progress(ctx.tenant_rows(tenant), begun, fields, &roots)?;
+    let mut first = FirstRevocation::new(ctx.level);
+    first.search(|| revocation::find_cutoff(rows, &roots))?;
+    first.search(|| predicate::find_for_login_in_progress(rows, begun, fields, &roots))?;
+    first.refuse_if_found()?;
 
     // The id can be reused once an earlier session is past its retention and its access tokens have
     // expired. Its row may still exist, if the sweep has not removed it yet.

@@ -57,7 +57,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
         SweepAction::Reschedule(retained_until.min(ctx.now.plus(UNDELIVERED_SWEEP_INTERVAL)), None)
     } else {
         feed_start.removed = feed_start.removed.max(position);
-        feed_start.removed_at = feed_start.removed_at.max(row.at);
+        feed_start.removed_at = feed_start.removed_at.max(row.latest_at());
         SweepAction::Remove
     };
 

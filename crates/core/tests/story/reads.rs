@@ -24,6 +24,11 @@ impl<S: Store> Story<S> {
                 self.pending_lease_time.0 += duration.0;
                 writeln!(out, "now {}", words::format_time(self.now)).unwrap();
             }
+            "hosts" => {
+                let ms = |name| words.get(name).map_or(0, |span| words::parse_duration(span).0);
+                self.hosts_ahead_ms = ms("ahead").cast_signed() - ms("behind").cast_signed();
+            }
+            "disk" => self.is_disk_full = words.noun() == "full",
             "in" => self.tenant = TenantId::new(words.noun()).unwrap(),
             "show-trust" => {
                 let row = jeton_core::trust::read(&self.store).unwrap();

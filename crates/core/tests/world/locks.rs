@@ -311,7 +311,7 @@ impl World {
     fn apply_unchecked(&mut self, command: Command) {
         let index = LogIndex(self.log.last().map_or(1, |(index, _)| index + 1));
         let commands = vec![Arc::new(command)];
-        let entry = Entry { stamp: self.now, lease_advance: DurationMs(0), commands };
+        let entry = Entry::new(self.now, DurationMs(0), commands);
         self.log.push((index.0, Bytes::new()));
         self.machine.apply(&mut self.tables, index, &entry, &mut self.output).unwrap();
     }

@@ -18,6 +18,7 @@ use super::family::OwnedFamily;
 use super::plan::{SHORT_GRACE, TENANTS, THEFT_DELAY};
 use super::{Workload, calls};
 use crate::history::{self, ObservedRotation, Target};
+use crate::outage_logins::SLOW_ROTATION_TIME;
 
 /// These four constants give how many of every 1,000 actions of a caller simulate each special
 /// case. All remaining actions are plain rotations.
@@ -149,7 +150,9 @@ impl Caller {
     }
 
     async fn run_scenario(&mut self, mut family: OwnedFamily) {
-        let status = match self.choose_scenario(&family) {
+        let started_at = Instant::now();
+        let scenario = self.choose_scenario(&family);
+        let status = match scenario {
             Scenario::Rotation => self.rotate(&mut family).await,
             Scenario::LostReply => self.lose_reply(&mut family).await,
             Scenario::Stampede => self.rotate_concurrently(&mut family).await,
@@ -163,6 +166,8 @@ impl Caller {
             }
         };
 
+        family.may_be_undelivered =
+            matches!(scenario, Scenario::LostReply) || started_at.elapsed() >= SLOW_ROTATION_TIME;
         self.keep_or_replace(family, status).await;
     }
 
@@ -262,7 +267,8 @@ impl Caller {
         // An outage restarts the grace of the most recently spent token. Don't steal that token
         // unless the cluster has since been available long enough for the grace to expire.
         let latest_grace_start = self.outage_free.start.max(unused_since);
-        let may_have_grace = self.outage_free.end < latest_grace_start + RESTARTED_GRACE_MAX;
+        let may_have_grace = family.may_be_undelivered
+            || self.outage_free.end < latest_grace_start + RESTARTED_GRACE_MAX;
         // `spent_tokens` is ordered oldest first, and `choose_scenario` ensures that it isn't
         // empty.
         let stealable_count = family.spent_tokens.len() - usize::from(may_have_grace);
@@ -301,6 +307,8 @@ impl Caller {
             (theft.await, None)
         };
 
+        // The family stays in use only after a failure, which may also have hit the owner.
+        family.may_be_undelivered = true;
         let owner_status =
             rotation.map(|(outcome, token)| apply_response(&mut family, outcome, token));
         let (theft_response, _) = theft;

@@ -23,6 +23,9 @@ pub struct OwnedFamily {
     pub(crate) token: RefreshToken,
     /// Spent tokens, oldest first.
     pub(crate) spent_tokens: VecDeque<RefreshToken>,
+    /// Whether a node may have failed an attempt of the latest rotation, and so have extended the
+    /// grace of the last spent token.
+    pub(crate) may_be_undelivered: bool,
 }
 
 impl OwnedFamily {

@@ -21,6 +21,7 @@ const TASKS: &[fn(&NodeComponents) -> BoxFuture<'_, ()>] = &[
     |parts| parts.reads.run_rounds().boxed(),
     |parts| parts.reads.run_refresh_loop().boxed(),
     |parts| parts.writes.run_rotation_reads().boxed(),
+    |parts| parts.writes.run_undelivered_reports().boxed(),
     |parts| parts.monitor.run_reports().boxed(),
     |parts| parts.transfer.run_stepping_down().boxed(),
     |parts| sweeps::run_digests(&parts.replica, &parts.writes).boxed(),

@@ -88,7 +88,7 @@ fn create_backup() -> BackupInput {
         let tenant = Some(TenantId::new("acme").unwrap());
         let commands =
             vec![Arc::new(Command { tenant, request: Some(request), operation, caller: None })];
-        let entry = Entry { stamp: NOW, lease_advance: DurationMs(1), commands };
+        let entry = Entry::new(NOW, DurationMs(1), commands);
 
         let mut changes = state.begin().unwrap();
         machine.apply(&mut changes, LogIndex(index), &entry, &mut AssertSuccess).unwrap();

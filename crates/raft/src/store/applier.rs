@@ -389,7 +389,11 @@ impl Applier {
         output.command_count = batch.commands.len();
         let mut operations = batch.commands.iter().map(|command| &command.operation);
         output.sets_local_checks =
-            operations.any(|operation| matches!(operation, Operation::SetLocalChecks(_)));
+            operations.clone().any(|operation| matches!(operation, Operation::SetLocalChecks(_)));
+        // A new tenant may have the name of a deleted one, whose clients a sweep has removed.
+        output.changes_oauth_clients = operations.any(|operation| {
+            matches!(operation, Operation::SetOauthClient(_) | Operation::CreateTenant(_))
+        });
         Ok(())
     }
 
@@ -481,6 +485,9 @@ impl Applier {
             .applied_command_count
             .fetch_add(output.command_count as u64, Ordering::Relaxed);
 
+        if output.changes_oauth_clients {
+            self.progress.oauth_client_changes.fetch_add(1, Ordering::AcqRel);
+        }
         if has_events && let Some(events) = &self.events {
             events.visible();
         }
@@ -568,6 +575,7 @@ impl Applier {
         };
 
         self.progress.digests.lock().clear();
+        self.progress.oauth_client_changes.fetch_add(1, Ordering::AcqRel);
         self.reload_from_state()?;
         if was_installed && let Some(sink) = &self.events {
             sink.snapshot_installed();
@@ -631,6 +639,7 @@ struct EntryOutput {
     /// Whether the entry may have changed the setting for local checks (token checks without a
     /// quorum). Such an entry always runs on the apply thread, never on the Raft task.
     sets_local_checks: bool,
+    changes_oauth_clients: bool,
     /// Whether the entry raised any events.
     has_events: bool,
     /// Whether the entry was already in the log at startup, so that its events are not reported

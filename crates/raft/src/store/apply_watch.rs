@@ -390,12 +390,12 @@ mod tests {
         let cheap_operation = Operation::Touch(Touch {
             token: PresentedRefreshToken::Opaque(SecretDigest([0; 16])),
             undelivered: false,
+            only_own_rotation: false,
         });
         let command =
             |operation| Arc::new(Command { tenant: None, request: None, operation, caller: None });
         let commands = vec![command(cheap_operation), command(Operation::DigestAt)];
-        let core_entry =
-            Arc::new(CoreEntry { stamp: UnixMs(1), lease_advance: DurationMs(0), commands });
+        let core_entry = Arc::new(CoreEntry::new(UnixMs(1), DurationMs(0), commands));
         let watchdog = ApplyWatchdog::new(dir, ClusterId([1; 16]), Some(LAST_INDEX));
 
         let mut logged_commands = Vec::new();

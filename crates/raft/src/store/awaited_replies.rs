@@ -149,7 +149,7 @@ mod tests {
         let command =
             Command { tenant: None, request, operation: Operation::DigestAt, caller: None };
         let commands = vec![Arc::new(command)];
-        let entry = Entry { stamp: UnixMs(0), lease_advance: DurationMs(0), commands };
+        let entry = Entry::new(UnixMs(0), DurationMs(0), commands);
         let outcome = Err(Refusal::TenantUnknown);
         let reply = Reply { position: Position(index), at: UnixMs(0), outcome };
 

@@ -37,6 +37,8 @@ pub(crate) struct ApplyProgress {
     pub(crate) position: AtomicU64,
     /// Number of commands applied since this node started.
     pub(crate) applied_command_count: AtomicU64,
+    /// Counts the applied entries and snapshots that may have changed a tenant's OAuth clients.
+    pub(crate) oauth_client_changes: AtomicU64,
     /// The latest digests of the whole state, oldest first.
     pub(crate) digests: Mutex<VecDeque<(Position, StateDigest)>>,
     /// The state machine's clock for lock leases, in milliseconds.

@@ -71,16 +71,9 @@ async fn stores_pass_openraft_test_suite() {
 
 /// Returns an entry that advances the lease time by `ms`.
 fn lease_entry(term: u64, index: u64, ms: u64) -> EntryResponder<TypeConfig> {
-    let entry = CoreEntry {
-        stamp: UnixMs(1),
-        lease_advance: DurationMs(ms),
-        commands: vec![Arc::new(Command {
-            tenant: None,
-            request: None,
-            operation: Operation::DigestAt,
-            caller: None,
-        })],
-    };
+    let command =
+        Command { tenant: None, request: None, operation: Operation::DigestAt, caller: None };
+    let entry = CoreEntry::new(UnixMs(1), DurationMs(ms), vec![Arc::new(command)]);
     let proposal = Proposal::from(codec::encode_entry(&entry));
     (Entry { log_id: log_id(term, term, index), payload: Payload::Normal(proposal) }, None)
 }
@@ -123,7 +116,7 @@ fn entry(index: u64, operations: Vec<Operation>) -> EntryResponder<TypeConfig> {
         Arc::new(Command { tenant: TenantId::new("t").ok(), request, operation, caller: None })
     };
     let commands = (0..).zip(operations).map(command).collect();
-    let core_entry = CoreEntry { stamp: UnixMs(index), lease_advance: DurationMs(0), commands };
+    let core_entry = CoreEntry::new(UnixMs(index), DurationMs(0), commands);
     let proposal = Proposal::from(codec::encode_entry(&core_entry));
     (Entry { log_id: log_id(1, 1, index), payload: Payload::Normal(proposal) }, None)
 }

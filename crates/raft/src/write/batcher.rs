@@ -26,11 +26,11 @@ use std::time::Duration;
 
 use jeton_core::budget::Work;
 
-use jeton_core::command::{Entry as CoreEntry, Operation};
+use jeton_core::command::{Command, Entry as CoreEntry, Operation};
 use jeton_core::ids::UnixMs;
 use jeton_core::level::Level;
-use jeton_core::outages;
 use jeton_core::planted::PlantedFault;
+use jeton_core::{caller_clock, outages};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
@@ -335,11 +335,13 @@ impl WriteCoordinator {
 
     fn fail_queued(&self) {
         let reason = self.replica.not_serving_reason().unwrap_or_else(|| "it failed".into());
-        self.fail_all(self.queue.close(), ProposeError::NotServing { why: reason });
+        self.fail_all(self.close_queue(), ProposeError::NotServing { why: reason });
     }
 
     fn is_idle(&self, batcher: &BatcherState) -> bool {
-        !self.has_client_writes() && batcher.links().all(LeaderLink::is_idle)
+        !self.has_client_writes()
+            && batcher.links().all(LeaderLink::is_idle)
+            && self.undelivered.is_empty()
     }
 
     /// Returns the next wakeup time: when a batch may start, at most one check interval from now.
@@ -358,7 +360,9 @@ impl WriteCoordinator {
 
     fn fail_expired(&self, batcher: &BatcherState) {
         let now = Instant::now();
-        self.fail_all(self.queue.take_expired(now), ProposeError::DeadlineExceeded { sent: false });
+        let mut expired = self.queue.take_expired(now);
+        expired.extend(self.undelivered.take_retries(|pending| pending.deadline <= now));
+        self.fail_all(expired, ProposeError::DeadlineExceeded { sent: false });
 
         let expired_in_flight = self.open_batches.take_expired(now).into_iter();
         let expired_in_flight =
@@ -405,6 +409,7 @@ impl WriteCoordinator {
 
             let mut batch = self.filter_by_disk_space(batch);
             self.decline_late(&mut batch);
+            self.undelivered.hold_retries(&mut batch);
             if !batch.is_empty() {
                 // Delay the next extra batch by at least the time that this batch takes to apply.
                 // If the state machine falls behind, the batcher then notices before it proposes
@@ -448,6 +453,22 @@ impl WriteCoordinator {
         }
     }
 
+    /// Creates an entry, with the state of the clocks and disks if all members can read that.
+    fn new_entry(&self, stamp: UnixMs, now: Instant, commands: Vec<Arc<Command>>) -> CoreEntry {
+        let timestamps = self.replica.timestamp_source();
+        let mut entry = CoreEntry::new(stamp, timestamps.lease_advance(now), commands);
+        let level = self.replica.progress().levels.in_force();
+        if level >= Level::OF_CLOCK_OFFSETS
+            && let Some(cluster_ahead_ms) = timestamps.cluster_ahead_ms()
+            && cluster_ahead_ms.unsigned_abs() >= caller_clock::OFFSET_STEP_MS
+        {
+            entry.hosts_ahead_ms = -cluster_ahead_ms;
+        }
+        entry.refuses_rotations =
+            level >= Level::OF_REPORTED_FAILURES && self.disk_space.full_disk_node().is_some();
+        entry
+    }
+
     async fn propose_batch(self: &Arc<Self>, mut batch: Vec<PendingCommand>, stamp: UnixMs) {
         // Read the clock again, after the batch's last command has arrived, because this thread may
         // have been paused since the previous reading. With an older time, a lease could begin
@@ -457,11 +478,8 @@ impl WriteCoordinator {
             pending.update_age(now);
         }
 
-        let entry = Arc::new(CoreEntry {
-            stamp,
-            lease_advance: self.replica.timestamp_source().lease_advance(now),
-            commands: batch.iter().map(|pending| Arc::clone(&pending.command)).collect(),
-        });
+        let commands = batch.iter().map(|pending| Arc::clone(&pending.command)).collect();
+        let entry = Arc::new(self.new_entry(stamp, now, commands));
 
         let follower_waiters = &self.replica.progress().follower_waiters;
         // Local checks read the rows of a follower without notifying the leader.

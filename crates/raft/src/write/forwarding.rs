@@ -235,6 +235,7 @@ impl WriteCoordinator {
                 return;
             }
             self.decline_late(&mut batch);
+            self.undelivered.hold_retries(&mut batch);
             if batch.is_empty() {
                 continue;
             }

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream, FuturesUnordered};
-use jeton_core::feed::{self, FeedClock, FeedSnapshotCursor, HorizonCursor};
+use jeton_core::feed::{self, FeedClock, FeedSnapshotCursor, HorizonCursor, WatchedEntry};
 use jeton_core::ids::{Position, TenantId, UnixMs};
 use jeton_core::read;
 use jeton_core::reply::Refusal;
@@ -265,7 +265,12 @@ impl Watcher {
         // Start at the requested position, or else at the current one. The feed must still have all
         // later events.
         let cursor = match from {
-            Some(from) => WatchCursor { position: from.position, at: from.at },
+            Some(FeedPlace { position, at, .. }) => {
+                let at = read_state(&services.node, |tables, _| {
+                    feed::resumed_at(tables, &tenant, position, at)
+                })?;
+                WatchCursor { position, at: at.ok_or_else(compacted_failure)? }
+            }
             None => WatchCursor { position, at: clock.confirmed_now() },
         };
         if cursor.position > position {
@@ -381,9 +386,10 @@ impl Watcher {
             );
             match feed_read_result.map_err(|error| storage_failure(&error))? {
                 FeedReadOutcome::Entries(entries) => {
-                    for entry in entries {
-                        let event = wire::encode_event(self.services.node.cluster(), &entry);
-                        self.cursor = WatchCursor { position: entry.position, at: entry.at };
+                    for watched in entries {
+                        let WatchedEntry { entry, applied_at } = &*watched;
+                        let event = wire::encode_event(self.services.node.cluster(), entry);
+                        self.cursor = WatchCursor { position: entry.position, at: *applied_at };
                         if event.changes.is_empty() {
                             continue;
                         }

@@ -16,7 +16,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use jeton_core::feed::{self, Change, FeedClock, FeedEntry};
+use jeton_core::feed::{self, Change, FeedClock, WatchedEntry};
 use jeton_core::ids::{Position, TenantId, UnixMs};
 use jeton_core::reply::Event;
 use jeton_core::tables::TablesError;
@@ -54,7 +54,7 @@ pub struct Feed {
 
 /// A cache of a feed's newest entries, shared by all its watchers.
 struct RecentEntriesCache {
-    entries: VecDeque<Arc<FeedEntry>>,
+    entries: VecDeque<Arc<WatchedEntry>>,
     /// The start of the cached range: `entries` holds every feed entry after this position, up to
     /// `read_to`.
     from: Position,
@@ -84,7 +84,7 @@ impl RecentEntriesCache {
 
     /// Returns the next cached entries after the position `after`, which must not precede `from`.
     fn read_after(&self, after: Position) -> FeedReadOutcome {
-        let start = self.entries.partition_point(|entry| entry.position <= after);
+        let start = self.entries.partition_point(|watched| watched.entry.position <= after);
         let entries: Vec<_> = self.entries.range(start..).take(ROWS_PER_STEP).cloned().collect();
         if entries.is_empty() {
             return FeedReadOutcome::CaughtUp(self.read_to.max(after), self.clock);
@@ -95,7 +95,7 @@ impl RecentEntriesCache {
 
 /// The result of one read of a feed from the state.
 struct FeedRead {
-    entries: Vec<FeedEntry>,
+    entries: Vec<WatchedEntry>,
     /// This node's applied position at the read.
     position: Position,
     clock: FeedClock,
@@ -104,7 +104,7 @@ struct FeedRead {
 /// The result of reading a feed from a watcher's cursor.
 pub enum FeedReadOutcome {
     /// The next entries, in order.
-    Entries(Vec<Arc<FeedEntry>>),
+    Entries(Vec<Arc<WatchedEntry>>),
     /// There are no more entries up to this applied position. Includes the clock at that position.
     CaughtUp(Position, FeedClock),
     /// The entries after the watcher's position are no longer available.
@@ -225,7 +225,7 @@ impl Feed {
     fn read_rows(&self, node: &Node, after: Position) -> Result<FeedRead, TablesError> {
         self.metrics.count_read();
         node.view(|tables, meta| {
-            let entries = feed::entries(tables, &self.tenant, after, ROWS_PER_STEP)?;
+            let entries = feed::watched_entries(tables, &self.tenant, after, ROWS_PER_STEP)?;
             Ok(FeedRead { entries, position: meta.position, clock: FeedClock::load(tables, meta)? })
         })
     }
@@ -268,7 +268,7 @@ impl Feed {
             let has_more = entries.len() == ROWS_PER_STEP;
 
             cache.read_to = match entries.last() {
-                Some(last) if has_more => last.position,
+                Some(last) if has_more => last.entry.position,
                 _ => position.max(last_read_position),
             };
             cache.clock = clock;
@@ -276,7 +276,7 @@ impl Feed {
 
             while cache.entries.len() > CACHE_ENTRIES_MAX {
                 if let Some(oldest) = cache.entries.pop_front() {
-                    cache.from = oldest.position;
+                    cache.from = oldest.entry.position;
                 }
             }
 

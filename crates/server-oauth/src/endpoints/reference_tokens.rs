@@ -16,9 +16,6 @@
 
 pub(super) mod stored_claims;
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-
 use bytes::Bytes;
 use jeton_core::command::{Command, Operation, SetLocalChecks};
 use jeton_core::ids::{KeyDigest, RecordKind};
@@ -31,10 +28,9 @@ use jeton_wire::pb::v1;
 use jeton_wire::record::get_record;
 use serde_json::{Value, json};
 
-use super::admin::stored_clients;
 use super::revoke::random_request_name;
 use super::visibility::TokenForm;
-use super::{ClientRequest, OAuthError};
+use super::{ClientRequest, OAuthError, token_kinds};
 use crate::jwt::claims::Claims;
 
 /// An active reference access token.
@@ -74,7 +70,7 @@ pub(super) async fn find_revocable(
     token: &v1::PresentedToken,
 ) -> Result<Vec<ReferenceToken>, OAuthError> {
     let Ok(key) = token.opaque_digest[..].try_into().map(KeyDigest) else { return Ok(Vec::new()) };
-    let kinds = kinds_of_tenant(request).await?;
+    let kinds = token_kinds::of_tenant(request).await?;
     if kinds.is_empty() {
         return Ok(Vec::new());
     }
@@ -92,23 +88,6 @@ pub(super) async fn find_revocable(
         }
     }
     Ok(references)
-}
-
-/// Returns each `access_token_kind` of the tenant's clients, in the settings and in the cluster.
-async fn kinds_of_tenant(request: &ClientRequest) -> Result<BTreeSet<String>, OAuthError> {
-    // Clients have no index by tenant, so the scan runs on the threads for costly work.
-    let endpoints = Arc::clone(&request.endpoints);
-    let scan = move || stored_clients(&endpoints.dispatcher.services().node, None);
-    let threads = &request.endpoints.dispatcher.services().threads;
-    let all_clients = threads.run(&request.tenant, scan).await??;
-
-    let stored_kinds = all_clients
-        .into_iter()
-        .filter(|(tenant, _, _)| *tenant == request.tenant)
-        .filter_map(|(_, _, stored)| stored.client.access_token_kind.map(|kind| kind.to_string()));
-    let configured_clients = request.endpoints.clients.in_tenant(&request.tenant);
-    let configured_kinds = configured_clients.filter_map(|client| client.access_token_kind.clone());
-    Ok(stored_kinds.chain(configured_kinds).collect())
 }
 
 /// Returns whether the token has a record that is revoked, suspended, consumed or expired. Without

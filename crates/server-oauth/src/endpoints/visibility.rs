@@ -1,10 +1,11 @@
 //! Decides which access tokens and claims a client may introspect (RFC 7662 §2.2).
 
-use jeton_core::ids::UnixMs;
+use jeton_core::caller_clock::CallerClock;
+use jeton_core::ids::{DurationMs, UnixMs};
 use jeton_core::limits::ACCESS_SKEW;
 use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
 use jeton_raft::LocalChecks;
-use jeton_server_base::calls::local_state::cluster_time;
+use jeton_server_base::calls::local_state::{cluster_time, read_state};
 use serde_json::{Value, json};
 
 use super::{ClientRequest, OAuthError};
@@ -19,9 +20,15 @@ pub(super) enum TokenForm {
     Reference,
 }
 
+/// Returns how far the hosts' clocks are ahead of the cluster's, or zero if they are not.
+pub(super) fn hosts_lead(request: &ClientRequest) -> Result<DurationMs, OAuthError> {
+    let node = &request.endpoints.dispatcher.services().node;
+    Ok(read_state(node, |rows, meta| CallerClock::load(rows, meta.clock))?.hosts_lead())
+}
+
 impl Claims {
-    /// Returns whether the token's time claims (`exp`, `nbf`, `iat`) are valid at the cluster's
-    /// current time.
+    /// Returns whether the token's time claims (`exp`, `nbf`, `iat`) are valid now, on the later of
+    /// the hosts' clocks and the cluster's.
     async fn is_current(
         &self,
         form: TokenForm,
@@ -36,7 +43,9 @@ impl Claims {
             return Ok(true);
         }
 
-        let is_valid_at = |now: UnixMs| {
+        let hosts_lead = hosts_lead(request)?;
+        let is_valid_at = |cluster_now: UnixMs| {
+            let now = cluster_now.plus(hosts_lead);
             // Like a guard, a gateway allows the issuer's clock to be ahead.
             let issuer_time = if request.is_gateway_check { now.plus(ACCESS_SKEW) } else { now };
             self.has_begun_by(issuer_time)

@@ -322,7 +322,8 @@ impl Components {
         let keys = self.client_keys.clone();
         let clients = ClientAuthenticator::new(configured_clients, keys, Arc::clone(&self.clock));
         let subject_issuers = config.subject_issuers.clone();
-        let endpoints = Endpoints { dispatcher, clients, token_keys, subject_issuers };
+        let token_kinds = Default::default();
+        let endpoints = Endpoints { dispatcher, clients, token_keys, subject_issuers, token_kinds };
 
         // No other code sets the port's routes, so `set` can't fail.
         let _ = port.set(routes::build_routes(config, endpoints, &transmitter, trust, health));

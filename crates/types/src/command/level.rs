@@ -226,6 +226,14 @@ impl Level {
     /// The level of release 0.5.0. Each behaviour or row kind that is new in that release gets its
     /// own constant with this value.
     pub const RELEASE_0_5: Self = Self(15);
+    /// From this level on, a node reports the rotations that it has failed to answer, and the time
+    /// in which a full disk refuses rotations counts as an outage.
+    pub const OF_REPORTED_FAILURES: Self = Self::RELEASE_0_5;
+    /// From this level on, log entries carry the offset between the hosts' clocks and the
+    /// cluster's, and callers' times are compared with both clocks.
+    pub const OF_CLOCK_OFFSETS: Self = Self::RELEASE_0_5;
+    /// From this level on, a refused new login names the first of all revocations that match it.
+    pub const OF_FIRST_REVOCATIONS: Self = Self::RELEASE_0_5;
 
     /// The highest level that this release supports.
     pub const KNOWN: Self = Self::RELEASE_0_5;

@@ -30,7 +30,7 @@ pub fn encode_request(header: WriteHeader<'_>, touch: &Touch) -> v1::TouchReques
 /// Validates and decodes the request on the server.
 pub(crate) fn decode_request(request: v1::TouchRequest) -> Result<WriteRequest, Violation> {
     let (token, mac) = presented(request.token)?;
-    let touch = Touch { token, undelivered: request.undelivered };
+    let touch = Touch::new(token, request.undelivered);
     Ok(WriteRequest::new(Operation::Touch(touch)).with_mac(mac))
 }
 

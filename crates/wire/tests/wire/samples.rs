@@ -405,7 +405,7 @@ pub fn all() -> Vec<CheckedRequest> {
         adopt(),
         get_family_by_token(opaque_token(), None),
         get_family_by_token(token().into(), mac),
-        write_request(Operation::Touch(Touch { token: opaque_token(), undelivered: false }), None),
+        write_request(Operation::Touch(Touch::new(opaque_token(), false)), None),
         write_request(
             Operation::RevokeToken(RevokeToken { token: opaque_token(), client: client() }),
             None,
@@ -432,7 +432,7 @@ pub fn all() -> Vec<CheckedRequest> {
         suspend(Suspendable::Family(FamilyId([7; 16]))),
         write_request(Operation::Resume(Resume { what: Suspendable::Tenant }), None),
         reauthenticate(),
-        write_request(Operation::Touch(Touch { token: token().into(), undelivered: false }), mac),
+        write_request(Operation::Touch(Touch::new(token().into(), false)), mac),
         write_request(
             Operation::RevokeToken(RevokeToken { token: token().into(), client: client() }),
             mac,

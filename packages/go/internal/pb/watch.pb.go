@@ -28,7 +28,7 @@ type FeedPosition struct {
 	ClusterId []byte `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// The watcher has received everything up to this position.
 	Position uint64 `protobuf:"varint,2,opt,name=position,proto3" json:"position,omitempty"`
-	// Time of this position, by the cluster's clock. It can be resumed from for 24 hours.
+	// Time of this position (in an event: of the revocation). It can be resumed from for 24 hours.
 	AtUnixMs      uint64 `protobuf:"varint,3,opt,name=at_unix_ms,json=atUnixMs,proto3" json:"at_unix_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -215,7 +215,7 @@ impl Step {
     /// Confirms that the OAuth client received a token.
     pub fn touch(token: &impl Token) -> Self {
         let (token, mac) = token.to_presented();
-        Self(Ok(StepKind::Plain(Part::Touch(Touch { token, undelivered: false }), mac)))
+        Self(Ok(StepKind::Plain(Part::Touch(Touch::new(token, false)), mac)))
     }
 
     /// Changes a family, if its version still equals the version in `update`.

@@ -156,7 +156,7 @@ impl History {
 
         let commands = commands.collect();
         let timestamp = START_TIME.plus(self.elapsed);
-        let entry = Entry { stamp: timestamp, lease_advance: DurationMs(0), commands };
+        let entry = Entry::new(timestamp, DurationMs(0), commands);
 
         let index = LogIndex(self.committed_entries.len() as u64 + 1);
         let mut replies = CollectedReplies::default();

@@ -12,6 +12,7 @@ use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::access::Verdict;
 use serde_json::{Value, json};
 
+use crate::endpoints::visibility::hosts_lead;
 use crate::endpoints::{ClientRequest, OAuthError};
 use crate::jwt::claims::Claims;
 
@@ -41,7 +42,8 @@ pub(super) async fn are_revoked(
     record: &v1::Record,
     jwt: Claims,
 ) -> Result<bool, OAuthError> {
-    let tokens = vec![completed_by(record, jwt.into_well_formed_access_claims())];
+    let stored_at = UnixMs(record.created_at_unix_ms).plus(hosts_lead(request)?);
+    let tokens = vec![completed_by(record, stored_at, jwt.into_well_formed_access_claims())];
     let tenant = request.tenant.as_str().to_owned();
     let query = v1::CheckAccessRequest { tenant, tokens, consistency: None };
 
@@ -54,17 +56,22 @@ pub(super) async fn are_revoked(
 }
 
 /// Gives claims their record's age and login, so that a logout spares newer and excepted tokens.
-fn completed_by(record: &v1::Record, mut claims: v1::AccessClaims) -> v1::AccessClaims {
+/// `stored_at` is when the record was created, on the later of the hosts' clocks and the cluster's.
+fn completed_by(
+    record: &v1::Record,
+    stored_at: UnixMs,
+    mut claims: v1::AccessClaims,
+) -> v1::AccessClaims {
     let roots = record.roots.clone().unwrap_or_default();
     if claims.position.is_none() {
-        let is_older = |at| UnixMs(at).plus(ACCESS_SKEW) < UnixMs(record.created_at_unix_ms);
+        let is_older = |at| UnixMs(at).plus(ACCESS_SKEW) < stored_at;
         if claims.issued_at_unix_ms.is_some_and(is_older) {
             // Storing an old JWT must not revive it.
             return claims;
         }
         // A family decides in place of a position, because it knows which logouts have spared it.
         claims.position = roots.family_id.is_empty().then_some(record.created_position);
-        claims.issued_at_unix_ms = Some(record.created_at_unix_ms);
+        claims.issued_at_unix_ms = Some(stored_at.0);
     }
 
     if claims.family_id.is_empty() {

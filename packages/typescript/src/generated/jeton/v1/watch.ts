@@ -18,7 +18,7 @@ export interface FeedPosition {
   clusterId: Uint8Array;
   /** The watcher has received everything up to this position. */
   position: bigint;
-  /** Time of this position, by the cluster's clock. It can be resumed from for 24 hours. */
+  /** Time of this position (in an event: of the revocation). It can be resumed from for 24 hours. */
   atUnixMs: bigint;
 }
 

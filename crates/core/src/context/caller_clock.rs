@@ -1,0 +1,149 @@
+//! Compares times from callers' clocks, such as `iat` and `exp`, with the cluster's clock.
+//!
+//! The cluster's clock follows the hosts' clocks only slowly. After those were stepped, the two
+//! disagree for a while, and nobody knows which of them a caller follows. So a caller's time is
+//! never converted. It is compared with the later or the earlier clock, whichever is safe:
+//!
+//! | question | clock |
+//! |---|---|
+//! | Is a time in the future, or an expiry too distant? | the later one |
+//! | Was a token issued before this revocation? | the later one, when the revocation is made |
+//! | Has a denial expired? May the sweep remove a denial, a proof or an event? | the earlier one |
+//! | Has a proof expired? May a view drop an event? | the earlier one, but it never goes back |
+//!
+//! Each log entry carries the offset between the clocks. One row stores it while it is not zero.
+
+use serde::{Deserialize, Serialize};
+
+use crate::codec::read_row;
+use crate::context::Context;
+use crate::context::level::Level;
+use crate::ids::{DurationMs, UnixMs};
+use crate::limits;
+use crate::planted::PlantedFault;
+use crate::rows::keys;
+use crate::tables::{ReadTables, RowsResult, TablesError, unmetered};
+
+/// A smaller offset counts as zero, and a smaller change of the offset is not stored.
+pub const OFFSET_STEP_MS: u64 = 1_000;
+
+/// A time from a caller's clock. Only a [`CallerClock`] can compare it with the present.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CallerTime(pub(crate) UnixMs);
+
+/// The row with the offset between the hosts' clocks and the cluster's.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct ClockOffset {
+    /// The median of the voters' wall clocks, minus the cluster's clock.
+    hosts_ahead_ms: i64,
+    /// The highest time that the earlier clock had shown when this row was written.
+    floor: UnixMs,
+}
+
+/// The present, as far as it is known on the callers' clocks.
+#[derive(Debug, Clone, Copy)]
+pub struct CallerClock {
+    now: UnixMs,
+    offset: ClockOffset,
+}
+
+impl CallerClock {
+    /// Reads the offset. `now` is the time on the cluster's clock.
+    ///
+    /// # Errors
+    /// [`TablesError`] if the rows can't be read.
+    pub fn load(tables: &dyn ReadTables, now: UnixMs) -> Result<Self, TablesError> {
+        // Older releases don't make this read, and a command must cost the same on all replicas.
+        let offset = unmetered(tables, |tables| read_row(tables, &keys::clock_offset()))?;
+        Ok(Self { now, offset: offset.unwrap_or_default() })
+    }
+
+    /// Returns how far the hosts are ahead of the cluster, or zero if they are not.
+    #[must_use]
+    pub fn hosts_lead(&self) -> DurationMs {
+        DurationMs(self.offset.hosts_ahead_ms.max(0).unsigned_abs())
+    }
+
+    /// Returns how far the cluster is ahead of the hosts, or zero if it is not.
+    fn cluster_lead(&self) -> DurationMs {
+        DurationMs(self.offset.hosts_ahead_ms.min(0).unsigned_abs())
+    }
+
+    /// Returns the time on the later clock.
+    #[must_use]
+    pub fn latest(&self) -> UnixMs {
+        self.now.plus(self.hosts_lead())
+    }
+
+    /// Returns the time on the earlier clock.
+    pub(crate) fn earliest(&self) -> UnixMs {
+        self.now.minus(self.cluster_lead())
+    }
+
+    /// Returns the highest time that the earlier clock has ever shown. Whatever had expired by then
+    /// may have been removed.
+    pub(crate) fn earliest_floor(&self) -> UnixMs {
+        self.earliest().max(self.offset.floor)
+    }
+
+    /// Returns whether `time` is further ahead than the skew between clocks explains.
+    pub(crate) fn is_future(&self, time: CallerTime) -> bool {
+        self.is_beyond(time, limits::ACCESS_SKEW)
+    }
+
+    /// Returns whether `time` is more than `span` ahead on both clocks.
+    pub(crate) fn is_beyond(&self, time: CallerTime, span: DurationMs) -> bool {
+        time.0 > self.latest().plus(span)
+    }
+
+    /// Returns whether both clocks have reached `time`.
+    pub(crate) fn has_passed(&self, time: CallerTime) -> bool {
+        time.0 <= self.earliest()
+    }
+
+    /// Returns whether both clocks have ever reached `time`, even if one was set back since.
+    pub(crate) fn has_ever_passed(&self, time: CallerTime) -> bool {
+        time.0 <= self.earliest_floor()
+    }
+
+    /// Returns the latest time that the cluster's clock can show when a caller's shows `time`.
+    pub(crate) fn latest_cluster_time(&self, time: CallerTime) -> UnixMs {
+        time.0.plus(self.cluster_lead())
+    }
+}
+
+/// Remembers the stored offset, so that an entry needn't read its row.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct OffsetCache(Option<i64>);
+
+impl OffsetCache {
+    /// Stores the offset that an entry carries, if it has changed by [`OFFSET_STEP_MS`].
+    pub(crate) fn record(&mut self, ctx: &mut Context<'_>, hosts_ahead_ms: i64) -> RowsResult<()> {
+        let stored_ms = match self.0 {
+            Some(stored_ms) => stored_ms,
+            None => *self.0.insert(ctx.caller_clock()?.offset.hosts_ahead_ms),
+        };
+        if hosts_ahead_ms.abs_diff(stored_ms) < OFFSET_STEP_MS
+            || ctx.level < Level::OF_CLOCK_OFFSETS
+            || PlantedFault::IgnoredClockStep.is_planted()
+        {
+            return Ok(());
+        }
+
+        self.0 = Some(hosts_ahead_ms);
+        if hosts_ahead_ms == 0 {
+            return reset_offset(ctx);
+        }
+        let offset = ClockOffset { hosts_ahead_ms, floor: ctx.caller_clock()?.earliest_floor() };
+        ctx.write(keys::clock_offset().to_vec(), &offset)
+    }
+}
+
+/// Forgets the offset and its floor.
+pub(crate) fn reset_offset(ctx: &mut Context<'_>) -> RowsResult<()> {
+    let key = keys::clock_offset();
+    if let Some(row) = unmetered(ctx.tables, |tables| tables.get(&key))? {
+        ctx.delete(&key, &row);
+    }
+    Ok(())
+}
