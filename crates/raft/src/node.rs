@@ -485,7 +485,7 @@ impl Node {
         self.inner.components.reads.is_lagging()
     }
 
-    /// Returns a number that rises whenever the OAuth clients in this node's state may have changed.
+    /// Returns a number that rises whenever this node's OAuth clients may have changed.
     #[must_use]
     pub fn oauth_client_changes(&self) -> u64 {
         let progress = self.inner.components.replica.progress();

@@ -95,8 +95,8 @@ fn inherit_from_session(rows: TenantRows<'_>, row: &mut RecordRow) -> Result<(),
     Ok(())
 }
 
-/// Adds to `first` whatever would revoke or suspend a new row from the start. `stored` is the record
-/// that has the same key, whether or not it is still active.
+/// Adds to `first` whatever would revoke or suspend a new row from the start. `stored` is the
+/// record that has the same key, whether or not it is still active.
 fn search_revocations(
     rows: TenantRows<'_>,
     kind: &RecordKind,
