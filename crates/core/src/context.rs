@@ -68,7 +68,7 @@ impl Context<'_> {
     /// Returns when all access tokens that `tenant` has issued so far have expired, whichever clock
     /// their issuer follows.
     pub(crate) fn tokens_expired_at(&self, tenant: &Tenant) -> RowsResult<UnixMs> {
-        Ok(tenant.tokens_expired_at(self.caller_clock()?.latest()))
+        Ok(tenant.tokens_expired_at(self.now.plus(self.caller_clock()?.issuers_lead())))
     }
 
     /// Returns a view of a tenant's rows at the current time.

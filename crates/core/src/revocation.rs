@@ -97,14 +97,14 @@ pub(crate) struct Cutoff {
     /// Identifies the archive of the older cutoffs that had the same row key. The id is the
     /// position of the first of those cutoffs. `None` if no older cutoff was archived.
     series: Option<Position>,
-    /// How far the hosts' clocks were ahead of `at`.
-    hosts_lead: DurationMs,
+    /// How far the clocks of token issuers may have been ahead of `at`.
+    issuers_lead: DurationMs,
 }
 
 impl Cutoff {
     /// Returns the time of the cutoff on the later clock. It revokes the tokens issued until then.
     fn latest_at(&self) -> UnixMs {
-        self.at.plus(self.hosts_lead)
+        self.at.plus(self.issuers_lead)
     }
 
     pub(crate) fn ends_at(&self) -> UnixMs {
@@ -152,8 +152,8 @@ fn put(
         Some(old) => replaced::save(ctx, tenant, old)?,
         None => None,
     };
-    let hosts_lead = ctx.caller_clock()?.hosts_lead();
-    let cutoff = Cutoff { position, at, reason, spared, series, hosts_lead };
+    let issuers_lead = ctx.caller_clock()?.issuers_lead();
+    let cutoff = Cutoff { position, at, reason, spared, series, issuers_lead };
     expiry::write(ctx, key, &cutoff, cutoff.ends_at())
 }
 

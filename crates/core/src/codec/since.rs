@@ -64,14 +64,14 @@ since! {
     "LockRow" { roll_call: OF_ROLL_CALLS }
     "CurrentLease" { unclaimed_place: OF_ROLL_CALLS }
     "Waiter" { confirmed_at: OF_ROLL_CALLS }
-    "CutoffRow" { series: OF_REPLACED_CUTOFFS, hosts_lead: OF_CLOCK_OFFSETS }
-    "FeedRow" { hosts_lead: OF_CLOCK_OFFSETS }
+    "CutoffRow" { series: OF_REPLACED_CUTOFFS, issuers_lead: OF_CLOCK_OFFSETS }
+    "FeedRow" { issuers_lead: OF_CLOCK_OFFSETS }
     "Remembered" { kept_until: OF_DOUBTED_JUMPS }
     "RecordView" { idle: OF_GRANTS }
     "Links" { trail: OF_ROTATION_TRAILS, is_undelivered: OF_UNDELIVERED_TOKENS }
     "TenantSettings" { grace_until_used: OF_DEFAULT_AWAITED_USE }
     "SettingsChange" { grace_until_used: OF_DEFAULT_AWAITED_USE }
-    "PredicateRow" { ignores_ports: OF_IGNORED_PORTS, hosts_lead: OF_CLOCK_OFFSETS }
+    "PredicateRow" { ignores_ports: OF_IGNORED_PORTS, issuers_lead: OF_CLOCK_OFFSETS }
     "SessionRow" { proof: OF_GRANTS }
     "TenantRow" {
         older_tokens_until: OF_SIGNALS, last_predicate: OF_PREDICATES_ON_CODES,

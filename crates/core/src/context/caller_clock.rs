@@ -7,11 +7,11 @@
 //! | question | clock |
 //! |---|---|
 //! | Is a time in the future, or an expiry too distant? | the later one |
-//! | Was a token issued before this revocation? | the later one, when the revocation is made |
+//! | Was a token issued before this revocation? | the later one, also before a recent step back |
 //! | Has a denial expired? May the sweep remove a denial, a proof or an event? | the earlier one |
 //! | Has a proof expired? May a view drop an event? | the earlier one, but it never goes back |
 //!
-//! Each log entry carries the offset between the clocks. One row stores it while it is not zero.
+//! Each log entry carries the offset between the clocks, and one row stores it.
 
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +26,10 @@ use crate::tables::{ReadTables, RowsResult, TablesError, unmetered};
 
 /// A smaller offset counts as zero, and a smaller change of the offset is not stored.
 pub const OFFSET_STEP_MS: u64 = 1_000;
+/// If hosts that were ahead step back by up to this much, revocations still cover the tokens that
+/// were issued before the step. Covering a larger step would lock users out for too long, because
+/// their new tokens would count as older than their logout.
+const COVERED_STEP_MAX: DurationMs = DurationMs::from_secs(15 * 60);
 
 /// A time from a caller's clock. Only a [`CallerClock`] can compare it with the present.
 #[derive(Debug, Clone, Copy)]
@@ -38,6 +42,9 @@ pub(crate) struct ClockOffset {
     hosts_ahead_ms: i64,
     /// The highest time that the earlier clock had shown when this row was written.
     floor: UnixMs,
+    /// The highest time that the later clock had shown when this row was written, except before a
+    /// step of more than [`COVERED_STEP_MAX`].
+    ceiling: UnixMs,
 }
 
 /// The present, as far as it is known on the callers' clocks.
@@ -73,6 +80,11 @@ impl CallerClock {
     #[must_use]
     pub fn latest(&self) -> UnixMs {
         self.now.plus(self.hosts_lead())
+    }
+
+    /// Returns how far the `iat` of a token that was issued until now can be ahead of the cluster.
+    pub(crate) fn issuers_lead(&self) -> DurationMs {
+        self.latest().max(self.offset.ceiling).since(self.now)
     }
 
     /// Returns the time on the earlier clock.
@@ -131,15 +143,17 @@ impl OffsetCache {
         }
 
         self.0 = Some(hosts_ahead_ms);
-        if hosts_ahead_ms == 0 {
-            return reset_offset(ctx);
+        let old = ctx.caller_clock()?;
+        let mut offset = ClockOffset { hosts_ahead_ms, floor: old.earliest_floor(), ..old.offset };
+        let new = CallerClock { offset, ..old };
+        if old.latest().since(new.latest()) <= COVERED_STEP_MAX {
+            offset.ceiling = offset.ceiling.max(old.latest());
         }
-        let offset = ClockOffset { hosts_ahead_ms, floor: ctx.caller_clock()?.earliest_floor() };
         ctx.write(keys::clock_offset().to_vec(), &offset)
     }
 }
 
-/// Forgets the offset and its floor.
+/// Forgets the offset, with its floor and ceiling.
 pub(crate) fn reset_offset(ctx: &mut Context<'_>) -> RowsResult<()> {
     let key = keys::clock_offset();
     if let Some(row) = unmetered(ctx.tables, |tables| tables.get(&key))? {

@@ -94,6 +94,7 @@ impl MatchCounter {
         // First count the families and sessions.
         let Some(mut count) = self.count else {
             let logins = self.login_counter.count_more(tables, now, tenant, rows_max)?;
+            self.criteria.created_before = self.login_counter.matching.created_before;
             self.count = logins.map(|logins| MatchCount { others_exact: true, ..logins });
             return Ok(self.final_count());
         };

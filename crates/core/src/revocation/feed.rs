@@ -46,8 +46,8 @@ pub(crate) struct FeedRow {
     /// expired.
     pub(crate) until: UnixMs,
     pub(crate) changes: Vec<Change>,
-    /// How far the hosts' clocks were ahead of `at`.
-    hosts_lead: DurationMs,
+    /// How far the clocks of token issuers may have been ahead of `at`.
+    issuers_lead: DurationMs,
 }
 
 /// A feed entry as watchers receive it.
@@ -63,7 +63,7 @@ pub struct WatchedEntry {
 impl FeedRow {
     /// Returns the row's time on the later of the hosts' clocks and the cluster's.
     pub(crate) fn latest_at(&self) -> UnixMs {
-        self.at.plus(self.hosts_lead)
+        self.at.plus(self.issuers_lead)
     }
 
     /// Returns when the row's retention ends.
@@ -121,8 +121,8 @@ pub(crate) fn write(
     changes: Vec<Change>,
 ) -> Result<(), TablesError> {
     let key = keys::feed(tenant_id, ctx.position);
-    let hosts_lead = ctx.caller_clock()?.hosts_lead();
-    let row = FeedRow { at: ctx.now, until, changes, hosts_lead };
+    let issuers_lead = ctx.caller_clock()?.issuers_lead();
+    let row = FeedRow { at: ctx.now, until, changes, issuers_lead };
     subject_index::update(ctx, &key, &[], &row.names())?;
     let old_value = None;
     expiry::put(ctx, key, old_value, &row, row.ends_at())

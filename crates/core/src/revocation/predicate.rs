@@ -68,8 +68,8 @@ pub(crate) struct Predicate {
     /// Whether the port is stripped from a login's address before it is compared. For predicates of
     /// older releases it isn't, so an address with a port never matches them.
     ignores_ports: bool,
-    /// How far the hosts' clocks were ahead of `at`.
-    hosts_lead: DurationMs,
+    /// How far the clocks of token issuers may have been ahead of `at`.
+    issuers_lead: DurationMs,
 }
 
 /// The stages of a predicate's sweep. They are stored by their index, so `Records` is listed last,
@@ -202,7 +202,7 @@ pub(crate) fn find_match_since(
     fields: &MatchedFields<'_>,
 ) -> Result<Option<RevokedBy>, Error> {
     let applies = |predicate: &Predicate| {
-        fields.created_at <= predicate.at.plus(predicate.hosts_lead)
+        fields.created_at <= predicate.at.plus(predicate.issuers_lead)
             && matches(&predicate.matching, fields, predicate.ignores_ports)
     };
     find(rows, Position::default(), &applies)
@@ -304,7 +304,7 @@ pub(super) fn begin(
         stage: Stage::Families,
         after: None,
         ignores_ports: command.matching.ip.is_some() && ctx.level >= Level::OF_IGNORED_PORTS,
-        hosts_lead: ctx.caller_clock()?.hosts_lead(),
+        issuers_lead: ctx.caller_clock()?.issuers_lead(),
     };
     ctx.put(keys::predicate(tenant_id, ctx.position), None, encode(&predicate));
 

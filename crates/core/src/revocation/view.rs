@@ -178,8 +178,10 @@ pub enum MatchScope {
 /// visits at most [`limits::COUNT_EXACT_MAX`] rows in each stage; beyond that the count is inexact.
 #[derive(Debug, Clone)]
 pub(crate) struct LoginMatchCounter {
-    matching: Criteria,
+    /// The criteria. Once the count has begun, their time is on the cluster's clock.
+    pub(crate) matching: Criteria,
     scope: MatchScope,
+    has_begun: bool,
     /// The exceptions of a proposed revocation, which the first step resolves.
     spared: Option<SparedLogins>,
     in_session_stage: bool,
@@ -202,6 +204,7 @@ impl LoginMatchCounter {
         Self {
             matching,
             scope,
+            has_begun: false,
             spared,
             in_session_stage: false,
             after,
@@ -226,14 +229,17 @@ impl LoginMatchCounter {
         let loaded_tenant = Tenant::require(tables, tenant)?;
         let rows = loaded_tenant.rows(tables, now);
 
-        // On the first call, validate a proposed revocation and resolve its exceptions.
-        if self.spared.is_none()
-            && let MatchScope::Proposed(except) = &self.scope
-        {
-            self.matching.check()?;
-            except.check()?;
+        // On the first call, validate a proposed revocation, and resolve its time and exceptions.
+        if !self.has_begun {
+            if let MatchScope::Proposed(except) = &self.scope {
+                self.matching.check()?;
+                except.check()?;
+            }
             self.matching = resolve_created_before(rows, &self.matching)?;
-            self.spared = Some(SparedLogins::resolve(rows, &self.matching, except)?);
+            if let MatchScope::Proposed(except) = &self.scope {
+                self.spared = Some(SparedLogins::resolve(rows, &self.matching, except)?);
+            }
+            self.has_begun = true;
         }
 
         let remaining_rows = limits::COUNT_EXACT_MAX - self.scanned_count;

@@ -130,8 +130,7 @@ macro_rules! every_kind {
             0x17 TRUST trust [no_tenant] [crate::admin::trust::TrustRow]
                 clock [moves |by, row| row.correct_timestamps(|at| by.shift(at))]
                 person [nobody] backup [out] due [never]
-            /// The offset between the hosts' clocks and the cluster's, unless it is zero. Always in
-            /// memory.
+            /// The offset between the hosts' clocks and the cluster's. Always in memory.
             0x18 CLOCK_OFFSET clock_offset [no_tenant] [crate::context::caller_clock::ClockOffset]
                 clock [stays "it goes with the jump"] person [nobody] backup [out] due [never]
 
