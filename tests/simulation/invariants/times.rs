@@ -50,9 +50,14 @@ async fn check_grace(callers: &Callers) -> Result<()> {
     // Keep rotating until the first token's grace has certainly expired.
     let mut token = first.token.clone();
     let mut spent_at = None;
+    // A rotation's idle expiry shows its time on the cluster's clock.
+    let mut first_idle_expiry = None;
     while spent_at.is_none_or(|spent_at| now() < spent_at + LIFETIME + CLOCK_TOLERANCE) {
         match tenant.rotate(&token, context(), CALL_TIMEOUT).await? {
-            Rotation::Rotated(issued) | Rotation::Replayed(issued) => token = issued.token,
+            Rotation::Rotated(issued) | Rotation::Replayed(issued) => {
+                first_idle_expiry.get_or_insert(issued.idle_expires_at);
+                token = issued.token;
+            }
             other => bail!("the newest token is refused: {other:?}"),
         }
         spent_at.get_or_insert_with(now);
@@ -61,12 +66,21 @@ async fn check_grace(callers: &Callers) -> Result<()> {
 
     // Rotate once more, so that the family has a rotation whose grace is still running. That grace
     // must not apply to the first token.
-    tenant.rotate(&token, context(), CALL_TIMEOUT).await?;
+    let last = tenant.rotate(&token, context(), CALL_TIMEOUT).await?;
     let response = tenant.rotate(&first.token, context(), CALL_TIMEOUT).await?;
     let is_reuse = matches!(response, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
+
+    // After a power cut, a slow host can hold the cluster's clock back, and with it the grace.
+    let is_grace_held_back = match (last, first_idle_expiry) {
+        (Rotation::Rotated(last) | Rotation::Replayed(last), Some(first)) => {
+            let cluster_elapsed = Duration::from_millis(last.idle_expires_at.since(first).0);
+            callers.control.clock_was_skewed.get() && cluster_elapsed < LIFETIME
+        }
+        _ => false,
+    };
     uphold!(
         ReuseDetection,
-        is_reuse,
+        is_reuse || is_grace_held_back,
         "undetected reuse: spent at {spent_at:?}, reused at {:?}: {response:?}",
         now()
     );
