@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
+from functools import cached_property
 from typing import Annotated, Any
 
 import pytest
@@ -41,6 +42,10 @@ class Issuer:
 
     key: rsa.RSAPrivateKey = field(default_factory=lambda: rsa.generate_private_key(65537, 2048))
 
+    @cached_property
+    def signing_key(self) -> jwt.PyJWK:
+        return jwt.PyJWK.from_json(jwt.algorithms.RSAAlgorithm.to_jwk(self.key), "RS256")
+
     def keys(self, name: str = "k1") -> dict[str, Any]:
         public = json.loads(jwt.algorithms.RSAAlgorithm.to_jwk(self.key.public_key()))
         return {"keys": [{**public, "kid": name, "alg": "RS256", "use": "sig"}]}
@@ -48,7 +53,7 @@ class Issuer:
     def sign(self, name: str = "k1", **claims: Any) -> str:
         now = int(time.time())
         defaults = {"iss": ISSUER, "aud": "api", "sub": "alice", "iat": now, "exp": now + 60}
-        return jwt.encode({**defaults, **claims}, self.key, "RS256", {"kid": name})
+        return jwt.encode({**defaults, **claims}, self.signing_key, "RS256", {"kid": name})
 
 
 @pytest.fixture(scope="module")
