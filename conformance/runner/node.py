@@ -4,6 +4,8 @@ import asyncio
 import json
 import os
 from asyncio.subprocess import PIPE
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Self
 
 from lib.ports import free_ports
@@ -22,9 +24,12 @@ class Node:
 
     async def __aenter__(self) -> Self:
         await self.proxy.start()
+        self._folder = TemporaryDirectory()
+        self._clock_file = Path(self._folder.name, "clock")
         flags = (
             f"--listen={self.address}",
             f"--set=client_advertise={self.proxy.address}",
+            f"--set=chaos_clock_offset_file={self._clock_file}",
             "--log-filter=error",
             "--output=json",
             *self._flags,
@@ -42,6 +47,13 @@ class Node:
         self.proxy.stop()
         self._process.terminate()
         await self._process.communicate()
+        self._folder.cleanup()
+
+    def step_clock(self, offset_ms: int) -> None:
+        """Sets how far the clock of the node's host is ahead of this machine's."""
+        draft = self._clock_file.with_suffix(".new")
+        draft.write_text(str(offset_ms))
+        draft.replace(self._clock_file)
 
     @classmethod
     async def restored(cls, folder: str) -> Self:

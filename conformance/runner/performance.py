@@ -153,6 +153,8 @@ class Performance:
                 self._replacement.proxy.switch("cut")
                 self._replacement.proxy.node = stranger.address
                 self._replacement.proxy.switch("pass")
+            case "step_clock":
+                self._replacement.step_clock(step["offset_ms"])
             case "upstream":
                 self._upstream.behave(step)
             case "upstream_saw":

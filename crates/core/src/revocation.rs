@@ -59,12 +59,12 @@ pub(crate) use jeton_types::mask::{
 
 use crate::codec::{decode_row, read_row};
 use crate::command::{Criteria, Except, RequireReauthentication, RevokeWhere};
-use crate::context::caller_clock::{CallerClock, CallerTime};
+use crate::context::caller_clock::CallerClock;
 use crate::context::expiry::{self, SweepAction};
 use crate::context::level::{self, Level};
 use crate::context::{Context, clock};
 use crate::error::{ApplyResult, Error};
-use crate::ids::{self, DurationMs, Position, UnixMs};
+use crate::ids::{self, CallerMs, DurationMs, Position, UnixMs};
 use crate::limits;
 use crate::planted::PlantedFault;
 use crate::record::logins;
@@ -103,8 +103,8 @@ pub(crate) struct Cutoff {
 
 impl Cutoff {
     /// Returns the time of the cutoff on the later clock. It revokes the tokens issued until then.
-    fn latest_at(&self) -> UnixMs {
-        self.at.plus(self.issuers_lead)
+    fn latest_at(&self) -> CallerMs {
+        self.at.plus(self.issuers_lead).into()
     }
 
     pub(crate) fn ends_at(&self) -> UnixMs {
@@ -167,7 +167,8 @@ pub(crate) fn cutoff_mark(
     claims: &Claims<'_>,
 ) -> RowsResult<Option<RevocationMark>> {
     let Some(cutoff) = read_row::<Cutoff>(rows.tables, key)? else { return Ok(None) };
-    let mark = RevocationMark { cause, position: cutoff.position, at: cutoff.latest_at() };
+    let mark =
+        RevocationMark { cause, position: cutoff.position, at: cutoff.latest_at().to_unix() };
     let cutoff_applies = cutoff.is_in_force(rows)? && !cutoff.spared.spares_claims(claims);
     Ok(cutoff_applies.then_some(mark))
 }
@@ -304,7 +305,7 @@ pub(crate) fn find_cutoff(
 pub(crate) fn find_cutoff_since(
     rows: TenantRows<'_>,
     roots: &Roots<'_>,
-    issued_at: UnixMs,
+    issued_at: CallerMs,
 ) -> RowsResult<Option<RevokedBy>> {
     let tenant_id = rows.id();
     let tenant = rows.tenant;
@@ -336,8 +337,10 @@ pub(crate) fn find_cutoff_since(
 
     // A restore loses the revocations made after the backup. Any of them may have covered this
     // login, so treat it as revoked unless the operator chose to keep logins.
-    let revoking_restore =
-        tenant.restored.as_ref().filter(|restore| !restore.kept && issued_at <= restore.at);
+    let revoking_restore = tenant
+        .restored
+        .as_ref()
+        .filter(|restore| !restore.kept && issued_at <= restore.latest_at());
     first.search(|| RowsResult::Ok(revoking_restore.map(RestoreEffects::to_revocation)))?;
     Ok(first.into_inner())
 }
@@ -348,7 +351,7 @@ fn resolve_created_before(rows: TenantRows<'_>, matching: &Criteria) -> Result<C
     let Some(before) = matching.created_before else { return Ok(matching.clone()) };
     let clock = CallerClock::load(rows.tables, rows.now)?;
     let is_future = if unmetered(rows.tables, level::in_force)? >= Level::OF_CLOCK_OFFSETS {
-        clock.is_future(CallerTime(before))
+        clock.is_future(before.into())
     } else {
         before > rows.now
     };
@@ -357,7 +360,7 @@ fn resolve_created_before(rows: TenantRows<'_>, matching: &Criteria) -> Result<C
         return Err(Refusal::invalid("created_before", problem).into());
     }
 
-    let created_before = Some(clock.latest_cluster_time(CallerTime(before)));
+    let created_before = Some(clock.latest_cluster_time(before.into()));
     Ok(Criteria { created_before, ..matching.clone() })
 }
 

@@ -22,7 +22,6 @@ use bytes::Bytes;
 use crate::codec::{decode_row, encode};
 use crate::command::Proof;
 use crate::context::Context;
-use crate::context::caller_clock::CallerTime;
 use crate::context::expiry::SweepAction;
 use crate::error::Error;
 use crate::ids::{Position, SessionId, SubjectId, UnixMs};
@@ -178,7 +177,7 @@ pub(crate) fn ended(
 /// Refuses a time that is further in the future than clock skew explains.
 fn resolve_proof(ctx: &Context<'_>, proof: &Proof) -> Result<Proof, Error> {
     let at = proof.at.unwrap_or(ctx.now);
-    if ctx.caller_clock()?.is_future(CallerTime(at)) {
+    if ctx.caller_clock()?.is_future(at.into()) {
         let problem = "lies in the future: send when the user signed in, in milliseconds";
         return Err(Refusal::invalid("proof.at_unix_ms", problem).into());
     }

@@ -18,7 +18,7 @@ use crate::command::{
 use crate::context::Context;
 use crate::context::level::Level;
 use crate::error::{ApplyResult, Error};
-use crate::ids::{Kid, Position, RecordKind, TenantId, UnixMs};
+use crate::ids::{CallerMs, Kid, Position, RecordKind, TenantId, UnixMs};
 use crate::limits;
 use crate::record::logins::TenantCutoffs;
 use crate::reply::{EventKind, Refusal, RevocationCause, RevokedBy, Success, TenantView};
@@ -99,7 +99,7 @@ pub(crate) struct RestoreEffects {
     pub(crate) kept: bool,
     /// Single-use proofs, such as DPoP proofs, that expire by this time may have been presented
     /// after the backup was taken. The restored state can't detect their replay.
-    pub(crate) proofs_until: UnixMs,
+    pub(crate) proofs_until: CallerMs,
     /// The kinds of records that can be consumed. `None` means all kinds.
     pub(crate) one_time: Option<Vec<RecordKind>>,
     /// Whether the restore also revoked the records that may represent a login. It is `false` for
@@ -109,6 +109,12 @@ pub(crate) struct RestoreEffects {
 }
 
 impl RestoreEffects {
+    /// Returns the time of the restore for callers. A restore sets the cluster's clock from its
+    /// host's, so the two agree at that moment.
+    pub(crate) fn latest_at(&self) -> CallerMs {
+        self.at.into()
+    }
+
     /// Returns whether the restore revokes a login that began at the log position `origin`. Unless
     /// the operator chose to keep logins, all logins from the backup are revoked, because the
     /// backup lacks later revocations.
@@ -318,7 +324,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetTenant) -
     let settings = command.changes.applied_to(&tenant.settings);
     let mut updated_row = TenantRow { settings, version, ..tenant.row.clone() };
 
-    let latest_now = ctx.caller_clock()?.latest();
+    let latest_now = ctx.caller_clock()?.latest().to_unix();
     let latest_old_expiry = tenant.latest_token_expiry(latest_now);
     let old_tokens_outlive_new_ttl =
         latest_now.plus(updated_row.settings.access_ttl_max) < latest_old_expiry;

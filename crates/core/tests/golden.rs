@@ -206,7 +206,13 @@ fn record_operations() -> Vec<(&'static str, Operation)> {
         ("consume", Operation::Consume(Box::new(sample_consume()))),
         (
             "seen once",
-            Operation::SeenOnce(SeenOnce { kind, issuer, key, expires_at, issued_at: None }),
+            Operation::SeenOnce(SeenOnce {
+                kind,
+                issuer,
+                key,
+                expires_at: expires_at.into(),
+                issued_at: None,
+            }),
         ),
     ]
 }
@@ -214,7 +220,11 @@ fn record_operations() -> Vec<(&'static str, Operation)> {
 fn revoke_access_token() -> RevokeAccessToken {
     let jti = Jti::new("jti-1").unwrap();
     let client = ClientId::new("web").unwrap();
-    RevokeAccessToken { jti, client, expires_at: Some(TIMESTAMP.plus(DurationMs::from_secs(60))) }
+    RevokeAccessToken {
+        jti,
+        client,
+        expires_at: Some(TIMESTAMP.plus(DurationMs::from_secs(60)).into()),
+    }
 }
 
 /// The roles of release 0.2.0.
@@ -866,7 +876,7 @@ fn issuer_and_stream_encodings_are_stable() {
         jti: Some(Jti::new("t").unwrap()),
         subject: Some(SubjectId::new("alice").unwrap()),
         client: Some(ClientId::new("web").unwrap()),
-        issued_at: Some(TIMESTAMP),
+        issued_at: Some(TIMESTAMP.into()),
         ..AccessClaims::default()
     };
     let signal = Signal {

@@ -131,7 +131,7 @@ fn seen_once(lifetime: DurationMs) -> Operation {
         kind: RecordKind::new("jti").unwrap(),
         issuer: IssuerId::new("rp").unwrap(),
         key: KeyDigest([9; 16]),
-        expires_at: T0.plus(lifetime),
+        expires_at: T0.plus(lifetime).into(),
         issued_at: None,
     })
 }

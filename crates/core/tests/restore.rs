@@ -99,7 +99,7 @@ impl World {
         let kind = RecordKind::new("dpop").unwrap();
         let issuer = IssuerId::new("web").unwrap();
         let key = KeyDigest([request_number; 16]);
-        let command = SeenOnce { kind, issuer, key, expires_at: expiry, issued_at: None };
+        let command = SeenOnce { kind, issuer, key, expires_at: expiry.into(), issued_at: None };
         self.execute(request_number, age, Operation::SeenOnce(command))
     }
 
@@ -250,8 +250,8 @@ fn one_time_proof_issued_after_the_restore_is_accepted_once() {
             kind: RecordKind::new("dpop").unwrap(),
             issuer: IssuerId::new("web").unwrap(),
             key: KeyDigest([proof; 16]),
-            expires_at: restored_at.plus(DurationMs(300_000)),
-            issued_at: issued_after_ms.map(|ms| restored_at.plus(DurationMs(ms))),
+            expires_at: restored_at.plus(DurationMs(300_000)).into(),
+            issued_at: issued_after_ms.map(|ms| restored_at.plus(DurationMs(ms)).into()),
         };
         restored_world.execute(request, 0, Operation::SeenOnce(command))
     };
@@ -656,7 +656,7 @@ fn token_issued_before_a_restore_can_be_imported_only_if_the_restore_kept_logins
         let subject = SubjectId::new("alice").unwrap();
         let client = ClientId::new("web").unwrap();
         let new = CreateFamily::new(FamilyId([1; 16]), SecretDigest([1; 16]), subject, client);
-        let issued_at = Some(world.now.plus(DurationMs(after_ms)));
+        let issued_at = Some(world.now.plus(DurationMs(after_ms)).into());
         let outcome = world.execute(3, 0, CreateFamily { opaque: true, issued_at, ..new }.into());
         assert_eq!(outcome.is_ok(), is_imported, "{keep_logins}, {after_ms}: {outcome:?}");
     }

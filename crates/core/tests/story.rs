@@ -422,10 +422,10 @@ impl<S: Store> Story<S> {
                 jti: Jti::new(words.noun()).unwrap(),
                 client: client.unwrap_or_else(web_client),
                 expires_at: match words.get("expired") {
-                    Some(ago) => Some(self.now.minus(words::parse_duration(ago))),
-                    None => {
-                        words.get("expires").map(|span| self.now.plus(words::parse_duration(span)))
-                    }
+                    Some(ago) => Some(self.now.minus(words::parse_duration(ago)).into()),
+                    None => words
+                        .get("expires")
+                        .map(|span| self.now.plus(words::parse_duration(span)).into()),
                 },
             }),
             "reauthenticate" => {
@@ -500,7 +500,9 @@ impl<S: Store> Story<S> {
             code: records::parse_code(words),
             grant: words.get("grant").map(|name| GrantId::new(name).unwrap()),
             parent: words.get("parent").map(|name| FamilyId(id_from_name(name))),
-            issued_at: words.get("issued").map(|after| T0.plus(words::parse_duration(after))),
+            issued_at: words
+                .get("issued")
+                .map(|after| T0.plus(words::parse_duration(after)).into()),
             ..CreateFamily::new(
                 FamilyId(id_from_name(&name)),
                 digest,

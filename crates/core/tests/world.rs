@@ -385,8 +385,9 @@ impl World {
             Action::RevokeAccessToken => Operation::RevokeAccessToken(RevokeAccessToken {
                 jti: Jti::new(&name_from_bit("jti", step.name_bits, 3)).unwrap(),
                 client,
-                expires_at: (step.selector & 1 == 0)
-                    .then(|| self.now.plus(DurationMs::from_secs(u64::from(step.selector) * 400))),
+                expires_at: (step.selector & 1 == 0).then(|| {
+                    self.now.plus(DurationMs::from_secs(u64::from(step.selector) * 400)).into()
+                }),
             }),
             Action::RevokeWhere => Operation::RevokeWhere(Box::new(RevokeWhere {
                 matching: Criteria {
@@ -616,7 +617,7 @@ impl World {
                     operation.authenticated_at = Some(Position(generation));
                 }
                 Operation::RevokeAccessToken(operation) => {
-                    operation.expires_at = Some(UnixMs(generation))
+                    operation.expires_at = Some(UnixMs(generation).into())
                 }
                 Operation::SetTenant(operation) => {
                     operation.changes.family_lifetime_max = Some(limits::FAMILY_LIFETIME_MAX);

@@ -54,8 +54,8 @@ use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::ids::{
-    ClientId, DeviceId, DurationMs, FamilyId, Generation, GrantId, Jti, Kid, Position, RequestId,
-    SecretDigest, SessionId, SubjectId, TenantId, UnixMs,
+    CallerMs, ClientId, DeviceId, DurationMs, FamilyId, Generation, GrantId, Jti, Kid, Position,
+    RequestId, SecretDigest, SessionId, SubjectId, TenantId, UnixMs,
 };
 use crate::limits::BATCH_COMMANDS_MAX;
 
@@ -600,7 +600,7 @@ pub struct CreateFamily {
     /// If the family's first token is imported from another token store, the time at which that
     /// store issued the token. The family is not created if a matching revocation happened after
     /// that time.
-    pub issued_at: Option<UnixMs>,
+    pub issued_at: Option<CallerMs>,
 }
 
 impl CreateFamily {
@@ -764,7 +764,7 @@ pub struct RevokeAccessToken {
     /// The client that the token was issued to.
     pub client: ClientId,
     /// The token's `exp` claim; if `None`, the tenant's longest access token lifetime applies.
-    pub expires_at: Option<UnixMs>,
+    pub expires_at: Option<CallerMs>,
 }
 
 /// See [`Operation::RequireReauthentication`].

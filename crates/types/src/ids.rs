@@ -444,6 +444,32 @@ impl From<Position> for Fence {
 )]
 pub struct UnixMs(pub u64);
 
+/// An instant on a caller's clock, such as a token's `iat` or `exp`, in Unix milliseconds.
+///
+/// After the hosts' clocks were stepped, callers disagree with the cluster's clock for a while. So
+/// this type can't be compared with [`UnixMs`]: `CallerClock` in `jeton-core` does that safely.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize,
+)]
+pub struct CallerMs(pub u64);
+
+impl From<UnixMs> for CallerMs {
+    /// Converts a time that a caller has read from its own clock.
+    #[inline]
+    fn from(time: UnixMs) -> Self {
+        Self(time.0)
+    }
+}
+
+impl CallerMs {
+    /// Returns the same number as a [`UnixMs`], for a reply, an event or the index of expiries.
+    #[inline]
+    #[must_use]
+    pub fn to_unix(self) -> UnixMs {
+        UnixMs(self.0)
+    }
+}
+
 /// A length of time in milliseconds.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize,
@@ -495,7 +521,7 @@ macro_rules! instants {
     )*};
 }
 
-instants!(UnixMs, LeaseMs);
+instants!(UnixMs, CallerMs, LeaseMs);
 
 impl UnixMs {
     /// Returns whether `now` is at least `span` after this instant.

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jeton_types::command::{Binding, Grace, LeaseName, Origin, Precondition};
 use jeton_types::ids::{
-    ClientId, DeviceId, DurationMs, FamilyId, Fence, Generation, GrantId, HolderId, IssuerId, Jti,
-    KeyDigest, LockName, Mac, Position, RecordKind, RequestId, SecretDigest, SessionId, StreamId,
-    SubjectId, TenantId, UnixMs,
+    CallerMs, ClientId, DeviceId, DurationMs, FamilyId, Fence, Generation, GrantId, HolderId,
+    IssuerId, Jti, KeyDigest, LockName, Mac, Position, RecordKind, RequestId, SecretDigest,
+    SessionId, StreamId, SubjectId, TenantId, UnixMs,
 };
 use jeton_types::ip::{IpRange, IpRangeError};
 
@@ -115,7 +115,7 @@ macro_rules! impl_numbers {
         }
     )*};
 }
-impl_numbers!(DurationMs, Fence, Generation, Position, UnixMs);
+impl_numbers!(CallerMs, DurationMs, Fence, Generation, Position, UnixMs);
 
 /// Implements [`ProtoConvert`] for `Option<T>`, so that `None` is encoded as an empty protobuf
 /// string or empty bytes.

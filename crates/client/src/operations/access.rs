@@ -5,7 +5,7 @@ use std::sync::Once;
 use jeton_types::access::StatusPlace;
 use jeton_types::access::{Access, AccessClaims, Claims};
 use jeton_types::command::{RevokeAccessToken, Signal, TrackAccessToken};
-use jeton_types::ids::{ClientId, Jti, Position, SubjectId, UnixMs};
+use jeton_types::ids::{CallerMs, ClientId, Jti, Position, SubjectId, UnixMs};
 use jeton_types::limits;
 use jeton_wire::decode::Consistency;
 use jeton_wire::pb::v1::operation::Request;
@@ -50,7 +50,7 @@ impl Tenant {
             let problem = "is before 2001: give milliseconds".to_owned();
             self.fail_if_strict(Error::violation("expires_at", problem), &WARN_ONCE)?;
         }
-        let expires_at = expires_at.filter(|expiry| *expiry >= TIMESTAMP_MIN);
+        let expires_at = expires_at.filter(|expiry| *expiry >= TIMESTAMP_MIN).map(CallerMs::from);
 
         let revoke_command = RevokeAccessToken { jti, client, expires_at };
         let response = self.mutate(self.default_header()?, &revoke_command, deadline).await?;
@@ -72,6 +72,7 @@ impl Tenant {
         expires_at: Option<UnixMs>,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<StatusPlace>, Error> {
+        let expires_at = expires_at.map(CallerMs::from);
         let track_command =
             TrackAccessToken { claims: validate_claims("claims", claims)?, expires_at };
         let response = self.mutate(self.default_header()?, &track_command, deadline).await?;
@@ -168,7 +169,7 @@ fn validate_claims(field: &str, claims: &Claims<'_>) -> Result<AccessClaims, Err
         session: claims.session.and_then(|id| validator.id("session", id)),
         family: claims.family,
         position: claims.position,
-        issued_at: claims.issued_at,
+        issued_at: claims.issued_at.map(CallerMs::from),
     };
     validator.finish().map(|()| validated_claims).map_err(|error| error.with_field_prefix(field))
 }

@@ -387,8 +387,13 @@ impl Tenant {
     ) -> Result<Seen, Error> {
         let issuer = validate_id("issuer", issuer)?;
         let kind = validate_id("kind", kind)?;
-        let seen_once_command =
-            SeenOnce { kind, issuer, key: digest(id), expires_at, issued_at: None };
+        let seen_once_command = SeenOnce {
+            kind,
+            issuer,
+            key: digest(id),
+            expires_at: expires_at.into(),
+            issued_at: None,
+        };
         self.check_replay(&seen_once_command, deadline.into()).await
     }
 
@@ -414,7 +419,8 @@ impl Tenant {
     ) -> Result<Seen, Error> {
         let issuer = validate_id("issuer", issuer)?;
         let kind = validate_id("kind", kind)?;
-        let issued_at = Some(issued_at);
+        let issued_at = Some(issued_at.into());
+        let expires_at = expires_at.into();
         let seen_once_command = SeenOnce { kind, issuer, key: digest(id), expires_at, issued_at };
         self.check_replay(&seen_once_command, deadline.into()).await
     }

@@ -1,7 +1,7 @@
 //! Compares times from callers' clocks, such as `iat` and `exp`, with the cluster's clock.
 //!
 //! The cluster's clock follows the hosts' clocks only slowly. After those were stepped, the two
-//! disagree for a while, and nobody knows which of them a caller follows. So a caller's time is
+//! disagree for a while, and nobody knows which of them a caller follows. So a [`CallerMs`] is
 //! never converted. It is compared with the later or the earlier clock, whichever is safe:
 //!
 //! | question | clock |
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::read_row;
 use crate::context::Context;
 use crate::context::level::Level;
-use crate::ids::{DurationMs, UnixMs};
+use crate::ids::{CallerMs, DurationMs, UnixMs};
 use crate::limits;
 use crate::planted::PlantedFault;
 use crate::rows::keys;
@@ -31,10 +31,6 @@ pub const OFFSET_STEP_MS: u64 = 1_000;
 /// their new tokens would count as older than their logout.
 const COVERED_STEP_MAX: DurationMs = DurationMs::from_secs(15 * 60);
 
-/// A time from a caller's clock. Only a [`CallerClock`] can compare it with the present.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct CallerTime(pub(crate) UnixMs);
-
 /// The row with the offset between the hosts' clocks and the cluster's.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct ClockOffset {
@@ -44,7 +40,7 @@ pub(crate) struct ClockOffset {
     floor: UnixMs,
     /// The highest time that the later clock had shown when this row was written, except before a
     /// step of more than [`COVERED_STEP_MAX`].
-    ceiling: UnixMs,
+    ceiling: CallerMs,
 }
 
 /// The present, as far as it is known on the callers' clocks.
@@ -65,9 +61,14 @@ impl CallerClock {
         Ok(Self { now, offset: offset.unwrap_or_default() })
     }
 
-    /// Returns how far the hosts are ahead of the cluster, or zero if they are not.
+    /// Returns this clock as it is when the cluster's clock shows `now`.
     #[must_use]
-    pub fn hosts_lead(&self) -> DurationMs {
+    pub fn at(self, now: UnixMs) -> Self {
+        Self { now, ..self }
+    }
+
+    /// Returns how far the hosts are ahead of the cluster, or zero if they are not.
+    fn hosts_lead(&self) -> DurationMs {
         DurationMs(self.offset.hosts_ahead_ms.max(0).unsigned_abs())
     }
 
@@ -78,13 +79,13 @@ impl CallerClock {
 
     /// Returns the time on the later clock.
     #[must_use]
-    pub fn latest(&self) -> UnixMs {
-        self.now.plus(self.hosts_lead())
+    pub fn latest(&self) -> CallerMs {
+        self.now.plus(self.hosts_lead()).into()
     }
 
     /// Returns how far the `iat` of a token that was issued until now can be ahead of the cluster.
     pub(crate) fn issuers_lead(&self) -> DurationMs {
-        self.latest().max(self.offset.ceiling).since(self.now)
+        self.latest().max(self.offset.ceiling).to_unix().since(self.now)
     }
 
     /// Returns the time on the earlier clock.
@@ -99,28 +100,28 @@ impl CallerClock {
     }
 
     /// Returns whether `time` is further ahead than the skew between clocks explains.
-    pub(crate) fn is_future(&self, time: CallerTime) -> bool {
+    pub(crate) fn is_future(&self, time: CallerMs) -> bool {
         self.is_beyond(time, limits::ACCESS_SKEW)
     }
 
     /// Returns whether `time` is more than `span` ahead on both clocks.
-    pub(crate) fn is_beyond(&self, time: CallerTime, span: DurationMs) -> bool {
-        time.0 > self.latest().plus(span)
+    pub(crate) fn is_beyond(&self, time: CallerMs, span: DurationMs) -> bool {
+        time > self.latest().plus(span)
     }
 
     /// Returns whether both clocks have reached `time`.
-    pub(crate) fn has_passed(&self, time: CallerTime) -> bool {
-        time.0 <= self.earliest()
+    pub(crate) fn has_passed(&self, time: CallerMs) -> bool {
+        time.to_unix() <= self.earliest()
     }
 
     /// Returns whether both clocks have ever reached `time`, even if one was set back since.
-    pub(crate) fn has_ever_passed(&self, time: CallerTime) -> bool {
-        time.0 <= self.earliest_floor()
+    pub(crate) fn has_ever_passed(&self, time: CallerMs) -> bool {
+        time.to_unix() <= self.earliest_floor()
     }
 
     /// Returns the latest time that the cluster's clock can show when a caller's shows `time`.
-    pub(crate) fn latest_cluster_time(&self, time: CallerTime) -> UnixMs {
-        time.0.plus(self.cluster_lead())
+    pub(crate) fn latest_cluster_time(&self, time: CallerMs) -> UnixMs {
+        time.to_unix().plus(self.cluster_lead())
     }
 }
 

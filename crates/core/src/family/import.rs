@@ -14,10 +14,10 @@ use crate::codec::{decode_row, read_row};
 use crate::context::level::Level;
 use crate::context::{Context, expiry};
 use crate::error::Error;
-use crate::ids::{DurationMs, FamilyId, Position, SecretDigest, TenantId, UnixMs};
+use crate::ids::{CallerMs, DurationMs, FamilyId, Position, SecretDigest, TenantId, UnixMs};
 use crate::limits;
 use crate::reply::{RevocationCause, RevokedBy};
-use crate::revocation::predicate::{self, MatchedFields};
+use crate::revocation::predicate;
 use crate::revocation::{self, roots};
 use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult, TablesError};
@@ -105,7 +105,7 @@ pub(super) fn revoked_since(
     rows: TenantRows<'_>,
     family: FamilyId,
     row: &FamilyRow,
-    issued_at: UnixMs,
+    issued_at: CallerMs,
 ) -> Result<Option<RevokedBy>, Error> {
     let key = UnknownTokens::key(rows.id(), row.head.digest);
     let unknown_tokens: Option<UnknownTokens> = read_row(rows.tables, &key)?;
@@ -121,6 +121,5 @@ pub(super) fn revoked_since(
     // Also check the revocations of the family's subject, client and so on (cutoffs), and the bulk
     // revocations by filter (predicates).
     let cutoff = revocation::find_cutoff_since(rows, &row.roots(family), issued_at)?;
-    let fields = MatchedFields { created_at: issued_at, ..row.matched_fields() };
-    Ok(roots::earliest(cutoff, predicate::find_match_since(rows, &fields)?))
+    Ok(roots::earliest(cutoff, predicate::find_match_since(rows, row.matched_fields(), issued_at)?))
 }

@@ -394,7 +394,7 @@ fn mark_restored(
         position: ctx.position,
         at: ctx.now,
         kept: keeps_logins,
-        proofs_until: plan.proofs_until,
+        proofs_until: plan.proofs_until.into(),
         one_time,
         ends_records: !keeps_logins,
     };

@@ -95,7 +95,7 @@ pub(crate) fn reuse_name(
         position: ctx.position,
         at: deleted_at,
         kept: false,
-        proofs_until: deleted_at.plus(DEFAULT_PROOF_LIFETIME),
+        proofs_until: deleted_at.plus(DEFAULT_PROOF_LIFETIME).into(),
         one_time: Some(Vec::new()),
         ends_records: true,
     });

@@ -28,7 +28,7 @@ use crate::command::{
 };
 use crate::context::level::Level;
 use crate::error::Error;
-use crate::ids::{Position, SubjectId, UnixMs};
+use crate::ids::{CallerMs, Position, SubjectId, UnixMs};
 use crate::limits;
 use crate::reply::{KeyEvent, KeyNotice, RedisReply, Refusal};
 use crate::tables::{RowsResult, TablesError};
@@ -112,7 +112,7 @@ pub struct Draft<'a> {
     source: Box<dyn KeySource + 'a>,
     pub(super) now: UnixMs,
     /// The later of `now` and the time on the hosts' clocks.
-    pub(super) latest_caller_time: UnixMs,
+    pub(super) latest_caller_time: CallerMs,
     /// The log position of the entry that is being applied, if any.
     pub(super) position: Position,
     cached_keys: BTreeMap<Bytes, CachedKey>,
@@ -132,7 +132,7 @@ pub struct Draft<'a> {
     pub(super) search_cost: Option<Work>,
     /// The keys that `JETON.ADOPT` has declared to be existing sessions. Each name maps to the
     /// earliest time at which its session may have begun.
-    pub(super) adopted_keys: BTreeMap<Bytes, UnixMs>,
+    pub(super) adopted_keys: BTreeMap<Bytes, CallerMs>,
     /// The rules that extract a session's user from its value. Empty outside of the state machine.
     pub(super) owner_rules: &'a [OwnerRule],
     /// Whether any key that the draft has read holds the web session of a suspended user.
@@ -200,7 +200,7 @@ impl<'a> Draft<'a> {
         Self {
             source: Box::new(source),
             now,
-            latest_caller_time: now,
+            latest_caller_time: now.into(),
             position,
             cached_keys: BTreeMap::new(),
             flushed: None,
@@ -543,7 +543,7 @@ impl<'a> Draft<'a> {
 
     /// Runs `JETON.ADOPT`: records that the session in the key `name` began no earlier than
     /// `since`. A key without an owner is marked as changed, so that an owner is assigned to it.
-    pub(super) fn adopt(&mut self, name: &Bytes, since: UnixMs) -> Result<(), CommandAbort> {
+    pub(super) fn adopt(&mut self, name: &Bytes, since: CallerMs) -> Result<(), CommandAbort> {
         if since > self.latest_caller_time.plus(limits::ACCESS_SKEW) {
             let message = "ERR the time is in the future: give it in Unix milliseconds";
             return Err(RedisError::new(message).into());

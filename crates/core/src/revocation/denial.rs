@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, read_row};
 use crate::command::RevokeAccessToken;
-use crate::context::caller_clock::{CallerClock, CallerTime};
+use crate::context::caller_clock::CallerClock;
 use crate::context::level::Level;
 use crate::context::{Context, clock, expiry};
 use crate::error::ApplyResult;
-use crate::ids::{FamilyId, Position, UnixMs};
+use crate::ids::{CallerMs, FamilyId, Position, UnixMs};
 use crate::limits;
 use crate::reply::{EventKind, Refusal, RevocationCause, RevokedBy, Success};
 use crate::revocation::access::RevocationMark;
@@ -52,7 +52,7 @@ pub(crate) fn in_force(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<De
 /// Returns whether a denial that ends at `until` still applies, on any clock.
 pub(crate) fn lasts_until_now(rows: TenantRows<'_>, until: UnixMs) -> RowsResult<bool> {
     Ok(clock::is_in_force(rows.tables, rows.now, until)?
-        || !CallerClock::load(rows.tables, rows.now)?.has_passed(CallerTime(until)))
+        || !CallerClock::load(rows.tables, rows.now)?.has_passed(until.into()))
 }
 
 /// Denies all access tokens of a family that has no row, because its authorization code was
@@ -86,9 +86,9 @@ pub(crate) fn find_code_replay(
 /// `latest_expiry` is the default if the expiry is unknown. Refuses an expiry that exceeds
 /// `latest_expiry` by more than the skew.
 pub(crate) fn denial_expiry(
-    expires_at: Option<UnixMs>,
-    latest_expiry: UnixMs,
-) -> Result<UnixMs, Refusal> {
+    expires_at: Option<CallerMs>,
+    latest_expiry: CallerMs,
+) -> Result<CallerMs, Refusal> {
     let expires_at = expires_at.unwrap_or(latest_expiry);
     if expires_at > latest_expiry.plus(limits::ACCESS_SKEW) {
         let problem = "beyond the tenant's access_ttl_max: no access token may live so long; raise \
@@ -114,9 +114,10 @@ pub(crate) fn revoke_access_token(
     command: &RevokeAccessToken,
 ) -> ApplyResult {
     let caller_clock = ctx.caller_clock()?;
-    let has_expired = |until| caller_clock.has_passed(CallerTime(until));
-    let latest_expiry = tenant.latest_token_expiry(caller_clock.latest());
-    let until = denial_expiry(command.expires_at, latest_expiry)?;
+    let has_expired = |until: UnixMs| caller_clock.has_passed(until.into());
+    let latest_expiry = tenant.latest_token_expiry(caller_clock.latest().to_unix());
+    // A denial lasts until every clock has reached this time, including the cluster's.
+    let until = denial_expiry(command.expires_at, latest_expiry.into())?.to_unix();
 
     // An expired token needs no denial, unless it only appears expired after a clock jump.
     if has_expired(until) && until <= confirmed_time(ctx)? {

@@ -36,7 +36,7 @@ use crate::error::Error;
 use crate::family::index;
 use crate::ids::ip::without_port;
 use crate::ids::{
-    ClientId, DeviceId, DurationMs, Position, SessionId, SubjectId, TenantId, UnixMs,
+    CallerMs, ClientId, DeviceId, DurationMs, Position, SessionId, SubjectId, TenantId, UnixMs,
 };
 use crate::limits;
 use crate::record::RecordRow;
@@ -199,11 +199,13 @@ pub(crate) fn find_active_match(
 /// login's creation time. Includes predicates whose sweep has finished.
 pub(crate) fn find_match_since(
     rows: TenantRows<'_>,
-    fields: &MatchedFields<'_>,
+    fields: MatchedFields<'_>,
+    issued_at: CallerMs,
 ) -> Result<Option<RevokedBy>, Error> {
+    let fields = MatchedFields { created_at: issued_at.to_unix(), ..fields };
     let applies = |predicate: &Predicate| {
         fields.created_at <= predicate.at.plus(predicate.issuers_lead)
-            && matches(&predicate.matching, fields, predicate.ignores_ports)
+            && matches(&predicate.matching, &fields, predicate.ignores_ports)
     };
     find(rows, Position::default(), &applies)
 }

@@ -183,7 +183,7 @@ macro_rules! every_kind {
             0x4a SEEN seen [tenant, text record_kind, text issuer, digest key]
                 [crate::record::seen::SeenProofRow]
                 clock [stays "named by its issuer"]
-                person [nobody] backup [kept] due [ends |row| row.expires_at]
+                person [nobody] backup [kept] due [ends |row| row.expires_at.to_unix()]
             /// A lock that is held or waited for.
             0x4b LOCK lock [tenant, text lock] [crate::lock::LockRow]
                 clock [stays "in lease time"] person [nobody] backup [out] due [never]

@@ -18,7 +18,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, encode, read_row, read_rows};
 use crate::context::Context;
-use crate::context::caller_clock::CallerTime;
 use crate::context::expiry::{self, SweepAction};
 use crate::context::level::Level;
 use crate::context::subject_index::{self, NameDigest};
@@ -238,7 +237,7 @@ pub(crate) fn track(
     let clock = ctx.caller_clock()?;
     let latest_expiry = clock.latest().plus(tenant.settings.access_ttl_max);
     let until = denial::denial_expiry(command.expires_at, latest_expiry)?;
-    let until = clock.latest_cluster_time(CallerTime(until));
+    let until = clock.latest_cluster_time(until);
     if until <= ctx.now {
         let problem = "has passed: send the token's exp in milliseconds";
         return Err(Refusal::invalid("expires_at", problem).into());

@@ -201,8 +201,10 @@ pub fn parse_operation(words: &StoryCommand) -> Option<Operation> {
             kind: parse_record_kind(words),
             issuer: IssuerId::new(words.get("issuer").unwrap_or("web")).unwrap(),
             key: digest(words.get("key").expect("missing key=")),
-            expires_at: T0.plus(parse_duration(words.get("expires").expect("missing expires="))),
-            issued_at: words.get("issued").map(|after| T0.plus(parse_duration(after))),
+            expires_at: T0
+                .plus(parse_duration(words.get("expires").expect("missing expires=")))
+                .into(),
+            issued_at: words.get("issued").map(|after| T0.plus(parse_duration(after)).into()),
         }),
         _ => return None,
     })

@@ -56,7 +56,9 @@ pub fn parse_operation(words: &StoryCommand, tenant: &TenantId, now: UnixMs) -> 
         })),
         "track" => Operation::TrackAccessToken(Box::new(TrackAccessToken {
             claims: AccessClaims { jti: Jti::new(words.noun()).ok(), ..words.claims(id_from_name) },
-            expires_at: words.get("expires").map(|span| now.plus(words::parse_duration(span))),
+            expires_at: words
+                .get("expires")
+                .map(|span| now.plus(words::parse_duration(span)).into()),
         })),
         "signal" => Operation::SendSignal(Box::new(Signal {
             subject: words.get("subject").map(|name| SubjectId::new(name).unwrap()),

@@ -89,7 +89,7 @@ impl StoryCommand {
             session: self.get("session").map(|name| SessionId::new(name).unwrap()),
             family: self.get("family").map(|name| FamilyId(family(name))),
             position: self.get("position").map(parse_position),
-            issued_at: self.get("issued").map(|text| T0.plus(parse_duration(text))),
+            issued_at: self.get("issued").map(|text| T0.plus(parse_duration(text)).into()),
         }
     }
 

@@ -123,7 +123,7 @@ impl World {
                 issuer: IssuerId::new("issuer").unwrap(),
                 issued_at: None,
                 key,
-                expires_at: self.now.plus(DurationMs(u64::from(step.selector) * 20_000)),
+                expires_at: self.now.plus(DurationMs(u64::from(step.selector) * 20_000)).into(),
             }),
             CONSUME => Operation::Consume(Box::new(consume(step, Some(self.family_id(step))))),
             _ => Operation::PutRecord(Box::new(PutRecord {
@@ -181,8 +181,10 @@ impl World {
                 // the model's lookup key, as the last character of `kind0` or `kind1`.
                 let mut proof_key = operation.key;
                 proof_key.0[0] = operation.kind.as_str().as_bytes()[4];
-                let previous_expiry =
-                    self.records.accepted_proofs.insert((tenant, proof_key), operation.expires_at);
+                let previous_expiry = self
+                    .records
+                    .accepted_proofs
+                    .insert((tenant, proof_key), operation.expires_at.to_unix());
                 assert!(
                     previous_expiry.is_none_or(|previous_expiry| previous_expiry <= reply.at),
                     "a one-time proof was accepted twice before it expired"

@@ -64,7 +64,13 @@ fn operations() -> Vec<Operation> {
         let issuer = IssuerId::new("web").unwrap();
         let key = KeyDigest([nth; 16]);
         let expires_at = NOW.plus(DurationMs::from_secs(3_600));
-        Operation::SeenOnce(SeenOnce { kind, issuer, key, expires_at, issued_at: None })
+        Operation::SeenOnce(SeenOnce {
+            kind,
+            issuer,
+            key,
+            expires_at: expires_at.into(),
+            issued_at: None,
+        })
     };
     [Operation::CreateTenant(create)]
         .into_iter()

@@ -126,7 +126,7 @@ fn seen_once(number: u64) -> Operation {
         kind: RecordKind::new("proof").unwrap(),
         issuer: IssuerId::new("app").unwrap(),
         key: KeyDigest(u128::from(number).to_be_bytes()),
-        expires_at: UnixMs(100_000),
+        expires_at: UnixMs(100_000).into(),
         issued_at: None,
     })
 }

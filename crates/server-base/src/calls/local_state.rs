@@ -1,6 +1,7 @@
 //! Reads this node's state for callers: waits until it is fresh enough, and converts errors into a
 //! [`Failure`].
 
+use jeton_core::caller_clock::CallerClock;
 use jeton_core::ids::UnixMs;
 use jeton_core::machine::StateMeta;
 use jeton_core::tables::TablesError;
@@ -36,6 +37,12 @@ pub async fn wait_for_read_point(
 /// Other modules call this wait a *read barrier*.
 pub async fn catch_up(node: &Node, deadline: Instant) -> Result<UnixMs, Failure> {
     wait_for_read_point(node, Consistency::Linearizable, deadline).await.map(|point| point.now)
+}
+
+/// Returns the callers' clock as of this node's last entry. Move it to the cluster's time with
+/// [`CallerClock::at`].
+pub fn caller_clock(node: &Node) -> Result<CallerClock, Failure> {
+    read_state(node, |rows, meta| CallerClock::load(rows, meta.clock))
 }
 
 /// Returns the cluster's time: see [`Node::time`].

@@ -1,11 +1,10 @@
 //! Decides which access tokens and claims a client may introspect (RFC 7662 §2.2).
 
-use jeton_core::caller_clock::CallerClock;
-use jeton_core::ids::{DurationMs, UnixMs};
+use jeton_core::ids::UnixMs;
 use jeton_core::limits::ACCESS_SKEW;
 use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
 use jeton_raft::LocalChecks;
-use jeton_server_base::calls::local_state::{cluster_time, read_state};
+use jeton_server_base::calls::local_state::{caller_clock, cluster_time};
 use serde_json::{Value, json};
 
 use super::{ClientRequest, OAuthError};
@@ -18,12 +17,6 @@ pub(super) enum TokenForm {
     Signed,
     /// A reference token, whose claims are stored in a record.
     Reference,
-}
-
-/// Returns how far the hosts' clocks are ahead of the cluster's, or zero if they are not.
-pub(super) fn hosts_lead(request: &ClientRequest) -> Result<DurationMs, OAuthError> {
-    let node = &request.endpoints.dispatcher.services().node;
-    Ok(read_state(node, |rows, meta| CallerClock::load(rows, meta.clock))?.hosts_lead())
 }
 
 impl Claims {
@@ -43,9 +36,10 @@ impl Claims {
             return Ok(true);
         }
 
-        let hosts_lead = hosts_lead(request)?;
+        let node = &request.endpoints.dispatcher.services().node;
+        let clock = caller_clock(node)?;
         let is_valid_at = |cluster_now: UnixMs| {
-            let now = cluster_now.plus(hosts_lead);
+            let now = clock.at(cluster_now).latest();
             // Like a guard, a gateway allows the issuer's clock to be ahead.
             let issuer_time = if request.is_gateway_check { now.plus(ACCESS_SKEW) } else { now };
             self.has_begun_by(issuer_time)
@@ -53,7 +47,6 @@ impl Claims {
                 && (!checks_iat || self.was_issued_by(now))
                 && (!has_guard_rules || self.meets_guard_rules_at(now))
         };
-        let node = &request.endpoints.dispatcher.services().node;
 
         // Avoid asking the leader for the cluster's time. This node's estimate is precise enough
         // unless the token is about to expire.

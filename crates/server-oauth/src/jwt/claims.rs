@@ -3,7 +3,7 @@
 //! A token is valid from `nbf` to `exp`. Both are seconds, possibly with a fraction or as a string.
 //! If they can't be parsed, the token is treated as inactive.
 
-use jeton_core::ids::{SubjectId, UnixMs};
+use jeton_core::ids::{CallerMs, SubjectId};
 use jeton_core::limits::{ACCESS_SKEW, ID_BYTES_MAX};
 use jeton_core::text::hex;
 use jeton_wire::pb::v1;
@@ -55,16 +55,16 @@ impl Claims {
     }
 
     /// Returns whether `time` lies between `nbf` and `exp`. An absent claim sets no limit.
-    pub(crate) fn is_current_at(&self, time: UnixMs) -> bool {
+    pub(crate) fn is_current_at(&self, time: CallerMs) -> bool {
         self.has_begun_by(time) && self.is_unexpired_at(time)
     }
 
-    pub(crate) fn has_begun_by(&self, time: UnixMs) -> bool {
+    pub(crate) fn has_begun_by(&self, time: CallerMs) -> bool {
         let now = time.0 as f64 / 1_000.0;
         self.claim_seconds("nbf").is_ok_and(|nbf| nbf.is_none_or(|nbf| nbf <= now))
     }
 
-    pub(crate) fn is_unexpired_at(&self, time: UnixMs) -> bool {
+    pub(crate) fn is_unexpired_at(&self, time: CallerMs) -> bool {
         let now = time.0 as f64 / 1_000.0;
         self.claim_seconds("exp").is_ok_and(|exp| exp.is_none_or(|exp| now < exp))
     }
@@ -186,26 +186,26 @@ impl Claims {
     /// only to tokens issued before them, so a token with a future `iat` would escape them. Always
     /// returns `true` for a token with a `jpos` claim, because revocations then compare that
     /// log position instead of `iat`.
-    pub(crate) fn was_issued_by(&self, time: UnixMs) -> bool {
+    pub(crate) fn was_issued_by(&self, time: CallerMs) -> bool {
         self.has_claim("jpos") || self.is_iat_no_later_than(time)
     }
 
     /// Returns whether a signed token meets the rules in which the client libraries' guards are
     /// stricter than introspection: it has an `exp`, its `iat` is not in the future, and its `jti`
     /// could be denied.
-    pub(crate) fn meets_guard_rules_at(&self, time: UnixMs) -> bool {
+    pub(crate) fn meets_guard_rules_at(&self, time: CallerMs) -> bool {
         self.has_claim("exp") && self.is_iat_no_later_than(time) && self.id("jti").is_ok()
     }
 
-    fn is_iat_no_later_than(&self, time: UnixMs) -> bool {
+    fn is_iat_no_later_than(&self, time: CallerMs) -> bool {
         let latest = time.plus(ACCESS_SKEW);
         self.issued_at().is_ok_and(|issued_at| issued_at.is_none_or(|at| at <= latest))
     }
 
-    fn issued_at(&self) -> Result<Option<UnixMs>, MalformedClaim> {
+    fn issued_at(&self) -> Result<Option<CallerMs>, MalformedClaim> {
         match self.claim_seconds("iat") {
             Ok(None) => Ok(None),
-            Ok(Some(seconds)) if seconds >= 0.0 => Ok(Some(UnixMs((seconds * 1_000.0) as u64))),
+            Ok(Some(seconds)) if seconds >= 0.0 => Ok(Some(CallerMs((seconds * 1_000.0) as u64))),
             _ => Err(MalformedClaim("iat")),
         }
     }
@@ -374,7 +374,7 @@ mod tests {
     fn token_is_valid_from_nbf_until_exp() {
         let is_current = |value: Value| {
             let Value::Object(members) = value else { panic!("an object") };
-            Claims(members).is_current_at(UnixMs(1_800_000_000_500))
+            Claims(members).is_current_at(CallerMs(1_800_000_000_500))
         };
 
         for value in [

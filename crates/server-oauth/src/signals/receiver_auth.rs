@@ -16,7 +16,7 @@ use jeton_raft::Node;
 use jeton_server_base::access::{AuthenticatedClient, Caller, ClientRight};
 use jeton_server_base::admission::{Action, LimitPolicy, Permit};
 use jeton_server_base::calls::failures::not_executed_failure;
-use jeton_server_base::calls::local_state::{cluster_time, read_state};
+use jeton_server_base::calls::local_state::{caller_clock, cluster_time, read_state};
 use jeton_server_base::operations::unary;
 use jeton_server_base::services::Services;
 use jeton_wire::Failure;
@@ -156,7 +156,8 @@ async fn verify_access_token(
     let claims = Claims(claims);
 
     let node = &transmitter.services.node;
-    let now = cluster_time(node, deadline).await?;
+    let cluster_now = cluster_time(node, deadline).await?;
+    let now = caller_clock(node)?.at(cluster_now).latest();
     let access_claims = claims.to_access_claims().map_err(|malformed| {
         let message = format!("the access token can't be checked for revocations: {malformed}");
         not_executed_failure(Code::Unauthenticated, reason::UNAUTHENTICATED, message)

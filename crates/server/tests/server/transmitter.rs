@@ -10,16 +10,17 @@ use jsonwebtoken::jwk::JwkSet;
 use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::receivers::{create_api_identity, send_authorized};
 use crate::signals::{
     ISSUER, ReceivedCalls, STREAM_PATH, decode_jwt_part, spawn_receiver, start, wait_for_calls,
 };
 use crate::signed::{Signer, write_jwks};
-use crate::test_server::{TestServer, config};
+use crate::test_server::{TEST_TIMEOUT, TestServer, config};
 use crate::web::{HttpResponse, get};
 
+const CLOCK_OFFSET_FILE: &str = "clock";
 const STATUS_PATH: &str = "/t/acme/ssf/status";
 const VERIFY_PATH: &str = "/t/acme/ssf/verify";
 const CAEP: &str = "https://schemas.openid.net/secevent/caep/event-type/";
@@ -31,7 +32,8 @@ struct Transmitter {
     signer: Signer,
     /// The `Authorization` header of the authorization server, which is also the operator.
     server_authorization: String,
-    _keys_dir: TempDir,
+    /// Holds the receivers' key, and the offset of the host's clock.
+    keys_dir: TempDir,
 }
 
 impl Transmitter {
@@ -48,9 +50,10 @@ impl Transmitter {
         let mut config = config(dir.path());
         config.receiver_hosts = vec!["127.0.0.1:*".to_owned()];
         (config.access_control, config.access_token_keys) = (true, keys);
+        config.chaos_clock_offset_file = keys_dir.path().join(CLOCK_OFFSET_FILE);
         let server_authorization = format!("Bearer {}", key.reveal());
         let server = TestServer::start_as(dir, config, Some(key)).await;
-        Self { server, signer, server_authorization, _keys_dir: keys_dir }
+        Self { server, signer, server_authorization, keys_dir }
     }
 
     /// Returns an `Authorization` header with a receiver's access token for `scope`.
@@ -554,5 +557,31 @@ async fn events_conform_to_the_caep_interoperability_profile() {
         .find(|claims| claims["events"].to_string().contains("device-compliance-change"));
     let subject = &compliance_change.expect("the event of the device")["sub_id"];
     assert_eq!((&subject["device"], &subject["user"]["sub"]), (&device, &json!("alice")));
+    node.server.stop().await;
+}
+
+#[tokio::test]
+async fn receivers_token_is_judged_by_the_later_clock_after_a_step() {
+    let node = Transmitter::start().await;
+    let status_with_token = async |issued_at: u64, lifetime_s: u64| {
+        let claims = json!({
+            "aud": ISSUER, "scope": "ssf.read", "iat": issued_at, "exp": issued_at + lifetime_s,
+        });
+        let header = format!("Bearer {}", node.signer.sign(claims));
+        send_authorized(&node.server, &header, "GET", STREAM_PATH, &Value::Null).await.status
+    };
+    let now = jsonwebtoken::get_current_timestamp();
+    assert_eq!(status_with_token(now, 300).await, 200);
+    assert_eq!(status_with_token(now + 600, 300).await, 401);
+
+    #[allow(clippy::disallowed_methods, reason = "this file sets the test's clock offset")]
+    std::fs::write(node.keys_dir.path().join(CLOCK_OFFSET_FILE), "600000").expect("written");
+    let acceptance = async {
+        while status_with_token(now + 600, 300).await != 200 {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(TEST_TIMEOUT, acceptance).await.expect("a fresh token is accepted");
+    assert_eq!(status_with_token(now, 300).await, 401, "it has expired on the host's clock");
     node.server.stop().await;
 }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{ClientId, DeviceId, FamilyId, Jti, Position, SessionId, SubjectId, UnixMs};
+use crate::ids::{
+    CallerMs, ClientId, DeviceId, FamilyId, Jti, Position, SessionId, SubjectId, UnixMs,
+};
 
 /// See [`crate::command::Operation::TrackAccessToken`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,7 +14,7 @@ pub struct TrackAccessToken {
     /// The claims that the token will have.
     pub claims: AccessClaims,
     /// The token's `exp` claim. Defaults to the latest expiry that the tenant allows.
-    pub expires_at: Option<UnixMs>,
+    pub expires_at: Option<CallerMs>,
 }
 
 /// The location of an access token's revocation status: the URL of a token status list, and the
@@ -45,7 +47,7 @@ pub struct AccessClaims {
     /// other write, that led to this access token.
     pub position: Option<Position>,
     /// The time of issue (`iat` claim), in Unix milliseconds.
-    pub issued_at: Option<UnixMs>,
+    pub issued_at: Option<CallerMs>,
 }
 
 impl AccessClaims {
@@ -60,7 +62,7 @@ impl AccessClaims {
             session: self.session.as_ref().map(SessionId::as_str),
             family: self.family,
             position: self.position,
-            issued_at: self.issued_at,
+            issued_at: self.issued_at.map(CallerMs::to_unix),
         }
     }
 }

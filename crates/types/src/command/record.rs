@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use crate::command::Operation;
 use crate::command::Origin;
 use crate::ids::{
-    ClientId, DeviceId, DurationMs, FamilyId, GrantId, IssuerId, KeyDigest, Position, RecordKind,
-    SessionId, SubjectId, UnixMs,
+    CallerMs, ClientId, DeviceId, DurationMs, FamilyId, GrantId, IssuerId, KeyDigest, Position,
+    RecordKind, SessionId, SubjectId, UnixMs,
 };
 
 /// See [`Operation::SetRecordKind`].
@@ -308,9 +308,9 @@ pub struct SeenOnce {
     /// The digest of the proof's id (`jti`).
     pub key: KeyDigest,
     /// When the proof expires (`exp`).
-    pub expires_at: UnixMs,
+    pub expires_at: CallerMs,
     /// When the proof was issued (`iat`), if the caller knows that.
-    pub issued_at: Option<UnixMs>,
+    pub issued_at: Option<CallerMs>,
 }
 
 /// See [`Operation::LookUpRecord`].

@@ -110,7 +110,7 @@ pub fn create_family() -> CheckedRequest {
         })),
         grant: GrantId::new("grant-1").ok(),
         parent: Some(FamilyId([6; 16])),
-        issued_at: Some(UnixMs(0)),
+        issued_at: Some(UnixMs(0).into()),
         ..CreateFamily::new(FamilyId([7; 16]), SecretDigest([9; 16]), subject(), client())
     };
     write_request(create.into(), None)
@@ -275,7 +275,7 @@ pub fn revoke_access_token() -> CheckedRequest {
     let revoke = RevokeAccessToken {
         jti: Jti::new("jti-1").expect("a good id"),
         client: client(),
-        expires_at: Some(UnixMs(60_000)),
+        expires_at: Some(UnixMs(60_000).into()),
     };
     write_request(Operation::RevokeAccessToken(revoke), None)
 }
@@ -287,7 +287,7 @@ pub fn track_access_token() -> CheckedRequest {
         position: Some(Position(9)),
         ..AccessClaims::default()
     };
-    let track = TrackAccessToken { claims, expires_at: Some(UnixMs(60_000)) };
+    let track = TrackAccessToken { claims, expires_at: Some(UnixMs(60_000).into()) };
     write_request(Operation::TrackAccessToken(Box::new(track)), None)
 }
 
@@ -310,7 +310,7 @@ pub fn check_access() -> CheckedRequest {
         session: Some(SessionId::new("sid-1").expect("a good id")),
         family: Some(FamilyId([7; 16])),
         position: Some(Position(0)),
-        issued_at: Some(UnixMs(5)),
+        issued_at: Some(UnixMs(5).into()),
     };
     let query = Query::Access(vec![all_claims, AccessClaims::default()]);
     CheckedRequest::Read(ReadRequest {

@@ -103,7 +103,7 @@ impl NewFamily {
     /// to the family. Pass `UnixMs(0)` if the time is unknown.
     #[must_use]
     pub fn issued_at(mut self, at: UnixMs) -> Self {
-        self.create.issued_at = Some(at);
+        self.create.issued_at = Some(at.into());
         self
     }
 

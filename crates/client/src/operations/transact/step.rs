@@ -175,6 +175,8 @@ impl Step {
         let ids =
             validate_id("kind", kind).and_then(|kind| Ok((kind, validate_id("issuer", issuer)?)));
         Self::plain(ids.map(|(kind, issuer)| {
+            let expires_at = expires_at.into();
+            let issued_at = issued_at.map(Into::into);
             Part::SeenOnce(SeenOnce { kind, issuer, key, expires_at, issued_at })
         }))
     }

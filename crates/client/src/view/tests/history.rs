@@ -304,7 +304,7 @@ impl History {
                 Operation::RevokeAccessToken(RevokeAccessToken {
                     jti: token.claims.jti.clone().unwrap(),
                     client: if flags & 192 == 0 { client } else { token_client },
-                    expires_at: (flags & 8 != 0).then_some(token.expires_at),
+                    expires_at: (flags & 8 != 0).then_some(token.expires_at.into()),
                 })
             }
             17 => Operation::Suspend(Suspend { what: root, reason: None }),
@@ -374,7 +374,8 @@ impl History {
                 Change::Reauthentication { subject: command.subject }
             }
             (Operation::RevokeAccessToken(command), Ok(Success::Revoked { .. })) => {
-                let denied_until = command.expires_at.unwrap_or(reply.at.plus(ACCESS_TTL));
+                let denied_until =
+                    command.expires_at.map_or(reply.at.plus(ACCESS_TTL), |at| at.to_unix());
                 let token_key = (command.jti, command.client);
                 // Revoking a token again produces a new event only if it extends the time for which
                 // the token is denied.
@@ -437,7 +438,7 @@ impl History {
         let claims = AccessClaims {
             jti: Some(jti),
             position: Some(reply.position),
-            issued_at: Some(reply.at),
+            issued_at: Some(reply.at.into()),
             ..claims
         };
 

@@ -26,7 +26,7 @@ use super::finding::{KeyRules, OwnerFinding};
 use super::formats::PathContent;
 use crate::budget::{Budget, Work};
 use crate::command::{RedisCommand, RedisError, RunKeys};
-use crate::ids::{Position, SubjectId, UnixMs};
+use crate::ids::{CallerMs, Position, SubjectId};
 use crate::limits;
 use crate::redis::draft::{CommandAbort, KeySource};
 use crate::redis::head::KeyHead;
@@ -59,7 +59,7 @@ pub(in crate::redis) struct OwnerAssignment<'a> {
     pub(in crate::redis) paged_sessions: BTreeSet<Bytes>,
     /// The keys that `JETON.ADOPT` has declared to be existing sessions. Each name maps to the
     /// earliest time at which its session may have begun.
-    pub(in crate::redis) adopted: BTreeMap<Bytes, UnixMs>,
+    pub(in crate::redis) adopted: BTreeMap<Bytes, CallerMs>,
     /// The log position of the command that is being applied.
     pub(in crate::redis) position: Position,
     pub(in crate::redis) budget: &'a Budget,

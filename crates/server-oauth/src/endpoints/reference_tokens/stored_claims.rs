@@ -5,14 +5,14 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use jeton_core::ids::UnixMs;
+use jeton_core::ids::{CallerMs, UnixMs};
 use jeton_core::limits::ACCESS_SKEW;
+use jeton_server_base::calls::local_state::caller_clock;
 use jeton_server_base::operations::unary::execute_for_caller;
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::access::Verdict;
 use serde_json::{Value, json};
 
-use crate::endpoints::visibility::hosts_lead;
 use crate::endpoints::{ClientRequest, OAuthError};
 use crate::jwt::claims::Claims;
 
@@ -42,14 +42,15 @@ pub(super) async fn are_revoked(
     record: &v1::Record,
     jwt: Claims,
 ) -> Result<bool, OAuthError> {
-    let stored_at = UnixMs(record.created_at_unix_ms).plus(hosts_lead(request)?);
+    let dispatcher = &request.endpoints.dispatcher;
+    let clock = caller_clock(&dispatcher.services().node)?;
+    let stored_at = clock.at(UnixMs(record.created_at_unix_ms)).latest();
     let tokens = vec![completed_by(record, stored_at, jwt.into_well_formed_access_claims())];
     let tenant = request.tenant.as_str().to_owned();
     let query = v1::CheckAccessRequest { tenant, tokens, consistency: None };
 
     // The read of the record has already counted towards the caller's limits.
     let caller = request.caller.already_counted();
-    let dispatcher = &request.endpoints.dispatcher;
     let response = execute_for_caller(dispatcher, &caller, request.deadline, query).await?;
     let is_active = |access: &v1::Access| matches!(access.verdict, Some(Verdict::Active(_)));
     Ok(response.answers.is_empty() || !response.answers.iter().all(is_active))
@@ -59,12 +60,12 @@ pub(super) async fn are_revoked(
 /// `stored_at` is when the record was created, on the later of the hosts' clocks and the cluster's.
 fn completed_by(
     record: &v1::Record,
-    stored_at: UnixMs,
+    stored_at: CallerMs,
     mut claims: v1::AccessClaims,
 ) -> v1::AccessClaims {
     let roots = record.roots.clone().unwrap_or_default();
     if claims.position.is_none() {
-        let is_older = |at| UnixMs(at).plus(ACCESS_SKEW) < stored_at;
+        let is_older = |at| CallerMs(at).plus(ACCESS_SKEW) < stored_at;
         if claims.issued_at_unix_ms.is_some_and(is_older) {
             // Storing an old JWT must not revive it.
             return claims;

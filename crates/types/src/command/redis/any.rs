@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Args, NewExpiry, ParseResult, RedisCommandSpec, RedisError, commands, integer};
-use crate::ids::UnixMs;
+use crate::ids::CallerMs;
 
 /// Commands on keys of any type.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ pub enum GenericCommand {
     /// another store or before `redis_subjects` was configured. `since` is the earliest time at
     /// which the session may have begun. The declaration applies to the value that the key has at
     /// the end of this log entry.
-    Adopt { name: Bytes, since: UnixMs },
+    Adopt { name: Bytes, since: CallerMs },
 }
 
 /// A message for the subscribers of a channel.
@@ -110,7 +110,7 @@ commands! {
 fn parse_adopt(args: &mut Args<'_>) -> ParseResult {
     let name = args.text()?;
     let since_ms = integer(&args.text()?).and_then(|millis| u64::try_from(millis).ok());
-    Ok(GenericCommand::Adopt { name, since: UnixMs(since_ms.ok_or(RedisError::NotInteger)?) }
+    Ok(GenericCommand::Adopt { name, since: CallerMs(since_ms.ok_or(RedisError::NotInteger)?) }
         .into())
 }
 
