@@ -25,6 +25,7 @@
 //! file counts as inexact only until the first start. The file contains only numbers, and is never
 //! encrypted.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -54,9 +55,18 @@ pub(crate) struct AppliedIndex {
 impl AppliedIndex {
     /// Reads the file. A missing or damaged file yields an inexact index of 0.
     pub(crate) fn read(dir: &DataDir) -> Self {
+        Self::read_intact(dir).unwrap_or_default()
+    }
+
+    /// Reads the file. A missing or empty file yields an inexact index of 0.
+    pub(crate) fn read_intact(dir: &DataDir) -> io::Result<Self> {
         let file = dir.disk().open_to_read(&dir.path().join(APPLIED_FILE_NAME));
-        let bytes = file.and_then(|file| file.read_all()).unwrap_or_default();
-        Self::decode(&bytes).unwrap_or_default()
+        match file.and_then(|file| file.read_all()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
+            Err(error) => Err(error),
+            Ok(bytes) if bytes.is_empty() => Ok(Self::default()),
+            Ok(bytes) => Self::decode(&bytes).ok_or_else(|| io::ErrorKind::InvalidData.into()),
+        }
     }
 
     fn encode(self) -> Vec<u8> {
@@ -264,6 +274,20 @@ mod tests {
             AppliedIndex::read(&dir),
             AppliedIndex { index: 9, is_exact: false, stopped_at: 11 }
         );
+    }
+
+    #[test]
+    fn damaged_file_is_not_taken_for_a_missing_one() {
+        let dir = open(&MemDisk::new());
+        assert_eq!(AppliedIndex::read_intact(&dir).unwrap(), AppliedIndex::default());
+
+        AppliedFile::open(&dir, true).advance(9, true);
+        assert_eq!(AppliedIndex::read_intact(&dir).unwrap().index, 9);
+
+        let file = dir.disk().open(&dir.path().join(APPLIED_FILE_NAME)).unwrap();
+        file.write_at(b"garbage", 0).unwrap();
+        let error = AppliedIndex::read_intact(&dir).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::InvalidData);
     }
 
     #[test]

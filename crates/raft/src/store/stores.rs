@@ -204,7 +204,7 @@ impl Stores {
 
             // If the log is ahead of the state, the entries up to this index remain to be applied.
             let replay_upto = self.log.state().last.filter(|last| Some(*last) > applied_index);
-            let applied_before = AppliedIndex::read(&dir).index;
+            let applied_before = read_applied_index(&dir);
             warn_of_lost_entries(&self.log, applied_index, applied_before);
             let watchdog = if is_simulated {
                 ApplyWatchdog::without_thread(&dir, cluster, replay_upto)
@@ -221,6 +221,19 @@ impl Stores {
         };
         worker::run("jeton-claim", claim).await.map_err(StartError::Thread)?
     }
+}
+
+/// Returns the highest index that the node has applied. The file is written without fsync, so a
+/// power cut can damage it. That must not keep the node from starting.
+fn read_applied_index(dir: &DataDir) -> u64 {
+    let applied = AppliedIndex::read_intact(dir).inspect_err(|error| {
+        tracing::warn!(
+            %error,
+            "can't read the file APPLIED, so this start can't tell whether the log has lost \
+             entries. Unless the host has just lost power, check its disk"
+        );
+    });
+    applied.map_or(0, |applied| applied.index)
 }
 
 /// Warns if the log and the state end before an entry that the node has applied. That is no reason

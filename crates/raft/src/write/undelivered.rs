@@ -58,6 +58,8 @@ struct ReportsState {
     /// The reports that no task has taken yet.
     new_reports: Vec<Report>,
     open_tokens: BTreeMap<TokenKey, OpenToken>,
+    /// Whether a report was dropped since there last were no open reports.
+    has_overflowed: bool,
 }
 
 #[derive(Default)]
@@ -113,10 +115,18 @@ impl UndeliveredReports {
 
     fn open(&self, report: Report) {
         let mut state = self.state.lock();
-        if state.open_tokens.len() >= OPEN_TOKENS_MAX {
+        let key = token_key(&report.tenant, report.token);
+        if state.open_tokens.len() >= OPEN_TOKENS_MAX && !state.open_tokens.contains_key(&key) {
+            if !std::mem::replace(&mut state.has_overflowed, true) {
+                tracing::warn!(
+                    tokens_max = OPEN_TOKENS_MAX,
+                    "this node has failed too many rotations to report them all: a retry of the \
+                     others after their grace counts as theft"
+                );
+            }
             return;
         }
-        let key = token_key(&report.tenant, report.token);
+        state.has_overflowed &= !state.open_tokens.is_empty();
         state.open_tokens.entry(key).or_default().report_count += 1;
         state.new_reports.push(report);
         self.open_count.fetch_add(1, Ordering::AcqRel);
