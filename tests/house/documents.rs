@@ -93,7 +93,9 @@ fn examples_in_the_extension_guide_exist_in_the_code() {
         let [identifier, files @ ..] = &spans[..] else {
             panic!("the example of {title} is empty")
         };
-        assert!(files.len() >= 3, "{title}: {files:?}");
+        // Some changes take a single declaration. The others go through several layers.
+        let files_min = if section.contains("\nAdd one ") { 1 } else { 3 };
+        assert!(files.len() >= files_min, "{title}: {files:?}");
 
         for file in files {
             let source = std::fs::read_to_string(root.join(file)).expect("a readable file");

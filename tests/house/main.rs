@@ -7,6 +7,7 @@ mod build;
 mod documents;
 mod imports;
 mod layers;
+mod problems;
 mod sources;
 
 use std::path::{Path, PathBuf};

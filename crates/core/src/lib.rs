@@ -78,4 +78,4 @@ pub use revocation::{access, feed};
 pub use signals::{issuer, signal, status_list, stream, tracked};
 
 // The types that nodes share with clients.
-pub use jeton_types::{budget, command, ids, ip, limits, reply, text, token};
+pub use jeton_types::{budget, command, health, ids, ip, limits, reply, text, token};

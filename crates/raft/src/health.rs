@@ -21,6 +21,7 @@ pub(crate) mod tolerance;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use jeton_core::health::ProblemKind;
 use parking_lot::Mutex;
 
 use crate::maintenance::compaction::Compaction;
@@ -30,7 +31,7 @@ use crate::membership::introductions::Introductions;
 use crate::peer::member_names::MemberNames;
 use crate::read::ReadCoordinator;
 use crate::replica::Replica;
-use crate::types::alarm::{Alarm, AlarmKind};
+use crate::types::alarm::Alarm;
 use crate::write::WriteCoordinator;
 use crate::write::disk_space::DiskSpace;
 use backlog::BacklogMonitor;
@@ -139,7 +140,6 @@ impl HealthMonitor {
     fn sled_alarm(&self) -> Option<Alarm> {
         let error = self.replica.state().sled_error()?;
         let description = format!("it can't use sled, so the native engine serves reads ({error})");
-        let advice = "check its disk and its free space; the node rebuilds the database by itself";
-        Some(Alarm::new(AlarmKind::SledUnusable, description, advice))
+        Some(Alarm::new(ProblemKind::SledUnusable, description))
     }
 }

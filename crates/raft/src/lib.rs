@@ -71,6 +71,7 @@ pub use config::{NodeConfig, Timers};
 pub use health::backlog::Backlog;
 pub use health::problem::HealthProblem;
 pub use health::status::{MemberStatus, NodeStatus};
+pub use jeton_core::health::{ProblemKind, Severity};
 pub use maintenance::backup::{Backup, stream_file};
 pub use node::peer_handler::RelayHandler;
 pub use node::start::{check_start, is_member_dir};
@@ -85,7 +86,7 @@ pub use store::state_machine::EventSink;
 pub use store::timeline::EntryTimes;
 pub use time::clock::{Clock, SystemClock};
 pub use time::work::timed_work;
-pub use types::alarm::{Alarm, AlarmKind};
+pub use types::alarm::Alarm;
 pub use types::command_id::{CommandId, CommandSummary, CommandToSkip, ParseCommandIdError};
 pub use types::durations::{DurationHistogram, StageLatencies};
 pub use types::errors::{
@@ -94,6 +95,5 @@ pub use types::errors::{
 pub use types::level_limit::LevelLimit;
 pub use types::node_health::NodeHealth;
 pub use types::reply_sink::{CommandLocation, ReplySink, ReplyWaiter};
-pub use types::severity::Severity;
 pub use types::{Member, NodeId};
 pub use write::pacing::{RecentTenants, WorkDebt};

@@ -11,7 +11,6 @@ pub(crate) mod leadership;
 pub(crate) mod level_limit;
 pub(crate) mod node_health;
 pub(crate) mod reply_sink;
-pub(crate) mod severity;
 
 use std::fmt;
 use std::sync::Arc;

@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use jeton_core::audit::{NoteAudit, chain};
 use jeton_core::command::{Command, KeyMaterial, Operation};
-use jeton_raft::{Alarm, AlarmKind, Clock, Node};
+use jeton_raft::{Alarm, Clock, Node, ProblemKind};
 use jeton_storage::disk::{Disk, RealDisk};
 use jeton_wire::Failure;
 use jeton_wire::failure::reason;
@@ -161,8 +161,7 @@ impl AuditLog {
             return None;
         }
         let description = "it can't write its audit log, so it refuses logouts".to_owned();
-        let advice = "check the disk and the permissions of audit_log";
-        Some(Alarm::new(AlarmKind::AuditFails, description, advice))
+        Some(Alarm::new(ProblemKind::AuditFails, description))
     }
 
     /// Fails if the log is required but currently can't be written.

@@ -33,7 +33,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jeton_core::ids::DurationMs;
 use jeton_core::text::error_chain;
-use jeton_raft::{AlarmKind, Clock as _, Node, SystemClock};
+use jeton_raft::{Clock as _, Node, ProblemKind, SystemClock};
 use jeton_server_base::metrics::Metrics;
 use jeton_server_base::services::Services;
 use tokio::time::{Instant, sleep};
@@ -378,10 +378,8 @@ impl Backups {
             failures.extend(self.upkeep.prune(&self.access, verified, index).await.err());
         }
 
-        let advice = "let the node delete there, or set backup_keep = 0 and let the storage's own \
-                      rules delete: old backups contain the data of erased users";
         let problem = failures.first().map(|reason| format!("old backups pile up: {reason}"));
-        self.step_runner.report(AlarmKind::BackupNotDeleted, problem, advice);
+        self.step_runner.report(ProblemKind::BackupNotDeleted, problem);
     }
 
     /// Restores the backup `name` into a scratch directory, if a trial restore is due.
@@ -445,15 +443,12 @@ impl Backups {
 
         let problem =
             newest_verified.is_none().then(|| "it knows of no backup that opens".to_owned());
-        let advice = "make one by hand (jeton backup create), and fix the automatic ones";
-        self.step_runner.report(AlarmKind::BackupMissing, problem, advice);
+        self.step_runner.report(ProblemKind::BackupMissing, problem);
 
         // After a rekey, older backups need the older recovery secret, which no node may keep.
         let since = newest_verified.filter(|_| self.access.key_store.is_some());
         let problem = self.inventory.missing_keys(since);
-        let advice = "add their keys to the end of encryption_keys on all nodes, or move these \
-                      backups elsewhere together with their keys";
-        self.step_runner.report(AlarmKind::BackupKeyMissing, problem, advice);
+        self.step_runner.report(ProblemKind::BackupKeyMissing, problem);
     }
 }
 

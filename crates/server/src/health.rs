@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
-use jeton_raft::{Alarm, Clock as _, HealthProblem, NodeStatus, SystemClock};
+use jeton_raft::{Alarm, Clock as _, HealthProblem, NodeStatus, ProblemKind, SystemClock};
 use jeton_server_base::calls::descriptors::API;
 use jeton_server_base::services::Services;
 use jeton_server_oauth::jwt::verify::TokenVerifier;
@@ -109,7 +109,7 @@ fn log_alarm_changes(status: &NodeStatus, logged_alarms: &mut BTreeSet<&'static 
 struct Outage {
     started_at: Option<Instant>,
     /// The kind of problem that was last logged as a warning during this outage.
-    last_warned_kind: Option<&'static str>,
+    last_warned_kind: Option<ProblemKind>,
 }
 
 impl Outage {

@@ -13,6 +13,7 @@
 
 // Basic values.
 pub mod budget;
+pub mod health;
 pub mod ids;
 pub mod limits;
 pub mod mask;

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use jeton_core::health::ProblemKind;
 use jeton_core::ids::UnixMs;
 use jeton_core::read;
 use jeton_core::tables::{ReadTables, TablesError};
@@ -13,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::HealthMonitor;
-use crate::types::alarm::{Alarm, AlarmKind};
+use crate::types::alarm::Alarm;
 
 /// How often the leader measures the backlog.
 const BACKLOG_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -106,8 +107,7 @@ impl BacklogMonitor {
                 backlog.expiry.as_secs() / 60
             )
         };
-        let advice = "check the load and the disks of the leader, or send fewer writes";
-        Some(Alarm::new(AlarmKind::SweepBacklog, message, advice))
+        Some(Alarm::new(ProblemKind::SweepBacklog, message))
     }
 }
 

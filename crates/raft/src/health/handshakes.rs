@@ -4,17 +4,16 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use jeton_core::health::ProblemKind;
 use jeton_tls::{HandshakeRefusal, TlsPort};
 use tokio::time::{sleep, timeout};
 
 use super::HealthMonitor;
 use crate::types::NodeId;
-use crate::types::alarm::{Alarm, AlarmKind};
+use crate::types::alarm::Alarm;
 
 const HANDSHAKE_INTERVAL: Duration = Duration::from_secs(5);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
-const ADVICE: &str = "restart no node until both have valid certificates, from a CA that both have \
-                      in peer_tls_authorities";
 
 impl HealthMonitor {
     /// Repeats the handshakes as long as the node runs. Returns at once if peers don't use TLS.
@@ -38,10 +37,12 @@ impl HealthMonitor {
 async fn try_handshake(port: &TlsPort, node: NodeId, address: String) -> Option<Alarm> {
     let refusal = timeout(HANDSHAKE_TIMEOUT, HandshakeRefusal::probe(port, &address)).await.ok()?;
     let (kind, reason) = match refusal? {
-        HandshakeRefusal::ByMember(reason) => (AlarmKind::CertificateRefused, reason),
-        HandshakeRefusal::ByThisNode(reason) => (AlarmKind::RestartFails, reason),
+        HandshakeRefusal::ByMember(reason) => (ProblemKind::CertificateRefused, reason),
+        HandshakeRefusal::ByThisNode(reason) => (ProblemKind::RestartFails, reason),
         // That is normal while TLS is being turned on, or while the member stops.
         HandshakeRefusal::NoTls => return None,
     };
-    Some(Alarm::new(kind, format!("new connections to node {node} fail: {reason}"), ADVICE))
+    let alarm = Alarm::new(kind, format!("new connections to node {node} fail: {reason}"));
+    // The remedy is the same, whichever of the two nodes refuses the certificate.
+    Some(alarm.with_advice(ProblemKind::CertificateRefused.row().advice))
 }

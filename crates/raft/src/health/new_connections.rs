@@ -7,19 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use jeton_core::health::ProblemKind;
 use tokio::time::{Instant, sleep};
 
 use super::HealthMonitor;
 use crate::peer::{JoinClient, TcpConnector};
-use crate::types::alarm::{Alarm, AlarmKind};
+use crate::types::alarm::Alarm;
 use crate::types::{Member, NodeId};
 
 /// This many attempts in a row must fail, because a busy host or a lost packet can fail one.
 const CONNECT_ATTEMPTS: u32 = 3;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const ATTEMPT_PAUSE: Duration = Duration::from_secs(2);
-const ADVICE: &str =
-    "stop no node until the firewalls and the host names allow new connections between peer ports";
 const MTU_ADVICE: &str = "stop no node; that link loses large packets, so check its MTU";
 
 impl HealthMonitor {
@@ -46,7 +45,7 @@ impl HealthMonitor {
             alarms.retain(|alarm| alarm.peer != Some(node));
             let description = format!("the responses of node {node} are often late or missing");
             let advice = "stop no node; check that link for lost packets, and both hosts' load";
-            let alarm = Alarm::new(AlarmKind::ConnectionsFail, description, advice);
+            let alarm = Alarm::new(ProblemKind::ConnectionsFail, description).with_advice(advice);
             alarms.push(Alarm { peer: Some(node), ..alarm });
         }
         alarms
@@ -79,10 +78,11 @@ impl HealthMonitor {
             if attempt == CONNECT_ATTEMPTS {
                 let description =
                     format!("it reaches node {node} only on connections that are open: {error}");
+                let mut alarm = Alarm::new(ProblemKind::ConnectionsFail, description);
                 // A TLS handshake needs large packets.
-                let loses_large_packets = self.replica.loses_large_packets_since(node).is_some();
-                let advice = if loses_large_packets { MTU_ADVICE } else { ADVICE };
-                let alarm = Alarm::new(AlarmKind::ConnectionsFail, description, advice);
+                if self.replica.loses_large_packets_since(node).is_some() {
+                    alarm = alarm.with_advice(MTU_ADVICE);
+                }
                 return Some(Alarm { peer: Some(node), ..alarm });
             }
             attempt += 1;
@@ -115,7 +115,7 @@ mod tests {
     fn causes(failed_links: &[(NodeId, NodeId)]) -> Vec<NodeId> {
         let mut alarms = Vec::new();
         for &(caller, peer) in failed_links {
-            let alarm = Alarm::new(AlarmKind::ConnectionsFail, String::new(), ADVICE);
+            let alarm = Alarm::new(ProblemKind::ConnectionsFail, String::new());
             alarms.push((caller, Alarm { peer: Some(peer), ..alarm }));
         }
         assign_causes(&alarms).into_iter().map(|(node, _)| node).collect()

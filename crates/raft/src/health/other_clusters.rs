@@ -27,6 +27,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use jeton_core::health::ProblemKind;
 use jeton_core::ids::{ClusterId, DurationMs, UnixMs};
 use jeton_core::read;
 use tokio::time::{Instant, sleep};
@@ -36,7 +37,7 @@ use crate::bootstrap::FIRST_MEMBERS_MAX;
 use crate::peer::JoinClient;
 use crate::peer::handler::ClusterView;
 use crate::peer::join_handler::ProbeResponse;
-use crate::types::alarm::{Alarm, AlarmKind};
+use crate::types::alarm::Alarm;
 use crate::types::cluster_age::ClusterAge;
 use evidence::{AddressOwner, Evidence, Relation};
 
@@ -88,7 +89,7 @@ impl HealthMonitor {
 
     async fn search_for_other_clusters(&self, client: &JoinClient) {
         let has_older_cluster =
-            |alarms: &[Alarm]| alarms.iter().any(|alarm| alarm.kind == AlarmKind::OlderCluster);
+            |alarms: &[Alarm]| alarms.iter().any(|alarm| alarm.kind == ProblemKind::OlderCluster);
         let mut consecutive_misses = 0;
         loop {
             let detected_alarms = self.probe_join_addresses(client).await;
@@ -153,7 +154,7 @@ impl HealthMonitor {
     fn older_clusters(&self) -> Vec<Alarm> {
         let all_alarms =
             self.alarms(&self.replica.leadership()).into_iter().map(|(_, alarm)| alarm);
-        all_alarms.filter(|alarm| alarm.kind == AlarmKind::OlderCluster).collect()
+        all_alarms.filter(|alarm| alarm.kind == ProblemKind::OlderCluster).collect()
     }
 
     /// Refuses new logins if any older cluster has been detected, as listed in `older_clusters`. If
@@ -272,7 +273,7 @@ impl HealthMonitor {
             };
             let relation = self.relation_to(cluster, owner, &response);
             let alarm = self.evaluate_probe(address, cluster, relation, &response.view);
-            if relation == Relation::Double && alarm.kind == AlarmKind::OlderCluster {
+            if relation == Relation::Double && alarm.kind == ProblemKind::OlderCluster {
                 self.replica.yield_state().remember_double(cluster).await;
             }
             alarms.push(alarm);
@@ -361,8 +362,7 @@ impl HealthMonitor {
         if is_duplicate || !must_yield {
             let message =
                 format!("{address}, listed in join, belongs to another cluster, {cluster}");
-            let advice = "stop the unwanted cluster, or correct join";
-            return Alarm::new(AlarmKind::OtherCluster, message, advice);
+            return Alarm::new(ProblemKind::OtherCluster, message);
         }
 
         let message = format!(
@@ -373,6 +373,6 @@ impl HealthMonitor {
             "stop the cluster that lacks your newest logins and logouts, which is the older one if \
              this one replaces it; to keep both, set other_clusters to {cluster}"
         );
-        Alarm::new(AlarmKind::OlderCluster, message, &advice)
+        Alarm::new(ProblemKind::OlderCluster, message).with_advice(&advice)
     }
 }

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jeton_core::health::{ProblemKind, Severity};
 use jeton_core::ids::{DurationMs, millis};
 use jeton_core::level::Level;
 use jeton_core::planted::PlantedFault;
@@ -19,9 +20,8 @@ use super::new_connections;
 use super::status::{MemberStatus, NodeStatus};
 use crate::config::NodeConfig;
 use crate::types::NodeId;
-use crate::types::alarm::{Alarm, AlarmKind};
+use crate::types::alarm::Alarm;
 use crate::types::node_health::NodeHealth;
-use crate::types::severity::Severity;
 
 /// A member's lag or broken link is a problem once it has lasted this many readiness timeouts. That
 /// is longer than a failover, a reconnection or a slow fsync takes.
@@ -153,71 +153,51 @@ fn list_nodes(nodes: &[NodeId]) -> String {
     format!("{noun} {}", ids.join(", "))
 }
 
-/// In `name_and_readiness`, means that a node with the problem stays ready and should still
-/// receive traffic.
-const READY: bool = true;
-const UNREADY: bool = false;
-
 impl HealthProblem {
-    /// The problem's name, and whether a node that has it should receive traffic.
-    fn name_and_readiness(&self) -> (&'static str, bool) {
-        match self {
-            Self::Stopping => ("stopping", UNREADY),
-            Self::Failed(_) => ("failed", UNREADY),
-            Self::Fenced(_) => ("fenced", UNREADY),
-            Self::Removed => ("removed", UNREADY),
-            Self::NoLeader => ("no_leader", UNREADY),
-            Self::NoMajority => ("no_majority", UNREADY),
-            Self::LeaderSilent(_) => ("leader_silent", UNREADY),
-            Self::LeaderAlone(_) => ("leader_alone", UNREADY),
-            Self::CatchingUp => ("catching_up", UNREADY),
-            Self::Behind { .. } => ("behind", UNREADY),
-            Self::ClockSkewed { .. } => ("clock_skewed", UNREADY),
-            Self::WritesRefused(_) => ("writes_refused", READY),
-            Self::CommitsStalled => ("commits_stalled", READY),
-            Self::MemberSilent { .. } => ("member_silent", READY),
-            Self::DiskFull(_) => ("disk_full", READY),
-            Self::MemberBehind { .. } => ("member_behind", READY),
-            Self::MemberNotReady(_) => ("member_not_ready", READY),
-            Self::MemberCutOff { .. } => ("member_cut_off", READY),
-            Self::MemberClock { .. } => ("member_clock", READY),
-            Self::FewVoters { .. } => ("few_voters", READY),
-            Self::LevelHeld { .. } => ("level_held", READY),
-            Self::LevelPassed { .. } => ("level_passed", READY),
-            Self::SettingsDiffer { .. } => ("settings_differ", READY),
-            Self::ConnectionsExhausted { .. } => ("connections_exhausted", READY),
-            Self::SelfReported { alarm, .. } if alarm.kind == AlarmKind::OlderCluster => {
-                (alarm.kind.name(), UNREADY)
-            }
-            Self::SelfReported { alarm, .. } => (alarm.kind.name(), READY),
-            Self::ClocksApart { .. } => ("clocks_apart", READY),
-            Self::ClockJumped(_) => ("clock_jumped", READY),
-        }
-    }
-
-    /// Returns the problem's stable, machine-readable name.
+    /// Returns the problem's kind, whose row has its name, severity and effects.
     #[must_use]
-    pub fn kind(&self) -> &'static str {
-        self.name_and_readiness().0
+    pub fn kind(&self) -> ProblemKind {
+        match self {
+            Self::Stopping => ProblemKind::Stopping,
+            Self::Failed(_) => ProblemKind::Failed,
+            Self::Fenced(_) => ProblemKind::Fenced,
+            Self::Removed => ProblemKind::Removed,
+            Self::NoLeader => ProblemKind::NoLeader,
+            Self::NoMajority => ProblemKind::NoMajority,
+            Self::LeaderSilent(_) => ProblemKind::LeaderSilent,
+            Self::LeaderAlone(_) => ProblemKind::LeaderAlone,
+            Self::CatchingUp => ProblemKind::CatchingUp,
+            Self::Behind { .. } => ProblemKind::Behind,
+            Self::ClockSkewed { .. } => ProblemKind::ClockSkewed,
+            Self::WritesRefused(_) => ProblemKind::WritesRefused,
+            Self::CommitsStalled => ProblemKind::CommitsStalled,
+            Self::MemberSilent { .. } => ProblemKind::MemberSilent,
+            Self::DiskFull(_) => ProblemKind::DiskFull,
+            Self::MemberBehind { .. } => ProblemKind::MemberBehind,
+            Self::MemberNotReady(_) => ProblemKind::MemberNotReady,
+            Self::MemberCutOff { .. } => ProblemKind::MemberCutOff,
+            Self::MemberClock { .. } => ProblemKind::MemberClock,
+            Self::FewVoters { .. } => ProblemKind::FewVoters,
+            Self::LevelHeld { .. } => ProblemKind::LevelHeld,
+            Self::LevelPassed { .. } => ProblemKind::LevelPassed,
+            Self::SettingsDiffer { .. } => ProblemKind::SettingsDiffer,
+            Self::ConnectionsExhausted { .. } => ProblemKind::ConnectionsExhausted,
+            Self::ClocksApart { .. } => ProblemKind::ClocksApart,
+            Self::ClockJumped(_) => ProblemKind::ClockJumped,
+            Self::SelfReported { alarm, .. } => alarm.kind,
+        }
     }
 
     /// Whether a node with this problem should receive no traffic.
     #[must_use]
     pub fn makes_unready(&self) -> bool {
-        self.name_and_readiness().1 == UNREADY
+        !self.kind().row().ready
     }
 
     /// How severe the problem is.
     #[must_use]
     pub fn severity(&self) -> Severity {
-        if let Self::SelfReported { alarm, .. } = self {
-            return alarm.kind.severity();
-        }
-        if self.makes_unready() || matches!(self, Self::WritesRefused(_) | Self::CommitsStalled) {
-            Severity::Critical
-        } else {
-            Severity::Warning
-        }
+        self.kind().row().severity
     }
 
     /// Returns the member that the problem concerns, if the problem names one.
@@ -255,74 +235,22 @@ impl HealthProblem {
     /// Returns advice for the operator.
     #[must_use]
     pub fn advice(&self) -> String {
-        let advice = match self {
-            Self::Stopping => "use another node",
-            Self::Failed(_) => {
-                "check its disk and its log; replace it if it has lost data, else restart it"
-            }
-            Self::Fenced(_) => {
-                "replace it, but keep its data directory: if another node was restored from a \
-                 copy, this node may be the only one with some acknowledged writes"
-            }
-            Self::Removed => {
-                "stop it; to have it back, move its data aside, start it, and add it (jeton \
-                 cluster add --voter)"
-            }
-            Self::NoLeader | Self::NoMajority | Self::LeaderAlone(_) => {
-                "start the members that are down, and check the network between them; if the \
-                 disks of a majority are lost for good, use jeton recover"
-            }
-            Self::LeaderSilent(_) => "check that node, and the network between the two",
-            Self::CatchingUp => "wait",
-            Self::Behind { disk_full: true } | Self::WritesRefused(_) => "make room on it",
-            Self::CommitsStalled => {
-                "check the members' disks, and whether large packets from the leader arrive"
-            }
-            Self::MemberBehind { .. } => {
-                "unless it is catching up, check its disk, its load, and its link to the leader, \
-                 and ask it for the reason (jeton health)"
-            }
-            Self::MemberNotReady(_) => "ask that node for the reason (jeton health)",
-            Self::MemberCutOff { .. } => {
-                "check the network between their peer addresses, its MTU, and their certificates"
-            }
-            Self::SettingsDiffer { .. } => {
-                "set the same value on all nodes, and restart the changed nodes one at a time"
-            }
-            Self::Behind { disk_full: false } => {
-                "wait; if that doesn't help, check its load, disk and network"
-            }
-            Self::ClockSkewed { .. } | Self::MemberClock { .. } => "check its time service",
-            Self::MemberSilent { has_majority: false, .. } => {
-                "restart it, or check the network to its peer address; if the disks of a majority \
-                 are lost for good, use jeton recover"
-            }
-            Self::MemberSilent { node, .. } => {
-                return format!(
-                    "restart it, or check the network to its peer address; if its host is lost for \
-                     good, remove it (jeton cluster remove {node})"
-                );
-            }
-            Self::DiskFull(_) => "free space on it, before it falls behind",
+        let usual_advice = self.kind().row().advice;
+        match self {
+            Self::SelfReported { alarm, .. } => alarm.advice.clone(),
+            Self::Behind { disk_full: true } => ProblemKind::WritesRefused.row().advice.to_owned(),
+            Self::MemberSilent { has_majority: false, .. } => format!(
+                "{usual_advice}; if the disks of a majority are lost for good, use jeton recover"
+            ),
+            Self::MemberSilent { node, .. } => format!(
+                "{usual_advice}; if its host is lost for good, remove it (jeton cluster remove \
+                 {node})"
+            ),
             Self::FewVoters { members, .. } if *members < VOTERS_MIN => {
-                "add a node (jeton cluster add --voter)"
+                "add a node (jeton cluster add --voter)".to_owned()
             }
-            Self::FewVoters { .. } => "let others vote, too (jeton cluster promote)",
-            Self::LevelHeld { .. } => {
-                "when you trust this release, remove the setting, and reload or restart each node"
-            }
-            Self::LevelPassed { .. } => "remove the setting, and stay on this release",
-            Self::ConnectionsExhausted { .. } => {
-                "raise connections_max, or let clients close idle connections"
-            }
-            Self::SelfReported { alarm, .. } => return alarm.advice.clone(),
-            Self::ClocksApart { .. } => "check their time service",
-            Self::ClockJumped(_) => {
-                "if the hosts' clocks were wrong, correct them within ten minutes, or run jeton \
-                 cluster set-clock-back"
-            }
-        };
-        advice.to_owned()
+            _ => usual_advice.to_owned(),
+        }
     }
 }
 
@@ -521,117 +449,23 @@ fn readiness_problem(status: &NodeStatus, timeout: Duration) -> Option<HealthPro
 mod tests {
     use super::*;
 
-    /// Returns one problem of each kind.
-    fn one_of_each() -> Vec<HealthProblem> {
-        // This match stops compiling when a variant is added. Add the variant to the list below
-        // too.
-        let _exhaustiveness_check = |problem: &HealthProblem| match problem {
-            HealthProblem::Stopping
-            | HealthProblem::Failed(_)
-            | HealthProblem::Fenced(_)
-            | HealthProblem::Removed
-            | HealthProblem::NoLeader
-            | HealthProblem::NoMajority
-            | HealthProblem::LeaderAlone(_)
-            | HealthProblem::LeaderSilent(_)
-            | HealthProblem::CatchingUp
-            | HealthProblem::Behind { .. }
-            | HealthProblem::ClockSkewed { .. }
-            | HealthProblem::WritesRefused(_)
-            | HealthProblem::MemberSilent { .. }
-            | HealthProblem::DiskFull(_)
-            | HealthProblem::CommitsStalled
-            | HealthProblem::MemberBehind { .. }
-            | HealthProblem::MemberNotReady(_)
-            | HealthProblem::MemberCutOff { .. }
-            | HealthProblem::SettingsDiffer { .. }
-            | HealthProblem::MemberClock { .. }
-            | HealthProblem::FewVoters { .. }
-            | HealthProblem::LevelHeld { .. }
-            | HealthProblem::LevelPassed { .. }
-            | HealthProblem::ConnectionsExhausted { .. }
-            | HealthProblem::SelfReported { .. }
-            | HealthProblem::ClocksApart { .. }
-            | HealthProblem::ClockJumped(_) => {}
-        };
-
-        // `AlarmKind::DiskFull` is the same kind of problem as `HealthProblem::DiskFull`.
-        let alarm_kinds = AlarmKind::ALL.into_iter().filter(|kind| *kind != AlarmKind::DiskFull);
-        let self_reported = alarm_kinds.map(|kind| HealthProblem::SelfReported {
-            node: None,
-            alarm: Alarm::new(kind, String::new(), ""),
-        });
-        let reason: Arc<str> = "why".into();
-        let mut all_problems = vec![
-            HealthProblem::Stopping,
-            HealthProblem::Failed(Arc::clone(&reason)),
-            HealthProblem::Fenced(reason),
-            HealthProblem::Removed,
-            HealthProblem::NoLeader,
-            HealthProblem::NoMajority,
-            HealthProblem::LeaderAlone(1),
-            HealthProblem::LeaderSilent(1),
-            HealthProblem::CatchingUp,
-            HealthProblem::Behind { disk_full: true },
-            HealthProblem::ClockSkewed { skew_ms: 1 },
-            HealthProblem::WritesRefused(1),
-            HealthProblem::CommitsStalled,
-            HealthProblem::MemberSilent {
-                node: 1,
-                addr: String::new(),
-                silent: Duration::ZERO,
-                has_majority: true,
-            },
-            HealthProblem::DiskFull(1),
-            HealthProblem::MemberBehind { node: 1, lag: Duration::ZERO },
-            HealthProblem::MemberNotReady(1),
-            HealthProblem::MemberCutOff { node: 1, peer: 2 },
-            HealthProblem::MemberClock { node: 1, skew_ms: 1 },
-            HealthProblem::FewVoters { voters: 1, members: 3 },
-            HealthProblem::LevelHeld { level_max: Level(1), nodes: vec![1] },
-            HealthProblem::LevelPassed { level_max: Level(1), nodes: vec![1], in_force: Level(2) },
-            HealthProblem::SettingsDiffer { setting: String::new(), values: String::new() },
-            HealthProblem::ConnectionsExhausted { connections_max: 1 },
-        ];
-        all_problems.extend(self_reported);
-        all_problems.extend([
-            HealthProblem::ClocksApart { ahead_ms: 1 },
-            HealthProblem::ClockJumped(DurationMs(1)),
-        ]);
-        all_problems
-    }
-
     #[test]
     fn advice_for_health_problems_never_suggests_deleting_data() {
-        for advice in one_of_each().iter().map(HealthProblem::advice) {
+        let addr = String::new();
+        let silent = Duration::ZERO;
+        let specific_problems = [
+            HealthProblem::Behind { disk_full: true },
+            HealthProblem::MemberSilent { node: 1, addr: addr.clone(), silent, has_majority: true },
+            HealthProblem::MemberSilent { node: 1, addr, silent, has_majority: false },
+            HealthProblem::FewVoters { voters: 1, members: 1 },
+        ];
+        // Old backups are the only thing that an operator should delete.
+        let kinds = ProblemKind::ALL.iter().filter(|kind| **kind != ProblemKind::BackupNotDeleted);
+        let usual_advice = kinds.map(|kind| kind.row().advice.to_owned());
+        for advice in usual_advice.chain(specific_problems.iter().map(HealthProblem::advice)) {
             for verb in ["empty", "delete", "erase", "wipe"] {
                 assert!(!advice.contains(verb), "{advice}");
             }
         }
-    }
-
-    #[test]
-    fn documented_problems_match_the_code() {
-        let page = include_str!("../../../../docs/reference/health.md");
-        // Compare the first three columns of the manual's table: name, severity and readiness.
-        let rows = page.lines().filter(|line| line.contains("| critical |"));
-        let rows = rows.chain(page.lines().filter(|line| line.contains("| warning |")));
-        let documented: Vec<String> =
-            rows.map(|line| line.split(" | ").take(3).collect::<Vec<_>>().join(" | ")).collect();
-
-        let mut actual: Vec<String> = one_of_each()
-            .iter()
-            .map(|problem| {
-                let severity = match problem.severity() {
-                    Severity::Warning => "warning",
-                    Severity::Critical => "critical",
-                };
-                let ready = if problem.makes_unready() { "no" } else { "yes" };
-                format!("| `{}` | {severity} | {ready}", problem.kind())
-            })
-            .collect();
-        actual.sort_by_key(|row| row.contains("| warning |"));
-
-        assert_eq!(documented, actual);
     }
 }

@@ -175,7 +175,11 @@ impl HealthMonitor {
         for problem in self.status().problems {
             let HealthProblem::MemberBehind { node, .. } = problem else { continue };
             if !logged.contains(&node) {
-                tracing::warn!(problem = problem.kind(), todo = problem.advice(), "{problem}");
+                tracing::warn!(
+                    problem = problem.kind().name(),
+                    todo = problem.advice(),
+                    "{problem}"
+                );
             }
             lagging.insert(node);
         }

@@ -5,10 +5,11 @@
 
 use std::time::Duration;
 
+use jeton_core::health::ProblemKind;
 use tokio::time::Instant;
 
 use crate::time::flapping::FlapDetector;
-use crate::types::alarm::{Alarm, AlarmKind};
+use crate::types::alarm::Alarm;
 use crate::types::durations::DurationHistogram;
 
 /// A disk is reported once all its writes have been slow for this long.
@@ -60,9 +61,7 @@ impl SlowDiskDetector {
         let description = format!(
             "its disk takes {latency_ms} ms for a write, which delays writes and elections"
         );
-        let advice = "check that disk and its load; if it can't be faster, lengthen the timers on \
-                      all nodes (timing = \"regions\", or a higher election_min_ms)";
-        Some(Alarm::new(AlarmKind::DiskSlow, description, advice))
+        Some(Alarm::new(ProblemKind::DiskSlow, description))
     }
 }
 

@@ -5,10 +5,11 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use jeton_core::health::ProblemKind;
 use tokio::time::{Instant, sleep_until};
 
 use super::HealthMonitor;
-use crate::types::alarm::{Alarm, AlarmKind};
+use crate::types::alarm::Alarm;
 
 /// How often the node samples its scheduling delay.
 const STALL_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -28,10 +29,10 @@ impl StallPercentage {
             return None;
         }
 
-        let message = format!("its host did not let it run for {percent} % of the last minutes");
-        let advice = "check the load of that host; if this node leads, move leadership (jeton \
-                      cluster transfer-leader)";
-        Some(Alarm::new(AlarmKind::HostStalls, message, advice))
+        let window_s = STALL_AVERAGING_WINDOW.as_secs();
+        let message =
+            format!("its host did not let it run for {percent} % of the last {window_s} s");
+        Some(Alarm::new(ProblemKind::HostStalls, message))
     }
 }
 

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use jeton_core::health::Tolerance;
+
 use super::problem::HealthProblem;
 use super::status::NodeStatus;
 use crate::types::NodeId;
-use crate::types::alarm::AlarmKind;
 
 /// Derives from the problems in `status` which members are healthy, and the failure tolerance.
 pub(super) fn assess(status: &mut NodeStatus, voter_sets: &[BTreeSet<NodeId>]) {
     let mut unhealthy = BTreeSet::new();
     for problem in &status.problems {
-        if makes_member_unhealthy(problem) {
+        if problem.kind().row().tolerance != Tolerance::Unaffected {
             // A problem that names no member concerns this node.
             unhealthy.insert(problem.node().unwrap_or(status.node));
         }
@@ -39,9 +40,8 @@ pub(crate) fn find_obstacle_to_removal(
     let mut obstacle = None;
     for problem in &status.problems {
         let unusable = match problem {
-            HealthProblem::MemberBehind { node, .. } => node,
-            HealthProblem::SelfReported { node, alarm } if alarm.kind == AlarmKind::DiskSlow => {
-                node.as_ref().unwrap_or(&status.node)
+            _ if problem.kind().row().tolerance == Tolerance::CannotCommit => {
+                &problem.node().unwrap_or(status.node)
             }
             // The current leader reaches both ends of the link, but its successor may not.
             HealthProblem::MemberCutOff { node, peer }
@@ -56,28 +56,6 @@ pub(crate) fn find_obstacle_to_removal(
         }
     }
     obstacle.filter(|_| usable.len() <= remaining.len() / 2)
-}
-
-/// Whether the cluster can't rely on the member with this problem when another member fails.
-fn makes_member_unhealthy(problem: &HealthProblem) -> bool {
-    match problem {
-        HealthProblem::MemberSilent { .. }
-        | HealthProblem::MemberBehind { .. }
-        | HealthProblem::MemberNotReady(_)
-        | HealthProblem::MemberCutOff { .. }
-        | HealthProblem::MemberClock { .. }
-        | HealthProblem::DiskFull(_)
-        | HealthProblem::WritesRefused(_) => true,
-        HealthProblem::SelfReported { alarm, .. } => match alarm.kind {
-            AlarmKind::AuditFails | AlarmKind::DiskSlow | AlarmKind::DiskFull => true,
-            // Open connections still work, but a change of leader needs new ones.
-            AlarmKind::CertificateExpired
-            | AlarmKind::CertificateRefused
-            | AlarmKind::ConnectionsFail => true,
-            _ => false,
-        },
-        _ => false,
-    }
 }
 
 /// Returns the number of healthy voters beyond a majority. Joint consensus has two voter sets, and

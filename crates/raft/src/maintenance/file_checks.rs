@@ -5,6 +5,7 @@
 use std::io;
 use std::time::Duration;
 
+use jeton_core::health::ProblemKind;
 use jeton_core::text::error_chain;
 use jeton_storage::background;
 use jeton_storage::state::UnrepairedDamage;
@@ -14,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::compaction::Compaction;
 use crate::host::worker;
 use crate::replica::Replica;
-use crate::types::alarm::{Alarm, AlarmKind};
+use crate::types::alarm::Alarm;
 
 /// The interval at which a node checks that its files still exist.
 const PRESENCE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -32,8 +33,6 @@ const INTACT_BASE_TRUST_DURATION: Duration = Duration::from_secs(3600);
 
 const BASE_ADVICE: &str = "don't restart the node. It repairs the file once its disk has space \
                            and another member can send a copy; if this lasts, replace the node";
-const REDO_ADVICE: &str = "free space if its disk is full; otherwise check the disk, and restart \
-                           the node, which repairs the file from its log";
 const LOG_ADVICE: &str =
     "don't restart the node while it purges that file; if this problem lasts, replace the node";
 const REPLACEMENT_ADVICE: &str = "don't restart the node. Free space if its disk is full; \
@@ -129,7 +128,7 @@ impl FileChecks {
             }
 
             let is_beyond_repair =
-                damage.as_ref().is_some_and(|damage| damage.kind == AlarmKind::RestartFails);
+                damage.as_ref().is_some_and(|damage| damage.kind == ProblemKind::RestartFails);
             if was_refused && is_beyond_repair && replica.is_leader() {
                 transfer_leadership().await;
             }
@@ -172,8 +171,7 @@ impl VerificationSchedule {
 
 fn take_snapshot_refusal(replica: &Replica) -> Option<Alarm> {
     let reason = replica.peers().take_snapshot_refusal()?;
-    let advice = "if this lasts, check the disk and the log of the receiving node";
-    Some(Alarm::new(AlarmKind::SnapshotRefused, reason, advice))
+    Some(Alarm::new(ProblemKind::SnapshotRefused, reason))
 }
 
 async fn has_all_files(replica: &Replica) -> bool {
@@ -215,7 +213,7 @@ async fn verify_and_repair(
             restart_would_fail(&error, REPLACEMENT_ADVICE)
         }
         (Some(UnrepairedDamage::Redo(error)), None) => {
-            Alarm::new(AlarmKind::FileDamaged, error_chain(&error), REDO_ADVICE)
+            Alarm::new(ProblemKind::FileDamaged, error_chain(&error))
         }
     };
     Ok(Some(alarm))
@@ -223,7 +221,7 @@ async fn verify_and_repair(
 
 fn restart_would_fail(error: &dyn std::error::Error, advice: &'static str) -> Alarm {
     let description = format!("its next start would fail: {}", error_chain(error));
-    Alarm::new(AlarmKind::RestartFails, description, advice)
+    Alarm::new(ProblemKind::RestartFails, description).with_advice(advice)
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use jeton_core::health::ProblemKind;
 use jeton_core::ids::{ClusterId, Position, UnixMs};
 use jeton_core::level::Level;
 use jeton_core::reply::StateDigest;
@@ -41,7 +42,7 @@ use super::{PeerServer, Peers, RunningNode};
 use crate::peer::join_handler::JoinHandler;
 use crate::store::snapshot::SnapshotFile;
 use crate::store::{Raft, Snapshot};
-use crate::types::alarm::{Alarm, AlarmKind};
+use crate::types::alarm::Alarm;
 use crate::types::leadership::{ConfirmedIndex, LeadershipId, NotLeader};
 use crate::types::reply_sink::ReplySink;
 use crate::types::{
@@ -71,7 +72,8 @@ fn full_cluster_health(node: NodeId) -> ClusterHealth {
         }),
     };
     let unknown_health = MemberHealth { node_id: 99, ..MemberHealth::default() };
-    let alarm = Alarm::new(AlarmKind::DiskLow, "its disk has 3 MiB left".to_owned(), "tidy up");
+    let alarm = Alarm::new(ProblemKind::DiskLow, "its disk has 3 MiB left".to_owned())
+        .with_advice("tidy up");
     ClusterHealth {
         writes_refused: Some(3),
         members: vec![detailed_health, unknown_health],

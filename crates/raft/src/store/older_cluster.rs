@@ -19,13 +19,14 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use jeton_core::health::ProblemKind;
 use jeton_core::ids::ClusterId;
 use jeton_core::text::hex;
 use jeton_storage::data_dir::{DOUBLES, DataDir, YIELDED};
 use parking_lot::Mutex;
 
 use crate::host::worker;
-use crate::types::alarm::{Alarm, AlarmKind};
+use crate::types::alarm::Alarm;
 
 /// Records whether this node refuses all calls because its cluster is an accidental duplicate of an
 /// older cluster, which a member has detected at an address in `--join`.
@@ -126,7 +127,7 @@ impl OlderClusterState {
             "stop the cluster that lacks your newest logins and logouts; to keep this one, add \
              {older_cluster_id} to other_clusters on all its nodes, and restart them"
         );
-        Some(Alarm::new(AlarmKind::OlderCluster, description, &advice))
+        Some(Alarm::new(ProblemKind::OlderCluster, description).with_advice(&advice))
     }
 }
 

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use jeton_core::health::ProblemKind;
 use jeton_storage::log::RaftLog;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -25,7 +26,7 @@ use tokio::time::Instant;
 use super::command_queue::{PendingCommand, Purpose};
 use crate::replica::Replica;
 use crate::types::NodeId;
-use crate::types::alarm::{Alarm, AlarmKind};
+use crate::types::alarm::Alarm;
 use crate::types::errors::ProposeError;
 use crate::types::leadership::is_majority;
 
@@ -199,7 +200,7 @@ impl DiskSpace {
         }
     }
 
-    /// The free space below which this node reports [`AlarmKind::DiskLow`].
+    /// The free space below which this node reports [`ProblemKind::DiskLow`].
     pub(crate) fn needed_space(&self) -> u64 {
         2 * self.replica.state().reserved_disk_bytes().load(Ordering::Relaxed)
             + HEADROOM_SEGMENTS * self.replica.config().segment_bytes
@@ -218,7 +219,7 @@ impl DiskSpace {
             return None;
         }
         let description = "its disk is too full for the next segment of its log".to_owned();
-        Some(Alarm::new(AlarmKind::DiskFull, description, "free space on it"))
+        Some(Alarm::new(ProblemKind::DiskFull, description))
     }
 
     /// The free space without which the log gets no new segment.
@@ -240,7 +241,7 @@ impl DiskSpace {
             _ => format!("its disk has {} MiB left", free_bytes >> 20),
         };
         let advice = format!("make sure that {} MiB are free", needed_bytes >> 20);
-        Some(Alarm::new(AlarmKind::DiskLow, description, &advice))
+        Some(Alarm::new(ProblemKind::DiskLow, description).with_advice(&advice))
     }
 }
 

@@ -14,7 +14,7 @@ use jeton_core::level::Level;
 use jeton_core::read::FamilyView;
 use jeton_core::reply::{Refusal, Reply, Success};
 use jeton_raft::{
-    AlarmKind, Consistency, Node, NodeConfig, NodeDependencies, ProposeError, StartError,
+    Consistency, Node, NodeConfig, NodeDependencies, ProblemKind, ProposeError, StartError,
 };
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -241,7 +241,7 @@ pub async fn purge_log(node: &Node) {
 }
 
 /// Waits until `node` reports a problem of this kind about itself, and returns its description.
-pub async fn wait_for_alarm(node: &Node, kind: AlarmKind) -> String {
+pub async fn wait_for_alarm(node: &Node, kind: ProblemKind) -> String {
     let deadline = test_deadline();
     loop {
         for (reporter, alarm) in node.status().alarms {

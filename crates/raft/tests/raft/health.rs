@@ -7,7 +7,7 @@ use std::time::Duration;
 use jeton_core::command::{Operation, RevokeFamily};
 use jeton_core::reply::Event;
 use jeton_raft::peer::{Connector, TcpConnector};
-use jeton_raft::{AlarmKind, EventSink, HealthProblem, Node, NodeId};
+use jeton_raft::{EventSink, HealthProblem, Node, NodeId, ProblemKind};
 use jeton_storage::disk::MemDisk;
 use parking_lot::{Condvar, Mutex};
 use tokio::time::Instant;
@@ -21,7 +21,7 @@ use crate::network::Network;
 
 /// Returns the kind of problem that makes a node unready, if any.
 fn unready_reason(node: &Node) -> Option<&'static str> {
-    node.status().why_not_ready().map(HealthProblem::kind)
+    node.status().why_not_ready().map(|problem| problem.kind().name())
 }
 
 async fn wait_until_unready(node: &Node, reason: &str) {
@@ -250,7 +250,7 @@ async fn node_that_cannot_open_new_connections_is_unhealthy() {
     .await;
     let node = &cluster.nodes[0];
     let has_alarm =
-        || node.status().alarms.iter().any(|(_, alarm)| alarm.kind == AlarmKind::ConnectionsFail);
+        || node.status().alarms.iter().any(|(_, alarm)| alarm.kind == ProblemKind::ConnectionsFail);
     let wait_for_tolerance = async |tolerance| {
         let deadline = test_deadline();
         while node.status().failure_tolerance != Some(tolerance) {

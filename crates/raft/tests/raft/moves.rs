@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use jeton_core::ids::Generation;
-use jeton_raft::{AlarmKind, Consistency, Node, NodeHealth, StartError, Timers};
+use jeton_raft::{Consistency, Node, NodeHealth, ProblemKind, StartError, Timers};
 use tokio::net::TcpListener;
 
 use crate::harness::{
@@ -393,7 +393,7 @@ async fn moved_node_does_not_yield_to_an_older_cluster_at_its_old_address() {
     cluster.wait_for_address_updates().await;
     // The length of the fault: the node searches for other clusters every 5 s.
     tokio::time::sleep(Duration::from_secs(6)).await;
-    wait_for_alarm(&cluster.nodes[2], AlarmKind::OtherCluster).await;
+    wait_for_alarm(&cluster.nodes[2], ProblemKind::OtherCluster).await;
     assert_eq!(cluster.nodes[2].duplicate_cluster_reason(), None);
     new_family(&cluster.nodes[2]).await;
     stranger.shutdown().await;

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_core::ids::UnixMs;
-use jeton_raft::{AlarmKind, Clock, Node, NodeConfig, NodeDependencies, ProposeError, SystemClock};
+use jeton_raft::{
+    Clock, Node, NodeConfig, NodeDependencies, ProblemKind, ProposeError, SystemClock,
+};
 use tokio::time::Instant;
 
 use crate::harness::{
@@ -107,7 +109,7 @@ async fn older_cluster_at_a_members_host_name_raises_an_alarm_but_logins_continu
     config.peer_listen = cluster.slots[2].addr.parse().unwrap();
     let stranger = Node::start(config, slot.dependencies(None)).await.unwrap();
     for node in &cluster.nodes[..2] {
-        wait_for_alarm(node, AlarmKind::OtherCluster).await;
+        wait_for_alarm(node, ProblemKind::OtherCluster).await;
         assert_eq!(node.duplicate_cluster_reason(), None);
         propose_with_retry(node, Family::new().create()).await;
     }
@@ -139,12 +141,12 @@ async fn established_cluster_reports_a_conflict_only_if_both_join_lists_name_the
     younger.try_restart_with_config(0, name_older).await.unwrap();
     let node = &younger.nodes[0];
     node.wait_ready(test_deadline()).await.unwrap();
-    wait_for_alarm(node, AlarmKind::OtherCluster).await;
+    wait_for_alarm(node, ProblemKind::OtherCluster).await;
     new_family(node).await;
 
     let name_younger = |config: &mut NodeConfig, _: &mut _| config.join = younger.peer_addresses();
     older.try_restart_with_config(0, name_younger).await.unwrap();
-    wait_for_alarm(node, AlarmKind::OlderCluster).await;
+    wait_for_alarm(node, ProblemKind::OlderCluster).await;
     assert_eq!(node.duplicate_cluster_reason(), None, "one sighting is not final");
     older.stop().await;
     younger.stop().await;
@@ -167,7 +169,7 @@ async fn recovered_cluster_reports_a_conflict_when_it_finds_its_original_still_r
     dependencies.clock = Arc::new(LaterClock);
     let copy = Node::start(config, dependencies).await.unwrap();
 
-    wait_for_alarm(&copy, AlarmKind::OlderCluster).await;
+    wait_for_alarm(&copy, ProblemKind::OlderCluster).await;
     original.shutdown().await;
     copy.shutdown().await;
 }

@@ -121,7 +121,7 @@ async fn healthy_voter_cannot_be_removed_while_the_disk_of_another_hangs() {
 
     let hang = disks[hung_index].hang().await;
     let deadline = test_deadline();
-    while !leader.status().problems.iter().any(|problem| problem.kind() == "member_behind") {
+    while !leader.status().problems.iter().any(|problem| problem.kind().name() == "member_behind") {
         poll_delay(deadline).await;
     }
     let refusal = leader.remove(healthy_voter, test_deadline()).await.unwrap_err().to_string();

@@ -158,7 +158,7 @@ async fn recovering_twice_creates_a_duplicate_cluster_that_refuses_logins() {
             .status()
             .problems
             .iter()
-            .any(|reported| reported.kind() == "older_cluster")
+            .any(|reported| reported.kind().name() == "older_cluster")
     );
 
     // Locks are not renewed. So no waiter gets one either, because its node must renew it first.
@@ -275,7 +275,7 @@ async fn only_the_first_created_of_two_conflicting_clusters_stays_ready() {
             .status()
             .problems
             .first()
-            .is_none_or(|reported| reported.kind() != problem)
+            .is_none_or(|reported| reported.kind().name() != problem)
         {
             poll_delay(deadline).await;
         }

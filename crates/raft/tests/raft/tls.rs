@@ -8,7 +8,7 @@ use jeton_core::ids::{ClusterId, Position};
 use jeton_pki::{Authority, CertificatePurpose};
 use jeton_raft::peer::handler::NodeIdentity;
 use jeton_raft::peer::{Connector, Peers, TcpConnector};
-use jeton_raft::{AlarmKind, Member, Node, NodeId, StartError};
+use jeton_raft::{Member, Node, NodeId, ProblemKind, StartError};
 use jeton_storage::disk::MemDisk;
 use jeton_tls::{
     CallerKind, Dialer, MinTlsVersion, PeerVerifier, PemFiles, SubjectAltNames, TlsMode, TlsPort,
@@ -265,9 +265,9 @@ async fn certificate_that_members_refuse_is_reported_while_old_connections_still
     jeton_pki::write(&new_ca.dir.path().join("ca.pem"), &both, true, "").unwrap();
     assert!(ports[0].reload().unwrap());
 
-    let refused = wait_for_alarm(&cluster.nodes[0], AlarmKind::CertificateRefused).await;
+    let refused = wait_for_alarm(&cluster.nodes[0], ProblemKind::CertificateRefused).await;
     assert!(refused.contains("an authority that it doesn't trust"), "{refused}");
-    let refusing = wait_for_alarm(&cluster.nodes[1], AlarmKind::RestartFails).await;
+    let refusing = wait_for_alarm(&cluster.nodes[1], ProblemKind::RestartFails).await;
     assert!(refusing.contains("not trusted here"), "{refusing}");
     cluster.stop().await;
 }

@@ -100,7 +100,8 @@ async fn followers_behind_a_slow_link_and_a_small_mtu_are_reported() {
     }
 
     let status = wait_for_status(&cluster.nodes[leader], |status| {
-        status.problems.iter().filter(|problem| problem.kind() == "member_behind").count() == 2
+        status.problems.iter().filter(|problem| problem.kind().name() == "member_behind").count()
+            == 2
     })
     .await;
     assert_eq!(status.failure_tolerance, Some(0));
@@ -126,7 +127,7 @@ async fn broken_link_between_followers_lowers_the_reported_failure_tolerance_to_
     network.block([(first, second), (second, first)]);
     for node in &cluster.nodes {
         let status = wait_for_status(node, |status| {
-            status.problems.iter().any(|problem| problem.kind() == "member_cut_off")
+            status.problems.iter().any(|problem| problem.kind().name() == "member_cut_off")
         })
         .await;
         assert_eq!(status.failure_tolerance, Some(0));

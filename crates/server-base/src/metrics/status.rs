@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use jeton_raft::{HealthProblem, NodeStatus, Severity, StageLatencies};
+use jeton_raft::{HealthProblem, NodeStatus, StageLatencies};
 
 use super::list;
 use super::page::MetricsPage;
@@ -86,15 +86,11 @@ fn render_local_checks(page: &mut MetricsPage, status: &NodeStatus) {
 pub(super) fn render_problems(page: &mut MetricsPage, problems: &[HealthProblem]) {
     let mut counts = BTreeMap::new();
     for problem in problems {
-        *counts.entry((problem.kind(), problem.severity())).or_insert(0) += 1;
+        *counts.entry((problem.kind().name(), problem.severity().name())).or_insert(0) += 1;
     }
 
     page.write_header(&list::PROBLEMS);
     for ((kind, severity), count) in counts {
-        let severity = match severity {
-            Severity::Warning => "warning",
-            Severity::Critical => "critical",
-        };
         page.write_sample(&list::PROBLEMS, &[kind, severity], count);
     }
 }

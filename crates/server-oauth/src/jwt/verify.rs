@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use jeton_core::ids::TenantId;
-use jeton_raft::{Alarm, AlarmKind};
+use jeton_raft::{Alarm, ProblemKind};
 use jeton_server_base::calls::failures::{not_executed_failure, timed_out};
 use jeton_server_base::files::reread;
 use jeton_server_base::http_client::Transport;
@@ -88,14 +88,12 @@ impl TokenVerifier {
         let problem = self.0.iter().find_map(|key_set| key_set.key_problem())?;
         let advice = "let the issuer sign with RSA of 2048 to 8192 bits, P-256, P-384, P-521 or \
                       Ed25519, and check its JWK set";
-        Some(Alarm::new(AlarmKind::TokenKeysStale, problem, advice))
+        Some(Alarm::new(ProblemKind::TokenKeysStale, problem).with_advice(advice))
     }
 
     fn fetch_alarm(&self) -> Option<Alarm> {
         let problem = self.0.iter().find_map(|key_set| key_set.fetch_problem())?;
-        let advice = "check that the url in access_token_keys is the issuer's jwks_uri, and that \
-                      this node reaches it";
-        Some(Alarm::new(AlarmKind::TokenKeysStale, problem, advice))
+        Some(Alarm::new(ProblemKind::TokenKeysStale, problem))
     }
 
     /// Whether any keys are configured for this tenant.

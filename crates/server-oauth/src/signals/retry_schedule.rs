@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use jeton_core::ids::{StreamId, TenantId, UnixMs};
 use jeton_core::stream::{self, EventPosition};
-use jeton_raft::{Alarm, AlarmKind, Node, NodeStatus};
+use jeton_raft::{Alarm, Node, NodeStatus, ProblemKind};
 use jeton_wire::pb::admin_v1::DeliveryProblem;
 use parking_lot::Mutex;
 use prost::Message;
@@ -261,7 +261,7 @@ impl RetrySchedules {
             "see why with `jeton stream list --tenant {tenant}`, correct it there, then run \
              `jeton stream retry {stream} --tenant {tenant}`"
         );
-        Some(Alarm::new(AlarmKind::ReceiverFails, summary, &advice))
+        Some(Alarm::new(ProblemKind::ReceiverFails, summary).with_advice(&advice))
     }
 }
 

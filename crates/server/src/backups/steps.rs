@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_raft::{Alarm, AlarmKind};
+use jeton_raft::{Alarm, ProblemKind};
 use jeton_server_base::metrics::Metrics;
 use jeton_tls::waiting::run_detached;
 use tokio::time::{Instant, timeout};
@@ -24,20 +24,12 @@ pub(super) const BACKUP_THREAD_NAME: &str = "backups";
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// A backup operation, such as an upload, times out after this multiple of its expected duration.
 const STEP_TIMEOUT_FACTOR: u32 = 4;
-const FAILURE_ADVICE: &str = "check that the storage is up and not full, the credentials in the \
-                      node's environment, and the settings that begin with backup_: the node keeps \
-                      trying";
 
 /// Sets or clears a problem that `jeton cluster check` reports.
-pub(super) fn report_problem(
-    metrics: &Metrics,
-    kind: AlarmKind,
-    problem: Option<String>,
-    advice: &str,
-) {
+pub(super) fn report_problem(metrics: &Metrics, kind: ProblemKind, problem: Option<String>) {
     let mut alarms = metrics.backup_alarms.lock();
     alarms.retain(|alarm| alarm.kind != kind);
-    alarms.extend(problem.map(|problem| Alarm::new(kind, problem, advice)));
+    alarms.extend(problem.map(|problem| Alarm::new(kind, problem)));
 }
 
 /// Runs the steps of backups, and reports their problems.
@@ -58,13 +50,13 @@ impl StepRunner {
         Self { metrics: Arc::default(), thread_name: "change files" }
     }
 
-    pub(super) fn report(&self, kind: AlarmKind, problem: Option<String>, advice: &str) {
-        report_problem(&self.metrics, kind, problem, advice);
+    pub(super) fn report(&self, kind: ProblemKind, problem: Option<String>) {
+        report_problem(&self.metrics, kind, problem);
     }
 
     pub(super) fn report_failure(&self, failure: Option<BackupError>) {
         let problem = failure.map(|reason| format!("it can't make backups by itself: {reason}"));
-        self.report(AlarmKind::BackupFailed, problem, FAILURE_ADVICE);
+        self.report(ProblemKind::BackupFailed, problem);
     }
 
     /// Runs blocking file I/O on another thread. The timeout grows with the estimated `bytes`.
@@ -108,7 +100,7 @@ impl StepRunner {
                 return Err(format!("{storage} timed out after {seconds} s"));
             } else if elapsed >= expected_duration {
                 warn!(
-                    todo = FAILURE_ADVICE,
+                    todo = ProblemKind::BackupFailed.row().advice,
                     "a backup is still waiting for {storage} after {seconds} s"
                 );
                 self.report_failure(Some(format!("it has waited {seconds} s for {storage}")));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jeton_core::ids::UnixMs;
 use jeton_core::text::rounded_duration;
-use jeton_raft::{Alarm, AlarmKind, NodeStatus};
+use jeton_raft::{Alarm, NodeStatus, ProblemKind};
 use jeton_tls::{Certificate, Validity};
 
 use super::Certificates;
@@ -15,7 +15,6 @@ const EXPIRY_WARNING_WINDOW: Duration = Duration::from_secs(14 * 24 * 3600);
 /// Limits the expiry warning to the last tenth of a certificate's lifetime. Otherwise a short-lived
 /// certificate that is renewed on schedule would cause a permanent warning.
 const EXPIRY_WARNING_DIVISOR: u32 = 10;
-const RENEWAL_ADVICE: &str = "replace its files: the node reads them within 30 s";
 
 /// Checks the expiry of all certificates, and the host name in the client port's certificate.
 pub(crate) fn find_problems(
@@ -40,18 +39,20 @@ pub(crate) fn find_problems(
         for issuer in port.issuers() {
             let name = format!("the certificate of its CA for {setting}, {},", issuer.holder);
             let advice = "renew or replace the certificate authority, on all nodes and callers";
-            problems.extend(check_expiry(&name, &issuer, advice, now));
+            problems
+                .extend(check_expiry(&name, &issuer, now).map(|alarm| alarm.with_advice(advice)));
         }
 
         if let Some(caller) = port.next_caller_to_expire(now.0 / 1_000) {
             let name = format!("the certificate of the caller {}", caller.holder);
-            problems.extend(check_expiry(&name, &caller, "give that caller a new one", now));
+            let alarm = check_expiry(&name, &caller, now);
+            problems.extend(alarm.map(|alarm| alarm.with_advice("give that caller a new one")));
         }
 
         if let Some(error) = &*tls.reload_error.lock() {
             let message = format!("its certificate files for {setting} can't be used: {error}");
             let advice = "correct the files before you restart the node: it reads them within 30 s";
-            problems.push(Alarm::new(AlarmKind::RestartFails, message, advice));
+            problems.push(Alarm::new(ProblemKind::RestartFails, message).with_advice(advice));
         }
     }
     if let Some(port) = certificates.client() {
@@ -63,17 +64,17 @@ pub(crate) fn find_problems(
 fn check_own_expiry(port: &str, certificate: &Certificate, now: UnixMs) -> Option<Alarm> {
     let Certificate { not_before, not_after, .. } = *certificate;
     let validity = Validity { holder: certificate.names.to_list_text(), not_before, not_after };
-    check_expiry(&format!("its certificate for {port}"), &validity, RENEWAL_ADVICE, now)
+    check_expiry(&format!("its certificate for {port}"), &validity, now)
 }
 
 /// Reports a certificate that has expired or expires soon. The message begins with `name`.
 /// The times in `validity` are Unix seconds.
-fn check_expiry(name: &str, validity: &Validity, advice: &str, now: UnixMs) -> Option<Alarm> {
+fn check_expiry(name: &str, validity: &Validity, now: UnixMs) -> Option<Alarm> {
     let Validity { not_before, not_after, .. } = *validity;
     let time_until_expiry = Duration::from_secs(not_after.saturating_sub(now.0 / 1_000));
     if time_until_expiry.is_zero() {
         let message = format!("{name} has expired, so new connections fail");
-        return Some(Alarm::new(AlarmKind::CertificateExpired, message, advice));
+        return Some(Alarm::new(ProblemKind::CertificateExpired, message));
     }
 
     let lifetime = Duration::from_secs(not_after.saturating_sub(not_before));
@@ -82,7 +83,7 @@ fn check_expiry(name: &str, validity: &Validity, advice: &str, now: UnixMs) -> O
         return None;
     }
     let message = format!("{name} expires in {}", rounded_duration(time_until_expiry));
-    Some(Alarm::new(AlarmKind::CertificateExpiring, message, advice))
+    Some(Alarm::new(ProblemKind::CertificateExpiring, message))
 }
 
 /// Reports a certificate that doesn't cover the address that this node advertises to clients.
@@ -97,9 +98,7 @@ pub(crate) fn check_host_name(
     }
     let names = certificate.names.to_list_text();
     let message = format!("clients are directed to {host}, but its certificate is for {names}");
-    let advice = "give it a certificate that names this address, or set client_advertise to a \
-                  name in it";
-    Some(Alarm::new(AlarmKind::CertificateAddress, message, advice))
+    Some(Alarm::new(ProblemKind::CertificateAddress, message))
 }
 
 #[cfg(test)]
@@ -132,15 +131,15 @@ mod tests {
         assert_eq!(problem_kind_at(365, 350 * SECONDS_PER_DAY), None);
         assert_eq!(
             problem_kind_at(365, 352 * SECONDS_PER_DAY),
-            Some(AlarmKind::CertificateExpiring)
+            Some(ProblemKind::CertificateExpiring)
         );
 
         assert_eq!(problem_kind_at(1, SECONDS_PER_DAY / 2), None);
         assert_eq!(
             problem_kind_at(1, SECONDS_PER_DAY - 3600),
-            Some(AlarmKind::CertificateExpiring)
+            Some(ProblemKind::CertificateExpiring)
         );
-        assert_eq!(problem_kind_at(1, SECONDS_PER_DAY), Some(AlarmKind::CertificateExpired));
+        assert_eq!(problem_kind_at(1, SECONDS_PER_DAY), Some(ProblemKind::CertificateExpired));
     }
 
     #[test]

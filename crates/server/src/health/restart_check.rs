@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_raft::{Alarm, AlarmKind, Node};
+use jeton_raft::{Alarm, Node, ProblemKind};
 use jeton_server_base::connections::accept;
 use jeton_server_base::services::check_requests::CheckRequests;
 use jeton_storage::encryption::OperatorKeys;
@@ -37,8 +37,6 @@ const FILE_CHECK_PAUSE_MAX: Duration = Duration::from_secs(60);
 const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The free space that a start needs to record changed settings in the data directory.
 const SETTINGS_CHANGE_BYTES: u64 = 64 << 10;
-const ADVICE: &str =
-    "correct that before you restart the node; jeton config check --strict tests it on its host";
 
 /// Loads the configuration that the next start would have. It may block.
 pub type ConfigLoader = Arc<dyn Fn() -> Result<Config, ConfigError> + Send + Sync>;
@@ -153,8 +151,7 @@ impl RestartCheck {
                 }
                 // The error may quote a line of the file, which may contain a secret.
                 Err(_) => {
-                    alarms
-                        .push(restart_fails("its configuration is unreadable or invalid", ADVICE));
+                    alarms.push(restart_fails("its configuration is unreadable or invalid"));
                 }
             }
 
@@ -178,11 +175,11 @@ impl RestartCheck {
         if let Ok(None) = keys {
             let description = "its next start reads a key from a new command or pipe".to_owned();
             let advice = "test that with jeton config check --strict, and restart the node";
-            alarms.push(Alarm::new(AlarmKind::RestartFails, description, advice));
+            alarms.push(Alarm::new(ProblemKind::RestartFails, description).with_advice(advice));
         }
         for error in start_check::find_errors_with_keys(next, keys).await {
             if !is_reported_elsewhere(&error, certificates) {
-                alarms.push(restart_fails(&start_check::describe(&error), ADVICE));
+                alarms.push(restart_fails(&start_check::describe(&error)));
             }
         }
         alarms
@@ -209,7 +206,10 @@ pub(crate) async fn run_connection_checks(node: Node) {
 async fn check_introduction(node: &Node) -> Option<Alarm> {
     let address = node.find_refusing_member().await?;
     let reason = format!("the member at {address} has accepted a copy of its data directory");
-    Some(restart_fails(&reason, "stop the copy, and then replace this node, but keep its data"))
+    Some(
+        restart_fails(&reason)
+            .with_advice("stop the copy, and then replace this node, but keep its data"),
+    )
 }
 
 /// Checks that a start with `next_config` would find the data on which the node runs now.
@@ -224,7 +224,7 @@ fn check_data(node: &Node, data_dir: &Path, next_config: Option<&Config>) -> Vec
             data_dir.display()
         );
         let advice = "correct data_dir; to move the data, stop the node first";
-        alarms.push(restart_fails(&reason, advice));
+        alarms.push(restart_fails(&reason).with_advice(advice));
     }
     // `start_check` reports a file that this user may not open.
     if let Some(file) = node.incomplete_log_file()
@@ -232,10 +232,12 @@ fn check_data(node: &Node, data_dir: &Path, next_config: Option<&Config>) -> Vec
     {
         let reason = format!("{} is missing or damaged", file.display());
         let advice = "don't restart the node while it repairs its log; if this lasts, replace it";
-        alarms.push(restart_fails(&reason, advice));
+        alarms.push(restart_fails(&reason).with_advice(advice));
     } else if let Err(error) = node.repair_boot_history() {
         let reason = format!("its file LIVES is missing or damaged, and can't be written: {error}");
-        alarms.push(restart_fails(&reason, "check its disk, and the permissions of data_dir"));
+        alarms.push(
+            restart_fails(&reason).with_advice("check its disk, and the permissions of data_dir"),
+        );
     }
     alarms
 }
@@ -252,7 +254,7 @@ fn check_new_address(key: &str, address: SocketAddr, running: &Config) -> Option
         return None;
     }
     let reason = format!("{key} is now {address}, on which it can't listen: {error}");
-    Some(restart_fails(&reason, "free that address, or configure another one"))
+    Some(restart_fails(&reason).with_advice("free that address, or configure another one"))
 }
 
 /// Checks that the other members would reach this node after a start with `next`.
@@ -262,13 +264,13 @@ fn check_peer_address(node: &Node, running: &Config, next: &Config) -> Option<Al
     }
     let other_members = other_member_addresses(node);
     if let Some(mistake) = peer_address::find_mistake(running, next, &other_members) {
-        return Some(restart_fails(&mistake, "correct peer_listen or peer_advertise"));
+        return Some(restart_fails(&mistake).with_advice("correct peer_listen or peer_advertise"));
     }
 
     // This host can't see the firewalls and proxies between the members and its new address.
     let description = "its next start changes its peer address, which no member has tried yet";
     let advice = "if that is intended, check the address and the firewalls, and restart the node";
-    let alarm = Alarm::new(AlarmKind::RestartFails, description.to_owned(), advice);
+    let alarm = Alarm::new(ProblemKind::RestartFails, description.to_owned()).with_advice(advice);
     (!other_members.is_empty()).then_some(alarm)
 }
 
@@ -284,11 +286,11 @@ fn check_free_space(node: &Node, running: &Config, next: &Config) -> Option<Alar
         || next.audit_log != running.audit_log;
     let is_full = node.status().disk_free? < SETTINGS_CHANGE_BYTES;
     let reason = "its disk is too full to record the changed settings";
-    (start_writes && is_full).then(|| restart_fails(reason, "free some space first"))
+    (start_writes && is_full).then(|| restart_fails(reason).with_advice("free some space first"))
 }
 
-fn restart_fails(reason: &str, advice: &str) -> Alarm {
-    Alarm::new(AlarmKind::RestartFails, format!("its next start would fail: {reason}"), advice)
+fn restart_fails(reason: &str) -> Alarm {
+    Alarm::new(ProblemKind::RestartFails, format!("its next start would fail: {reason}"))
 }
 
 /// Returns whether another health check already covers `error`. There are two such cases:

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use jeton_client::Client;
 use jeton_client::admin::{ClusterStatus, Member, Overview, Problem};
+use jeton_core::health::ProblemKind;
 use jeton_core::level::Level;
 
 use super::check::{self, EndpointStatus, STATUS_TIMEOUT_MAX};
@@ -17,10 +18,6 @@ use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::ConnectionFlags;
 use jeton_cli_base::output::exit::{CheckStatus, Exit};
 use jeton_cli_base::output::{CliOutput, OutputFormat};
-
-/// The kinds of problems that would keep a stopped node from starting or rejoining its cluster.
-const RESTART_BLOCKERS: [&str; 4] =
-    ["restart_fails", "connections_fail", "certificate_refused", "certificate_ended"];
 
 /// How long the command waits for a node's restart checks, unless `--timeout` is longer.
 const RESTART_CHECKS_TIMEOUT: Duration = Duration::from_secs(120);
@@ -172,7 +169,8 @@ fn find_restart_blocker(responses: &[EndpointStatus], node: u64) -> Option<Probl
         let Ok(status) = response else { continue };
         for problem in &status.problems {
             let concerns_node = problem.node_id.unwrap_or(status.node_id) == node;
-            if concerns_node && RESTART_BLOCKERS.contains(&&*problem.kind) {
+            let kind = ProblemKind::named(&problem.kind);
+            if concerns_node && kind.is_some_and(|kind| kind.row().blocks_restart) {
                 return Some(problem.clone());
             }
         }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use jeton_client::Role;
 use jeton_client::admin::{ClusterStatus, Member};
+use jeton_core::health::{ProblemKind, Scope};
 use jeton_core::level::Level;
 use jeton_wire::pb::admin_v1 as pb;
 
@@ -311,7 +312,7 @@ fn list_problems(
     let mut problems = Vec::new();
     let mut node_problems: Vec<_> =
         best_status.problems.into_iter().map(ProblemReport::from).collect();
-    let is_leaderless = |problem: &ProblemReport| LEADERLESS_KINDS.contains(&&*problem.kind);
+    let is_leaderless = |problem: &ProblemReport| scope(problem) == Scope::Leadership;
     // Nodes list the problems that make them unready first.
     let lacks_leader =
         best_status.not_ready.is_some() && node_problems.first().is_some_and(is_leaderless);
@@ -322,7 +323,8 @@ fn list_problems(
     {
         // Omit the problems that are only symptoms of the lost majority. The advice for them can't
         // be followed without a majority.
-        node_problems.retain(|problem| !is_leaderless(problem) && problem.kind != "member_silent");
+        let silence = ProblemKind::MemberSilent.name();
+        node_problems.retain(|problem| !is_leaderless(problem) && problem.kind != silence);
         problems.push(lost_majority);
     } else if let Some(reason) = best_status.not_ready {
         let readiness_problem = if node_problems.is_empty() {
@@ -337,7 +339,7 @@ fn list_problems(
 
     // The command has asked several nodes, so "it" would not say which one is meant.
     for problem in &mut node_problems {
-        let is_own_problem = problem.node_id.is_none() && !CLUSTER_KINDS.contains(&&*problem.kind);
+        let is_own_problem = problem.node_id.is_none() && scope(problem) != Scope::Cluster;
         if is_own_problem && best_status.members.len() > 1 {
             problem.what = format!("node {}: {}", best_status.node_id, problem.what);
         }
@@ -346,16 +348,10 @@ fn list_problems(
     problems
 }
 
-/// The problem kinds that concern the whole cluster, and not the node that reports them.
-const CLUSTER_KINDS: [&str; 7] = [
-    "commits_stalled",
-    "few_voters",
-    "level_held",
-    "level_passed",
-    "settings_differ",
-    "clocks_apart",
-    "clock_jumped",
-];
+/// Returns what a problem concerns. A kind of a newer release counts as the node's own.
+fn scope(problem: &ProblemReport) -> Scope {
+    ProblemKind::named(&problem.kind).map_or(Scope::Node, |kind| kind.row().scope)
+}
 
 /// Returns whether a ready node lacks a recent health report from the leader, and so doesn't know
 /// the other members' problems. The sign is a missing failure tolerance, except before release 0.4,
@@ -380,9 +376,6 @@ fn no_leader_problem() -> ProblemReport {
     let advice = "look again in a few seconds: the nodes elect a leader by themselves";
     ProblemReport::new("WARNING", "no_leader", "no node leads at the moment".to_owned(), advice)
 }
-
-/// The problem kinds that a node reports if it knows no leader with a quorum.
-const LEADERLESS_KINDS: [&str; 4] = ["leader_silent", "leader_alone", "no_leader", "no_majority"];
 
 /// Builds the report for a node that can't reach a majority, and lists the voters that don't
 /// respond to the node. Returns `None` if a majority does respond.

@@ -1,7 +1,7 @@
 //! The problems in a node's status. Every identity may read the status, so a problem must never
 //! reveal one tenant to the callers of another.
 
-use jeton_raft::{AlarmKind, HealthProblem, Severity};
+use jeton_raft::{HealthProblem, Severity};
 use jeton_wire::pb::admin_v1 as pb;
 
 const ADVICE_WITHOUT_NAMES: &str = "for the details, run `jeton cluster check` as an operator";
@@ -13,59 +13,27 @@ pub(super) fn to_pb(problem: &HealthProblem, has_keys_dir: bool) -> pb::Problem 
     };
     pb::Problem {
         severity: severity.into(),
-        kind: problem.kind().to_owned(),
+        kind: problem.kind().name().to_owned(),
         what: problem.to_string(),
         advice: if has_keys_dir { problem.advice_with_invitations() } else { problem.advice() },
         node_id: problem.node().unwrap_or(0),
     }
 }
 
-/// Replaces a problem's texts if they may name a tenant. Its kind, severity and node remain.
+/// Replaces a problem's texts if they may name a tenant. Its kind, severity and node remain. The
+/// kind decides, not the text, because the text may come from a member of another release.
 pub(super) fn hide_names(problem: &mut HealthProblem) {
     if let HealthProblem::SelfReported { alarm, .. } = problem
-        && let Some(description) = description_without_names(alarm.kind)
+        && let Some(description) = alarm.kind.row().anonymous_text
     {
         description.clone_into(&mut alarm.description);
         ADVICE_WITHOUT_NAMES.clone_into(&mut alarm.advice);
     }
 }
 
-/// Returns `None` for alarms that describe only the nodes. The kind decides, not the text, because
-/// the text may come from a member of another release.
-fn description_without_names(kind: AlarmKind) -> Option<&'static str> {
-    match kind {
-        AlarmKind::ReceiverFails => Some("a receiver refuses events, or gets none"),
-        AlarmKind::TokenKeysStale => Some("it can't fetch or use the keys of access tokens"),
-        // The reason may name a file with a tenant's keys.
-        AlarmKind::RestartFails => Some("its next start may fail"),
-        // The certificate may be that of a tenant's caller.
-        AlarmKind::CertificateExpiring => Some("a certificate expires soon"),
-        AlarmKind::CertificateExpired => Some("a certificate has expired, so new connections fail"),
-        AlarmKind::AuditFails
-        | AlarmKind::BackupChangesBehind
-        | AlarmKind::BackupFailed
-        | AlarmKind::BackupKeyMissing
-        | AlarmKind::BackupMissing
-        | AlarmKind::BackupNotDeleted
-        | AlarmKind::CertificateAddress
-        | AlarmKind::CertificateRefused
-        | AlarmKind::ConnectionsFail
-        | AlarmKind::DiskFull
-        | AlarmKind::DiskLow
-        | AlarmKind::DiskSlow
-        | AlarmKind::FileDamaged
-        | AlarmKind::HostStalls
-        | AlarmKind::OlderCluster
-        | AlarmKind::OtherCluster
-        | AlarmKind::SledUnusable
-        | AlarmKind::SnapshotRefused
-        | AlarmKind::SweepBacklog => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use jeton_raft::Alarm;
+    use jeton_raft::{Alarm, ProblemKind};
 
     use super::*;
 
@@ -81,13 +49,13 @@ mod tests {
     #[test]
     fn problem_of_another_member_loses_its_names_but_keeps_its_kind_and_node() {
         for kind in [
-            AlarmKind::ReceiverFails,
-            AlarmKind::TokenKeysStale,
-            AlarmKind::RestartFails,
-            AlarmKind::CertificateExpiring,
-            AlarmKind::CertificateExpired,
+            ProblemKind::ReceiverFails,
+            ProblemKind::TokenKeysStale,
+            ProblemKind::RestartFails,
+            ProblemKind::CertificateExpiring,
+            ProblemKind::CertificateExpired,
         ] {
-            let alarm = Alarm::new(kind, "globex fails".to_owned(), "call globex");
+            let alarm = Alarm::new(kind, "globex fails".to_owned()).with_advice("call globex");
             let mut problem = HealthProblem::SelfReported { node: Some(2), alarm };
             hide_names(&mut problem);
 

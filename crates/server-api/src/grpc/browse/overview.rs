@@ -160,7 +160,7 @@ fn member_state(
     } else if report.is_none() && should_report {
         (pb::Severity::Warning, "not answering")
     } else if let Some(problem) = problem {
-        (pb::Severity::Warning, problem.kind().trim_start_matches("member_"))
+        (pb::Severity::Warning, problem.kind().name().trim_start_matches("member_"))
     } else {
         (pb::Severity::Unspecified, "healthy")
     };

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use jeton_core::ids::UnixMs;
 use jeton_core::text::rounded_duration;
-use jeton_raft::AlarmKind;
+use jeton_raft::ProblemKind;
 use jeton_server_base::metrics::Metrics;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -23,8 +23,6 @@ use crate::backups::steps::report_problem;
 /// How late an upload may be before the leader reports `backup_changes_behind`.
 const DELAY_MAX: Duration = Duration::from_secs(60);
 const DELAY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const DELAY_ADVICE: &str = "check the storage in backup_to and the node's free disk space: the \
-                            node keeps trying, and no write waits for it";
 
 /// What the uploader and the rounds of full backups know of each other.
 pub(in crate::backups) struct Coverage {
@@ -158,7 +156,7 @@ impl Coverage {
 
     pub(super) fn begin_term(&self) {
         *self.state.lock() = CoverageState::new();
-        report_problem(&self.metrics, AlarmKind::BackupChangesBehind, None, DELAY_ADVICE);
+        report_problem(&self.metrics, ProblemKind::BackupChangesBehind, None);
     }
 
     /// Forgets the files and the backup of an earlier key.
@@ -216,7 +214,7 @@ impl Coverage {
         loop {
             sleep(DELAY_CHECK_INTERVAL).await;
             let problem = self.describe_delay(interval);
-            report_problem(&self.metrics, AlarmKind::BackupChangesBehind, problem, DELAY_ADVICE);
+            report_problem(&self.metrics, ProblemKind::BackupChangesBehind, problem);
         }
     }
 

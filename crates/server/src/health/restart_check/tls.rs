@@ -65,13 +65,13 @@ fn check_client_address(running: &TlsSetup<'_>, next: &TlsSetup<'_>) -> Option<A
         return None;
     }
     let mismatch = find_mismatch(&*next.certificates.client()?, next.config)?;
-    Some(restart_fails(&mismatch.description, &mismatch.advice))
+    Some(restart_fails(&mismatch.description).with_advice(&mismatch.advice))
 }
 
 async fn check_plaintext(node: &Node) -> Option<Alarm> {
     let member = node.find_member_refusing_plaintext().await?;
     let reason = format!("peer_tls is now \"off\", but node {member} requires TLS");
-    Some(restart_fails(&reason, MODE_ADVICE))
+    Some(restart_fails(&reason).with_advice(MODE_ADVICE))
 }
 
 /// Checks the members' certificate names, as the first start with `peer_tls = "require"` does.
@@ -81,11 +81,11 @@ fn check_registered_names(node: &Node, port: &TlsPort) -> Option<Alarm> {
             port.set_required_name(member.name.as_deref());
         } else if member.name.is_none() {
             let reason = format!("peer_tls = \"require\" would cut off node {}", member.id);
-            return Some(restart_fails(&reason, MODE_ADVICE));
+            return Some(restart_fails(&reason).with_advice(MODE_ADVICE));
         }
     }
     let error = port.check_name().err()?;
-    Some(restart_fails(&error.to_string(), "correct that before you restart the node"))
+    Some(restart_fails(&error.to_string()).with_advice("correct that before you restart the node"))
 }
 
 fn has_same_peer_tls(running: &Config, next: &Config) -> bool {
@@ -102,11 +102,11 @@ async fn check_handshake(port: &TlsPort, address: String, needs_tls: bool) -> Op
         HandshakeRefusal::ByMember(cause) | HandshakeRefusal::ByThisNode(cause) => {
             let reason =
                 format!("with its new peer_tls settings, connections to {address} fail: {cause}");
-            Some(restart_fails(&reason, CERTIFICATE_ADVICE))
+            Some(restart_fails(&reason).with_advice(CERTIFICATE_ADVICE))
         }
         HandshakeRefusal::NoTls if needs_tls => {
             let reason = format!("peer_tls is now \"require\", but {address} doesn't use TLS");
-            Some(restart_fails(&reason, MODE_ADVICE))
+            Some(restart_fails(&reason).with_advice(MODE_ADVICE))
         }
         HandshakeRefusal::NoTls => None,
     }
