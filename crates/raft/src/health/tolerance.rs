@@ -1,8 +1,8 @@
-//! Computes the failure tolerance: how many more voters can fail before the cluster stops.
+//! Derives from a status which voters work, and so how many can fail or be removed.
 
 use std::collections::BTreeSet;
 
-use jeton_core::health::Tolerance;
+use jeton_core::health::{Tolerance, WorkingVoters};
 
 use super::problem::HealthProblem;
 use super::status::NodeStatus;
@@ -10,18 +10,15 @@ use crate::types::NodeId;
 
 /// Derives from the problems in `status` which members are healthy, and the failure tolerance.
 pub(super) fn assess(status: &mut NodeStatus, voter_sets: &[BTreeSet<NodeId>]) {
-    let mut unhealthy = BTreeSet::new();
-    for problem in &status.problems {
-        if problem.kind().row().tolerance != Tolerance::Unaffected {
-            // A problem that names no member concerns this node.
-            unhealthy.insert(problem.node().unwrap_or(status.node));
-        }
-    }
-
+    let unhealthy = affected_members(status, |effect| effect != Tolerance::Unaffected);
     for member in &mut status.members {
         member.healthy = Some(!unhealthy.contains(&member.id));
     }
-    status.failure_tolerance = failure_tolerance(voter_sets, &unhealthy);
+
+    let is_unreliable = |effect| matches!(effect, Tolerance::Unreliable | Tolerance::CannotCommit);
+    let working = working_voters(status, &affected_members(status, is_unreliable));
+    status.failure_tolerance =
+        (!voter_sets.is_empty()).then(|| working.failure_tolerance(voter_sets));
 }
 
 /// Returns a problem that would keep the remaining voters from committing once the voter `removed`
@@ -30,57 +27,48 @@ pub(crate) fn find_obstacle_to_removal(
     status: &NodeStatus,
     removed: NodeId,
 ) -> Option<&HealthProblem> {
-    let voters = status.members.iter().filter(|member| member.voter);
-    let mut remaining: BTreeSet<NodeId> = voters.map(|member| member.id).collect();
+    let mut remaining = voters(status);
     if !remaining.remove(&removed) {
         return None;
     }
 
-    let mut usable = remaining.clone();
-    let mut obstacle = None;
-    for problem in &status.problems {
-        let unusable = match problem {
-            _ if problem.kind().row().tolerance == Tolerance::CannotCommit => {
-                &problem.node().unwrap_or(status.node)
-            }
-            // The current leader reaches both ends of the link, but its successor may not.
-            HealthProblem::MemberCutOff { node, peer }
-                if status.leader == Some(removed) && remaining.contains(peer) =>
-            {
-                node
-            }
-            _ => continue,
-        };
-        if usable.remove(unusable) {
-            obstacle = Some(problem);
-        }
+    let failed = affected_members(status, |effect| effect == Tolerance::CannotCommit);
+    let remaining = [remaining];
+    if working_voters(status, &failed).without(removed).reach_majority(&remaining) {
+        return None;
     }
-    obstacle.filter(|_| usable.len() <= remaining.len() / 2)
+    status.problems.iter().find(|problem| {
+        matches!(problem.kind().row().tolerance, Tolerance::CannotCommit | Tolerance::CutLink)
+            && remaining[0].contains(&concerned_member(status, problem))
+    })
 }
 
-/// Returns the number of healthy voters beyond a majority. Joint consensus has two voter sets, and
-/// the lower number applies.
-fn failure_tolerance(voter_sets: &[BTreeSet<NodeId>], unhealthy: &BTreeSet<NodeId>) -> Option<u32> {
-    let spare_voters = |voters: &BTreeSet<NodeId>| {
-        let majority = voters.len() / 2 + 1;
-        voters.difference(unhealthy).count().saturating_sub(majority) as u32
-    };
-    voter_sets.iter().map(spare_voters).min()
+fn voters(status: &NodeStatus) -> BTreeSet<NodeId> {
+    status.members.iter().filter(|member| member.voter).map(|member| member.id).collect()
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// A problem that names no member concerns this node.
+fn concerned_member(status: &NodeStatus, problem: &HealthProblem) -> NodeId {
+    problem.node().unwrap_or(status.node)
+}
 
-    #[test]
-    fn failure_tolerance_is_the_number_of_healthy_voters_beyond_a_majority() {
-        let voters = |count| BTreeSet::from_iter(1..=count);
-        for (count, expected) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2)] {
-            assert_eq!(failure_tolerance(&[voters(count)], &[].into()), Some(expected));
+/// Returns the members with a problem whose effect on the tolerance `counts`.
+fn affected_members(status: &NodeStatus, counts: impl Fn(Tolerance) -> bool) -> BTreeSet<NodeId> {
+    let problems = status.problems.iter().filter(|problem| counts(problem.kind().row().tolerance));
+    problems.map(|problem| concerned_member(status, problem)).collect()
+}
+
+/// Returns all voters except the `failed` ones, with their links.
+fn working_voters(status: &NodeStatus, failed: &BTreeSet<NodeId>) -> WorkingVoters {
+    // Links break for a moment at each restart, so they count only once one of them is reported.
+    let mut broken_links = BTreeSet::new();
+    if !affected_members(status, |effect| effect == Tolerance::CutLink).is_empty() {
+        for member in &status.members {
+            let links = member.health.symptoms.iter().flat_map(|symptoms| &symptoms.broken_links);
+            broken_links.extend(links.map(|link| (member.id, link.node_id)));
         }
-        assert_eq!(failure_tolerance(&[voters(5)], &[2].into()), Some(1));
-        assert_eq!(failure_tolerance(&[voters(3)], &[2, 3].into()), Some(0));
-        assert_eq!(failure_tolerance(&[voters(3)], &[9].into()), Some(1), "9 is a learner");
-        assert_eq!(failure_tolerance(&[voters(3), voters(2)], &[].into()), Some(0));
     }
+    WorkingVoters::new(&(&voters(status) - failed), |from, to| {
+        !broken_links.contains(&(from, to)) && !broken_links.contains(&(to, from))
+    })
 }

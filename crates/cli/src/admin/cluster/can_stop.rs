@@ -4,12 +4,13 @@
 //! restarts one node after another. So a voter counts only if it is healthy, and also confirms
 //! during this command that it is ready.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use jeton_client::Client;
 use jeton_client::admin::{ClusterStatus, Member, Overview, Problem};
-use jeton_core::health::ProblemKind;
+use jeton_core::health::{ProblemKind, Tolerance, WorkingVoters};
 use jeton_core::level::Level;
 
 use super::check::{self, EndpointStatus, STATUS_TIMEOUT_MAX};
@@ -185,35 +186,48 @@ fn why_no_majority_remains(
     node: u64,
 ) -> Option<String> {
     let voters = || status.members.iter().filter(|member| member.voter);
-    let mut voters_left = 0;
+    let mut working = BTreeSet::new();
     let mut causes = String::new();
-    for voter in voters().filter(|voter| voter.node_id != node) {
-        match unreliable_state(voter, overview) {
+    for voter in voters() {
+        match unreliable_state(status, voter, overview) {
+            None => working.extend([voter.node_id]),
+            Some(_) if voter.node_id == node => {}
             Some(state) => causes += &format!("; node {}: {state}", voter.node_id),
-            None => voters_left += 1,
         }
     }
 
-    let majority = voters().count() / 2 + 1;
-    if voters_left < majority {
-        return Some(format!(
-            "the cluster would have {voters_left} of the {majority} healthy voters that it \
-             needs{causes}"
-        ));
+    // Links break for a moment at each restart, so they count only once one of them is reported.
+    let cut_link = status.problems.iter().find(|problem| tolerance(problem) == Tolerance::CutLink);
+    let working =
+        WorkingVoters::new(&working, |from, to| cut_link.is_none() || has_link(status, from, to));
+    let voter_sets = [voters().map(|voter| voter.node_id).collect()];
+    let remaining = working.without(node);
+    if !remaining.reach_majority(&voter_sets) {
+        let majority = voters().count() / 2 + 1;
+        return Some(match cut_link.filter(|_| remaining.count() >= majority) {
+            Some(problem) => format!("no other voter would reach a majority: {}", problem.what),
+            None => format!(
+                "the cluster would have {} of the {majority} healthy voters that it needs{causes}",
+                remaining.count()
+            ),
+        });
     }
 
     // During a membership change, Raft needs a majority of both the old and the new voters. The
     // list of members doesn't show these two sets, but the failure tolerance accounts for them.
+    let is_changing =
+        status.failure_tolerance == Some(0) && working.failure_tolerance(&voter_sets) > 0;
     let is_healthy_voter =
         voters().any(|voter| voter.node_id == node && voter.healthy == Some(true));
-    if is_healthy_voter && status.failure_tolerance == Some(0) {
-        return Some("a change of the members needs its vote".to_owned());
-    }
-    None
+    (is_changing && is_healthy_voter).then(|| "a change of the members needs its vote".to_owned())
 }
 
 /// Returns the state of a voter on which the cluster can't rely now, or `None` if it can.
-fn unreliable_state<'a>(voter: &Member, overview: &'a Overview) -> Option<&'a str> {
+fn unreliable_state<'a>(
+    status: &ClusterStatus,
+    voter: &Member,
+    overview: &'a Overview,
+) -> Option<&'a str> {
     let Some(live_report) = overview.members.iter().find(|state| state.node_id == voter.node_id)
     else {
         return Some("removed");
@@ -223,5 +237,32 @@ fn unreliable_state<'a>(voter: &Member, overview: &'a Overview) -> Option<&'a st
     let is_ready = has_responded && live_report.state != "not serving";
     // An older release doesn't report which members are healthy, so any problem counts.
     let is_healthy = voter.healthy.unwrap_or(live_report.state == "healthy");
-    if is_ready && is_healthy { None } else { Some(&live_report.state) }
+    let works = is_healthy || has_only_cut_links(status, voter.node_id);
+    if is_ready && works { None } else { Some(&live_report.state) }
+}
+
+/// Returns whether `node` is unhealthy only because of links, and the status shows which they are.
+fn has_only_cut_links(status: &ClusterStatus, node: u64) -> bool {
+    let own_problems =
+        status.problems.iter().filter(|problem| problem.node_id.unwrap_or(status.node_id) == node);
+    let mut effects: Vec<_> = own_problems.map(tolerance).collect();
+    effects.retain(|effect| *effect != Tolerance::Unaffected);
+    let mut others = status.members.iter().filter(|member| member.voter && member.node_id != node);
+    !effects.is_empty()
+        && effects.iter().all(|effect| *effect == Tolerance::CutLink)
+        && others.any(|other| !has_link(status, node, other.node_id))
+}
+
+/// Returns whether two members have both measured a round trip to the other lately.
+fn has_link(status: &ClusterStatus, first: u64, second: u64) -> bool {
+    let reaches = |from, to| {
+        let member = status.members.iter().find(|member| member.node_id == from);
+        member.is_some_and(|member| member.round_trips.contains_key(&to))
+    };
+    reaches(first, second) && reaches(second, first)
+}
+
+/// Returns a problem's effect on its member. A kind of a newer release is not taken for harmless.
+fn tolerance(problem: &Problem) -> Tolerance {
+    ProblemKind::named(&problem.kind).map_or(Tolerance::Unreliable, |kind| kind.row().tolerance)
 }

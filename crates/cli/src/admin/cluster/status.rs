@@ -172,7 +172,10 @@ pub fn describe_tolerance(status: &ClusterStatus) -> Option<String> {
         .filter(|member| member.voter && member.healthy == Some(false))
         .map(|member| format!("node {}", member.node_id))
         .collect();
-    if unhealthy.is_empty() {
+    // Among five voters, a single cut link makes one of them unhealthy, but costs no tolerance.
+    let voter_count = status.members.iter().filter(|member| member.voter).count() as u32;
+    let is_undiminished = voter_count >= 5 && status.failure_tolerance? == (voter_count - 1) / 2;
+    if unhealthy.is_empty() || is_undiminished {
         return Some(tolerance);
     }
     Some(format!("{tolerance}, because of {}", unhealthy.join(" and ")))
