@@ -15,7 +15,6 @@ mod round_trips;
 mod slow_disk;
 pub(crate) mod stalls;
 pub(crate) mod status;
-mod symptoms;
 pub(crate) mod tolerance;
 
 use std::sync::{Arc, OnceLock};
@@ -39,7 +38,6 @@ use other_clusters::sightings::Sightings;
 use slow_disk::SlowDiskDetector;
 use stalls::StallPercentage;
 use status::NodeStatus;
-use symptoms::SymptomTracker;
 
 /// Collects the health of this node's components, and exchanges health reports with the other
 /// members.
@@ -56,8 +54,6 @@ pub(crate) struct HealthMonitor {
     stall_percentage: StallPercentage,
     slow_disk: Mutex<SlowDiskDetector>,
     backlog: BacklogMonitor,
-    /// How long each member has been lagging, unready or unable to reach other voters.
-    symptoms: Mutex<SymptomTracker>,
     /// The problems to report because other clusters were detected at the addresses in `--join`.
     other_clusters: Mutex<Vec<Alarm>>,
     /// Which clusters this node has found at which addresses.
@@ -97,7 +93,6 @@ impl HealthMonitor {
             stall_percentage: StallPercentage::default(),
             slow_disk: Mutex::default(),
             backlog: BacklogMonitor::default(),
-            symptoms: Mutex::default(),
             other_clusters: Mutex::default(),
             sightings: Mutex::default(),
             refused_handshakes: Mutex::default(),

@@ -1,6 +1,7 @@
 //! Leadership: failover after a leader is lost, and planned leadership transfers.
 
+mod decision;
 pub(crate) mod failover;
-pub(crate) mod placement;
-pub(crate) mod stalled_log;
+pub(crate) mod hand_over;
+mod situation;
 pub(crate) mod transfer;

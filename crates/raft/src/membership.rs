@@ -58,7 +58,7 @@ impl Membership {
 
     /// Returns whether a learner has reported that it awaits promotion.
     fn requests_promotion(&self, node: NodeId) -> bool {
-        self.replica.liveness().last_report(node, |report| report.wants_vote) == Some(true)
+        self.replica.peer_table().last_report(node, |report| report.wants_vote) == Some(true)
     }
 
     /// Returns whether this node is a learner that awaits promotion.

@@ -534,7 +534,7 @@ impl Node {
     /// round trip to another data centre.
     #[must_use]
     pub fn is_far(&self) -> bool {
-        self.inner.components.replica.round_trip_times().call_latency() >= REMOTE_ROUND_TRIP_MIN
+        self.inner.components.replica.peer_table().call_latency() >= REMOTE_ROUND_TRIP_MIN
     }
 
     /// Returns the ids of all members except this node.

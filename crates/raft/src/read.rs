@@ -201,7 +201,7 @@ impl ReadCoordinator {
             self.refresh_wakeup.notified().await;
             while self.has_recent_bounded_read(Instant::now()) {
                 let next_refresh_at = Instant::now() + BOUNDED_REFRESH_INTERVAL;
-                let deadline = next_refresh_at + self.replica.round_trip_times().call_latency() * 2;
+                let deadline = next_refresh_at + self.replica.peer_table().call_latency() * 2;
                 // Ignore other errors: without a quorum the data becomes staler, and each read
                 // reports how stale it is.
                 if let Err(ReadError::Shutdown) = self.confirmed_round(deadline).await {

@@ -7,13 +7,15 @@ pub(crate) mod digests;
 pub(crate) mod distances;
 mod fitness;
 pub(crate) mod leader_check;
-pub(crate) mod liveness;
+mod liveness;
 mod packet_tests;
+pub(crate) mod peer_table;
 mod promises;
 pub(crate) mod quorum;
 mod response_times;
 mod role;
 mod serving;
+pub(crate) mod symptoms;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -56,10 +58,8 @@ use crate::types::{NodeId, Vote};
 use chosen_leader::ChosenLeader;
 use dependencies::NodeDependencies;
 use digests::ReportedDigests;
-use distances::RoundTripTimes;
 use fitness::LeaderFitness;
-use liveness::MemberLiveness;
-use packet_tests::PacketTestFailures;
+use peer_table::PeerTable;
 use promises::CommitPromises;
 use quorum::QueryLimiter;
 use response_times::ResponseTimes;
@@ -88,13 +88,11 @@ pub(crate) struct Replica {
     health: watch::Sender<NodeHealth>,
     /// Whether a leader has found that this node has lost acknowledged entries.
     is_outdated: AtomicBool,
-    liveness: MemberLiveness,
-    round_trip_times: RoundTripTimes,
+    peer_table: PeerTable,
     response_times: ResponseTimes,
     commit_promises: CommitPromises,
     chosen_leader: ChosenLeader,
     fitness: LeaderFitness,
-    packet_test_failures: PacketTestFailures,
     /// The newest vote that another leader's heartbeat has carried.
     heartbeat_vote: watch::Sender<Option<Vote>>,
     /// Whether this cluster has stopped serving in favour of an older one, beside which it was
@@ -202,13 +200,11 @@ impl Replica {
             digests: Mutex::default(),
             leadership: watch::Sender::default(),
             health: watch::Sender::new(NodeHealth::Serving),
-            liveness: MemberLiveness::default(),
-            round_trip_times: RoundTripTimes::default(),
+            peer_table: PeerTable::default(),
             response_times: ResponseTimes::default(),
             commit_promises: CommitPromises::default(),
             chosen_leader: ChosenLeader::default(),
             fitness: LeaderFitness::default(),
-            packet_test_failures: PacketTestFailures::default(),
             is_outdated: AtomicBool::new(false),
             heartbeat_vote: watch::Sender::default(),
             yield_state,
@@ -284,12 +280,8 @@ impl Replica {
         &self.stall_detector
     }
 
-    pub(crate) fn liveness(&self) -> &MemberLiveness {
-        &self.liveness
-    }
-
-    pub(crate) fn round_trip_times(&self) -> &RoundTripTimes {
-        &self.round_trip_times
+    pub(crate) fn peer_table(&self) -> &PeerTable {
+        &self.peer_table
     }
 
     pub(crate) fn response_times(&self) -> &ResponseTimes {

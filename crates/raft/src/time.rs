@@ -6,5 +6,6 @@ pub(crate) mod clock;
 pub(crate) mod cluster_clock;
 pub(crate) mod election_backoff;
 pub(crate) mod flapping;
+pub(crate) mod stall_timer;
 pub(crate) mod stalls;
 pub(crate) mod work;

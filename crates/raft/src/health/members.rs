@@ -14,10 +14,10 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::HealthMonitor;
 use super::status::MemberStatus;
-use super::symptoms::MemberObservation;
 use crate::peer::handler::{
     BrokenLink, CallError, Candidacy, ClusterHealth, MemberHealth, ReportResponse,
 };
+use crate::replica::symptoms::MemberObservation;
 use crate::types::alarm::Alarm;
 use crate::types::leadership::{Leadership, NotLeader};
 use crate::types::{Member, NodeId};
@@ -33,14 +33,14 @@ impl HealthMonitor {
         ClusterHealth {
             writes_refused: self.disk_space.full_disk_node(),
             members: members.map(|(node, _)| self.member_health(*node, now)).collect(),
-            alarms: self.replica.liveness().alarms(),
+            alarms: self.replica.peer_table().alarms(),
         }
     }
 
     /// Returns a member's health. Only the leader may call this for a node other than itself.
     fn member_health(&self, node: NodeId, now: Instant) -> MemberHealth {
-        let liveness = self.replica.liveness();
-        let symptoms = self.symptoms.lock().symptoms(node);
+        let table = self.replica.peer_table();
+        let symptoms = self.replica.peer_table().symptoms(node);
         if node == self.replica.id() {
             let is_ready = true;
             // The leader often has an fsync of its own log in flight. Report that as lag only if
@@ -57,28 +57,28 @@ impl HealthMonitor {
                 level_max: self.replica.progress().levels.held_at().map(|level| level.0),
                 disk_full: Some(self.disk_space.is_out_of_space()),
                 release: release::name().to_owned(),
-                report: liveness.last_report(node, |last| last.report.clone()).unwrap_or_default(),
+                report: table.last_report(node, |last| last.report.clone()).unwrap_or_default(),
                 candidacy: Some(self.replica.candidacy(is_ready)),
             };
         }
 
         let release_and_report =
-            liveness.last_report(node, |last| (last.release.clone(), last.report.clone()));
+            table.last_report(node, |last| (last.release.clone(), last.report.clone()));
         let (release, report) = release_and_report.unwrap_or_default();
-        let (_, silent_for) = liveness.reachability(node, now);
-        let level_hold = liveness.last_report(node, |report| report.level_hold).flatten();
+        let (_, silent_for) = table.reachability(node, now);
+        let level_hold = table.last_report(node, |report| report.level_hold).flatten();
         MemberHealth {
             node_id: node,
             lag_entries: self.replica.lag(node),
             symptoms,
             silent_ms: silent_for.map(millis),
             clock_skew_ms: self.replica.timestamp_source().skew(node),
-            level: liveness.last_report(node, |report| report.supported_level().0),
+            level: table.last_report(node, |report| report.supported_level().0),
             level_max: level_hold.map(|hold| hold.level_max),
-            disk_full: liveness.disk_full(node),
+            disk_full: table.disk_full(node),
             release,
             report,
-            candidacy: liveness.last_report(node, |last| last.candidacy.clone()).flatten(),
+            candidacy: table.last_report(node, |last| last.candidacy.clone()).flatten(),
         }
     }
 
@@ -88,7 +88,7 @@ impl HealthMonitor {
         let last_index = self.replica.raft().metrics().borrow_watched().last_log_index;
         let members = self.member_statuses(&leadership);
 
-        let recent_reporters = self.replica.liveness().recent_reports(Instant::now(), |_| ());
+        let recent_reporters = self.replica.peer_table().recent_reports(Instant::now(), |_| ());
         let mut observations = Vec::new();
         for member in &members {
             let node = member.id;
@@ -114,7 +114,11 @@ impl HealthMonitor {
             }
             observations.push(observation);
         }
-        self.symptoms.lock().record(last_index.unwrap_or(0), &observations, Instant::now());
+        self.replica.peer_table().record_symptoms(
+            last_index.unwrap_or(0),
+            &observations,
+            Instant::now(),
+        );
 
         let latency_max = self.replica.config().timers.fsync_max();
         let appends = &self.replica.stage_latencies().log;
@@ -124,7 +128,7 @@ impl HealthMonitor {
     /// On a follower, returns the voters that `node` doesn't reach according to the leader. Unlike
     /// the follower, the leader knows which of the members' reports are outdated.
     fn broken_links_known_to_leader(&self, leadership: &Leadership, node: NodeId) -> Vec<NodeId> {
-        let report = self.replica.liveness().leader_report().filter(|_| !leadership.is_leader());
+        let report = self.replica.peer_table().leader_report().filter(|_| !leadership.is_leader());
         let Some((_, cluster)) = report else { return Vec::new() };
         let member = cluster.members.into_iter().find(|member| member.node_id == node);
         let symptoms = member.and_then(|member| member.symptoms).unwrap_or_default();
@@ -133,18 +137,18 @@ impl HealthMonitor {
 
     /// Returns the node whose full disk makes the leader refuse writes, if this node knows of one.
     pub(super) fn node_blocking_writes(&self, leadership: &Leadership) -> Option<NodeId> {
-        let liveness = self.replica.liveness();
+        let table = self.replica.peer_table();
         if leadership.is_leader() {
             self.disk_space.full_disk_node()
         } else {
-            liveness.leader_report().and_then(|(_, cluster)| cluster.writes_refused)
+            table.leader_report().and_then(|(_, cluster)| cluster.writes_refused)
         }
     }
 
     /// Returns the status of all members. A follower uses the information from its leader.
     pub(super) fn member_statuses(&self, leadership: &Leadership) -> Vec<MemberStatus> {
         let now = Instant::now();
-        let report = self.replica.liveness().leader_report();
+        let report = self.replica.peer_table().leader_report();
         let reported_health = |node: NodeId| {
             let (age, cluster) = report.as_ref()?;
             let health = cluster.members.iter().find(|health| health.node_id == node)?;
@@ -152,7 +156,8 @@ impl HealthMonitor {
             // longer.
             let silent_ms = health.silent_ms.map(|silent| silent.saturating_add(millis(*age)));
             // A leader of an older release measures no symptoms.
-            let symptoms = health.symptoms.clone().or_else(|| self.symptoms.lock().symptoms(node));
+            let symptoms =
+                health.symptoms.clone().or_else(|| self.replica.peer_table().symptoms(node));
             Some(MemberHealth { silent_ms, symptoms, ..health.clone() })
         };
         let member_health = |node: NodeId| {
@@ -174,7 +179,7 @@ impl HealthMonitor {
                 // No leader has reported this member's health, so use the results of this node's
                 // own requests to the member.
                 None => {
-                    let (reachable, silent) = self.replica.liveness().reachability(*id, now);
+                    let (reachable, silent) = self.replica.peer_table().reachability(*id, now);
                     let silent_ms = silent.map(millis);
                     (reachable, MemberHealth { silent_ms, ..MemberHealth::default() })
                 }
@@ -228,11 +233,11 @@ impl HealthMonitor {
 
     /// Returns the problems that members have reported about themselves, starting with this node's.
     pub(super) fn alarms(&self, leadership: &Leadership) -> Vec<(NodeId, Alarm)> {
-        let liveness = self.replica.liveness();
+        let table = self.replica.peer_table();
         let other_members_alarms = if leadership.is_leader() {
-            liveness.alarms()
+            table.alarms()
         } else {
-            liveness.leader_report().map_or_else(Vec::new, |(_, cluster)| cluster.alarms)
+            table.leader_report().map_or_else(Vec::new, |(_, cluster)| cluster.alarms)
         };
 
         let own_id = self.replica.id();
@@ -245,19 +250,19 @@ impl HealthMonitor {
     /// Keeps the list of monitored members up to date. While no leader responds to this node, polls
     /// the members directly to find out which are reachable.
     pub(crate) async fn run_liveness(&self) {
-        let liveness = self.replica.liveness();
+        let table = self.replica.peer_table();
         let mut ticks = interval(MEMBER_POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
             let leadership = self.replica.leadership();
-            liveness.set_members(&leadership.members, Instant::now());
+            table.set_members(&leadership.members, Instant::now());
 
             let has_leader_contact =
-                liveness.leader_response_age().is_some_and(|age| age < MEMBER_POLL_INTERVAL * 2);
+                table.leader_response_age().is_some_and(|age| age < MEMBER_POLL_INTERVAL * 2);
             if !leadership.is_leader()
                 && !has_leader_contact
-                && liveness.uptime() > MEMBER_POLL_INTERVAL
+                && table.uptime() > MEMBER_POLL_INTERVAL
             {
                 self.poll_members(&leadership).await;
             }
@@ -287,11 +292,11 @@ impl HealthMonitor {
         let now = Instant::now();
         match response {
             Ok(ReportResponse { cluster, .. }) => {
-                self.replica.liveness().record_leader_response(node, cluster, now);
+                self.replica.peer_table().record_leader_response(node, cluster, now);
                 None
             }
             Err(CallError::NotLeader(NotLeader { leader })) => {
-                self.replica.liveness().record_contact(node, now);
+                self.replica.peer_table().record_contact(node, now);
                 leader
             }
             Err(_) => None,

@@ -40,7 +40,7 @@ impl HealthMonitor {
     /// Returns an alarm for each member that this node can't connect to reliably.
     pub(super) fn connection_alarms(&self) -> Vec<Alarm> {
         let mut alarms = self.failed_connections.lock().clone();
-        for node in self.replica.round_trip_times().lossy_links() {
+        for node in self.replica.peer_table().lossy_links() {
             // Lost packets also explain why new connections fail.
             alarms.retain(|alarm| alarm.peer != Some(node));
             let description = format!("the responses of node {node} are often late or missing");

@@ -119,7 +119,7 @@ impl HealthMonitor {
     async fn watch_member_reports(&self, client: &JoinClient) {
         let mut previous_reports = Vec::new();
         let mut last_reported_at = Instant::now();
-        let mut new_reports = self.replica.liveness().watch_reports();
+        let mut new_reports = self.replica.peer_table().watch_reports();
         // An earlier run may have stored a reason to refuse logins.
         new_reports.mark_changed();
         loop {

@@ -25,6 +25,7 @@ use super::problem::HealthProblem;
 use super::round_trips::RoundTrips;
 use crate::peer::handler::{HealthReport, LevelHold, ReportResponse};
 use crate::replica::digests::first_mismatch;
+use crate::replica::peer_table::SILENCE_TIMEOUT;
 use crate::types::NodeId;
 use crate::types::leadership::Role;
 
@@ -33,8 +34,6 @@ pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before retrying a failed report. It is short, because a new leader can't determine the
 /// cluster's time until a majority has reported its clocks.
 const REPORT_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// The leader logs a warning about a member that has sent no health report for this long.
-const MEMBER_ABSENCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of digests in one report.
 const DIGESTS_PER_REPORT: usize = 16;
 
@@ -51,7 +50,7 @@ impl AbsentMembers {
     fn is_overdue(&mut self, node: NodeId, reported_at: Option<Instant>, now: Instant) -> bool {
         let expected_since = *self.expected_since.entry(node).or_insert(now);
         let silent_since = reported_at.map_or(expected_since, |at| at.max(expected_since));
-        now.saturating_duration_since(silent_since) >= MEMBER_ABSENCE_TIMEOUT
+        now.saturating_duration_since(silent_since) >= SILENCE_TIMEOUT
     }
 }
 
@@ -139,7 +138,7 @@ impl HealthMonitor {
     /// Records the leader's view of the cluster, and checks this follower against the majority.
     fn handle_leader_response(&self, leader: NodeId, response: &ReportResponse) {
         let cluster = response.cluster.clone();
-        self.replica.liveness().record_leader_response(leader, cluster, Instant::now());
+        self.replica.peer_table().record_leader_response(leader, cluster, Instant::now());
         self.observe_members();
         self.compare_with_majority(response);
         self.compaction.permit.record_response(response.base_turn_taken);
@@ -243,9 +242,9 @@ impl HealthMonitor {
         );
 
         let base_turn_taken = self.compaction.permit.record_report(node, report.wants_base_turn);
-        self.replica.liveness().record_report(report, now);
+        self.replica.peer_table().record_report(report, now);
         let disk_full_by_node =
-            self.replica.liveness().recent_reports(now, |report| report.disk_full);
+            self.replica.peer_table().recent_reports(now, |report| report.disk_full);
         self.disk_space.record_reports(&disk_full_by_node, &voter_sets);
         self.replica.progress().levels.level_reported.notify_one();
 
@@ -321,7 +320,7 @@ mod tests {
         assert!(absent.is_overdue(2, None, joined_at));
         assert!(!absent.is_overdue(3, None, joined_at));
 
-        let due_at = joined_at + MEMBER_ABSENCE_TIMEOUT;
+        let due_at = joined_at + SILENCE_TIMEOUT;
         assert!(absent.is_overdue(3, None, due_at));
         assert!(!absent.is_overdue(3, Some(joined_at + REPORT_INTERVAL), due_at));
     }

@@ -225,10 +225,10 @@ impl HealthMonitor {
             problems: Vec::new(),
             failure_tolerance: None,
             alarms: self.alarms(&leadership),
-            uptime: self.replica.liveness().uptime(),
+            uptime: self.replica.peer_table().uptime(),
             read_proof_age: last_read_at.map(|instant| instant.elapsed()),
             leader_confirmation_age: leader_confirmed_at.map(|instant| instant.elapsed()),
-            leader_response_age: self.replica.liveness().leader_response_age(),
+            leader_response_age: self.replica.peer_table().leader_response_age(),
             writes_refused: self.node_blocking_writes(&leadership),
             disk_full: self.disk_space.full_disk_node(),
             log_has_capacity: self.replica.log().has_capacity(0),
@@ -261,7 +261,7 @@ impl HealthMonitor {
         // The problems and the server's description are derived from the rest of the status.
         status.problems = problem::find_problems(&status, self.replica.config());
         let knows_members =
-            leadership.is_leader() || self.replica.liveness().leader_report().is_some();
+            leadership.is_leader() || self.replica.peer_table().leader_report().is_some();
         if status.ready() && knows_members {
             tolerance::assess(&mut status, &leadership.voter_sets);
         }

@@ -84,7 +84,7 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
             Role::Follower { .. } => None,
             Role::Nobody => own_election,
         };
-        replica.liveness().set_leader_is_back(false);
+        replica.peer_table().set_leader_is_back(false);
 
         let failover = async {
             if let Role::Follower { leader, member } = &current_leadership.role
@@ -139,7 +139,7 @@ async fn monitor_leader(
         }
 
         tracing::info!(leader, "the leader does not answer: the nodes elect another one");
-        replica.liveness().set_leader_is_back(false);
+        replica.peer_table().set_leader_is_back(false);
         let started_at = Instant::now();
         replace_leader(replica, current, leader).await;
 
@@ -156,7 +156,7 @@ async fn monitor_leader(
         // refuse other candidates' pre-votes itself, because openraft doesn't renew the leader
         // lease that this node has released.
         let has_failover_timeout = replica.config().timers.failover_timeout().is_some();
-        replica.liveness().set_leader_is_back(has_failover_timeout);
+        replica.peer_table().set_leader_is_back(has_failover_timeout);
     }
 }
 

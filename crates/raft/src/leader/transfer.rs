@@ -2,17 +2,17 @@
 //! once it has started a transfer, so an unreachable target would block writes until the next
 //! election.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use jeton_core::ids::millis;
+use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, timeout_at};
 
-use crate::health::reports::REPORT_INTERVAL;
+use super::decision::best_successor;
+use super::situation::{OwnState, Situation};
 use crate::read::ReadCoordinator;
 use crate::replica::Replica;
-use crate::time::backoff::Backoff;
 use crate::types::NodeId;
 use crate::types::errors::{MembershipError, MembershipResult};
 use crate::types::node_health::NodeHealth;
@@ -20,22 +20,12 @@ use crate::write::disk_space::DiskSpace;
 
 /// Timeout of a transfer of leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The maximum replication lag, in entries, of a voter that is to become the leader. A voter that
-/// lags more might not catch up before the transfer times out.
-pub(super) const SUCCESSOR_LAG_MAX: u64 = 256;
-/// The longest pause between two attempts of an unfit leader to step down.
-const STEP_DOWN_BACKOFF_MAX: Duration = Duration::from_secs(16);
 
 /// Transfers leadership to another voter: on request, at shutdown, or when this node is unhealthy.
 pub(crate) struct LeaderTransfer {
     replica: Arc<Replica>,
     reads: Arc<ReadCoordinator>,
     disk_space: Arc<DiskSpace>,
-    /// Keeps the leadership from swinging if stepping down fails, or the successor is unfit too.
-    pub(super) step_down_backoff: Backoff,
-    /// Set while this leader's entries reach no majority. A normal transfer would then fail, so
-    /// stepping down is left to [`super::stalled_log`].
-    pub(super) is_commit_stalled: AtomicBool,
 }
 
 impl LeaderTransfer {
@@ -48,8 +38,6 @@ impl LeaderTransfer {
             replica: Arc::clone(replica),
             reads: Arc::clone(reads),
             disk_space: Arc::clone(space),
-            step_down_backoff: Backoff::new(REPORT_INTERVAL, STEP_DOWN_BACKOFF_MAX),
-            is_commit_stalled: AtomicBool::new(false),
         }
     }
 
@@ -91,10 +79,8 @@ impl LeaderTransfer {
         // A healthy leader refuses to transfer the leadership to a voter whose disk is full. An
         // unhealthy leader allows the transfer, because it must step down and there may be no
         // better voter.
-        let is_healthy = self.replica.health() == NodeHealth::Serving
-            && !self.disk_space.is_full()
-            && !self.reads.has_lost_readiness();
-        if is_healthy && self.replica.liveness().disk_full(node) == Some(true) {
+        let is_healthy = self.replica.health() == NodeHealth::Serving && self.own_state().serves;
+        if is_healthy && self.replica.peer_table().disk_full(node) == Some(true) {
             return Err(MembershipError::DiskFull(node));
         }
 
@@ -111,45 +97,41 @@ impl LeaderTransfer {
         wait_result.map(drop).map_err(|_| MembershipError::InDoubt)
     }
 
-    /// Returns the best voter to take over the leadership, among those that respond within two
-    /// heartbeat intervals. Prefers voters with free disk space, then those that lag by at most
-    /// [`SUCCESSOR_LAG_MAX`] entries, then those that are ready, then those that
-    /// [rank](crate::replica::candidates) best, then those with the smallest replication lag.
-    ///
-    /// A voter qualifies only if its clock is correct. If this node's disk is full, the voter must
-    /// also have free space. Neither condition applies if this node is shutting down: a leader with
-    /// a skewed clock is better than no leader, because timestamps are derived from a majority's
-    /// clocks.
+    /// Returns the [best successor](best_successor) among the voters that respond now.
     pub(crate) async fn transfer_target(&self) -> MembershipResult<NodeId> {
-        let voters = self.replica.require_leader()?.voters();
+        self.replica.require_leader()?;
+        let responders = self.query_voters().await;
+        let situation = Situation::new(&self.replica, self.own_state(), &responders);
+        best_successor(&situation).ok_or(MembershipError::NoTransferTarget)
+    }
+
+    /// Returns the facts for a decision. Only a leader that should step down queries the voters.
+    pub(super) async fn situation(&self, own: OwnState) -> Situation {
+        let responders =
+            if own.should_step_down() { self.query_voters().await } else { BTreeSet::new() };
+        Situation::new(&self.replica, own, &responders)
+    }
+
+    /// Returns the members that confirm this leader within two heartbeat intervals.
+    async fn query_voters(&self) -> BTreeSet<NodeId> {
+        let voters = self.replica.leadership().voters();
         let timeout = self.replica.config().timers.heartbeat * 2;
-        let responsive = self
-            .replica
-            .responsive_members(timeout, |responders| responders.is_superset(&voters))
-            .await;
+        self.replica.responsive_members(timeout, |responders| responders.is_superset(&voters)).await
+    }
 
-        let own_id = self.replica.id();
-        let skew_max = millis(self.replica.config().clock_skew_max);
-        let is_stopping = self.replica.health() == NodeHealth::Stopping;
-        let has_space = |node: NodeId| self.replica.liveness().disk_full(node) == Some(false);
-        let is_eligible = |node: NodeId| {
-            let skew = self.replica.timestamp_source().skew(node);
-            skew.is_some_and(|ms| ms.unsigned_abs() <= skew_max)
-                && (has_space(node) || !self.disk_space.is_full())
-        };
+    /// Returns the part of this node's state that needs no measuring over time.
+    pub(super) fn own_state(&self) -> OwnState {
+        let is_disk_full = self.disk_space.is_full();
+        OwnState {
+            serves: self.replica.is_serving_leader() && !is_disk_full && !self.has_lost_readiness(),
+            is_disk_full,
+            is_stopping: self.replica.health() == NodeHealth::Stopping,
+            ..OwnState::default()
+        }
+    }
 
-        let other_voters = voters.intersection(&responsive).copied().filter(|node| *node != own_id);
-        let candidates = self.replica.candidates().without(own_id);
-        let sort_key = |node: &NodeId| {
-            let lag = self.replica.lag(*node).unwrap_or(u64::MAX);
-            let is_ready = candidates.is_ready(*node);
-            // The smallest key wins, and `false` sorts before `true`.
-            (!has_space(*node), lag > SUCCESSOR_LAG_MAX, !is_ready, candidates.rank(*node), lag)
-        };
-        other_voters
-            .filter(|node| is_stopping || is_eligible(*node))
-            .min_by_key(sort_key)
-            .ok_or(MembershipError::NoTransferTarget)
+    pub(super) fn has_lost_readiness(&self) -> bool {
+        self.reads.has_lost_readiness()
     }
 
     /// Transfers leadership to the best eligible voter. Does nothing if there is none.
@@ -167,65 +149,19 @@ impl LeaderTransfer {
         }
     }
 
-    /// Transfers the leadership of this unfit node to the best eligible voter, with backoff.
-    async fn step_down(&self) {
-        if self.step_down_backoff.is_active() || self.is_commit_stalled.load(Ordering::Relaxed) {
+    /// Asks `successor` to start an election at once. This is for a leader that can't commit, whose
+    /// normal transfer would wait for entries that never arrive.
+    pub(super) async fn request_takeover(&self, successor: NodeId) {
+        let metrics = self.replica.raft().metrics().borrow_watched().clone();
+        let membership = metrics.membership_config.membership();
+        let Some(member) = membership.get_node(&successor) else { return };
+        // Only a leader may name its vote in this request.
+        if metrics.vote.leader_id().node_id != self.replica.id() {
             return;
         }
-        let Ok(target) = self.transfer_target().await else { return };
-
-        // A leader with a skewed clock still serves, so it stays if its successor would cut a
-        // voter off.
-        let still_serves = self.replica.is_serving_leader()
-            && !self.disk_space.is_full()
-            && !self.reads.has_lost_readiness();
-        let candidates = self.replica.candidates();
-        if still_serves && candidates.reach(target) < candidates.reach(self.replica.id()) {
-            return;
-        }
-        self.step_down_backoff.start();
-        self.hand_over_to(target).await;
-    }
-
-    /// Transfers leadership away whenever this node leads but is unfit: its clock is skewed, its
-    /// state differs from the majority's, its disk is full, or it can't apply committed entries in
-    /// time.
-    pub(crate) async fn run_stepping_down(&self) {
-        let mut leadership = self.replica.watch_leadership();
-        let mut health = self.replica.watch_health();
-        let timeout = self.replica.config().timers.readiness_timeout();
-        // The latest term in which this node has led, and when that leadership began.
-        let mut leader_term = 0;
-        let mut leader_since = Instant::now();
-        loop {
-            let (is_leader, term) = {
-                let current = leadership.borrow_and_update();
-                (current.is_leader(), current.term)
-            };
-            if is_leader && leader_term != term {
-                leader_term = term;
-                leader_since = Instant::now();
-            }
-
-            // Wait a while after the election before treating this leader as unhealthy, because its
-            // health data is outdated at first. No node was ready during the election, and the last
-            // clock skew was measured by the previous leader.
-            let time_as_leader = leader_since.elapsed();
-            let is_unhealthy = match *health.borrow_and_update() {
-                NodeHealth::Fenced(_) => true,
-                NodeHealth::ClockSkewed { .. } => time_as_leader >= REPORT_INTERVAL,
-                _ => time_as_leader >= timeout && self.reads.has_lost_readiness(),
-            };
-            if is_leader && (is_unhealthy || self.disk_space.is_full()) {
-                self.step_down().await;
-            }
-
-            tokio::select! {
-                biased;
-                changed = health.changed() => if changed.is_err() { return },
-                changed = leadership.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(REPORT_INTERVAL) => {}
-            }
+        let request = self.replica.peers().request_takeover(successor, member, metrics.vote);
+        if let Err(error) = request.await {
+            tracing::warn!(%error, heir = successor, "the leadership transfer failed");
         }
     }
 }

@@ -50,7 +50,8 @@ async fn raise_level(replica: &Replica, writes: &WriteCoordinator, membership: &
         return;
     }
 
-    let reported_levels = replica.liveness().recent_reports(Instant::now(), |report| report.level);
+    let reported_levels =
+        replica.peer_table().recent_reports(Instant::now(), |report| report.level);
     let Some(level) = common_level(&reported_levels, &leadership.members) else { return };
     if level <= levels.in_force() {
         return;
@@ -89,21 +90,21 @@ fn common_level(
 mod tests {
     use super::*;
     use crate::peer::handler::HealthReport;
-    use crate::replica::liveness::MemberLiveness;
+    use crate::replica::peer_table::PeerTable;
 
     #[test]
     fn common_feature_level_is_unknown_until_all_members_report() {
-        let liveness = MemberLiveness::default();
+        let table = PeerTable::default();
         let now = Instant::now();
         let report_level = |node, level, reported_at| {
-            liveness.record_report(
+            table.record_report(
                 HealthReport { node, level, ..HealthReport::default() },
                 reported_at,
             );
         };
         let common_level_at = |members: &[NodeId], now| {
             let members: Vec<_> = members.iter().map(|node| (*node, Member::default())).collect();
-            common_level(&liveness.recent_reports(now, |report| report.level), &members)
+            common_level(&table.recent_reports(now, |report| report.level), &members)
         };
 
         report_level(1, Level(3), now);

@@ -37,11 +37,8 @@ where
     let mut interval = None::<Duration>;
 
     loop {
-        let in_flight_max = if interval.is_some() {
-            replica.round_trip_times().pipeline_window(1).capacity
-        } else {
-            1
-        };
+        let in_flight_max =
+            if interval.is_some() { replica.peer_table().pipeline_window(1).capacity } else { 1 };
         tokio::select! {
             biased;
             Some((outcome, elapsed)) = in_flight.next() => match outcome {
@@ -64,7 +61,7 @@ where
 
 /// Estimates a step's work time: its duration without network latency.
 fn work_time(elapsed: Duration, replica: &Replica) -> Duration {
-    match replica.round_trip_times().call_latency() {
+    match replica.peer_table().call_latency() {
         latency if latency < REMOTE_ROUND_TRIP_MIN => elapsed,
         // If the quorum is in another region, subtract both the network latency and the time that
         // the step's command waited for its batch to be sent.

@@ -87,7 +87,7 @@ async fn sweep_expired_rows(replica: &Replica, writes: &WriteCoordinator) -> Dur
     let read_expiry_growth = || replica.state().expiry_growth();
     let mut size = SweepStepSize::new(proposed_commands(writes), read_expiry_growth());
     let next_step = || {
-        let is_quorum_near = replica.round_trip_times().call_latency() < REMOTE_ROUND_TRIP_MIN;
+        let is_quorum_near = replica.peer_table().call_latency() < REMOTE_ROUND_TRIP_MIN;
         let plan = if is_quorum_near {
             size.plan_next_step(proposed_commands(writes), read_expiry_growth)
         } else {

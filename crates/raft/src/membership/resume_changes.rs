@@ -33,7 +33,7 @@ impl Membership {
     /// this node's own promotion request once it has become a voter.
     pub(crate) async fn run_resuming(&self) {
         let mut changes = self.replica.watch_leadership();
-        let mut reports = self.replica.liveness().watch_reports();
+        let mut reports = self.replica.peer_table().watch_reports();
         loop {
             while !self.has_unfinished_change() {
                 tokio::select! {

@@ -76,7 +76,7 @@ impl PeerHandler for NodeComponents {
     /// again. This node must then reject pre-votes itself, because openraft no longer does.
     fn protected_vote(&self) -> Option<Vote> {
         let vote = self.replica.persisted_vote()?;
-        if self.replica.liveness().leader_is_back() { Some(vote) } else { None }
+        if self.replica.peer_table().leader_is_back() { Some(vote) } else { None }
     }
 
     fn record_heartbeat(&self, vote: Vote) {

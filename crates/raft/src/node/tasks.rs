@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
 
 use super::NodeComponents;
-use crate::leader::{failover, placement, stalled_log};
+use crate::leader::{failover, hand_over};
 use crate::maintenance::{
     clock_jumps, file_checks, level_upgrade, lock_expiry, revocation_sweep, sweeps,
 };
@@ -23,7 +23,6 @@ const TASKS: &[fn(&NodeComponents) -> BoxFuture<'_, ()>] = &[
     |parts| parts.writes.run_rotation_reads().boxed(),
     |parts| parts.writes.run_undelivered_reports().boxed(),
     |parts| parts.monitor.run_reports().boxed(),
-    |parts| parts.transfer.run_stepping_down().boxed(),
     |parts| sweeps::run_digests(&parts.replica, &parts.writes).boxed(),
     |parts| sweeps::run(&parts.replica, &parts.writes).boxed(),
     |parts| revocation_sweep::run(&parts.replica, &parts.writes).boxed(),
@@ -42,8 +41,7 @@ const TASKS: &[fn(&NodeComponents) -> BoxFuture<'_, ()>] = &[
     |parts| parts.replica.run_latency_probes().boxed(),
     |parts| parts.replica.run_packet_tests().boxed(),
     |parts| parts.replica.run_promise_subscriber().boxed(),
-    |parts| stalled_log::run(&parts.replica, &parts.transfer).boxed(),
-    |parts| placement::run(&parts.replica, &parts.transfer).boxed(),
+    |parts| hand_over::run(&parts.replica, &parts.transfer).boxed(),
     |parts| parts.writes.local_checks().run_rounds().boxed(),
     |parts| parts.writes.local_checks().run_member_queries().boxed(),
     |parts| parts.monitor.run_handshakes().boxed(),

@@ -140,7 +140,7 @@ impl ReadCoordinator {
         loop {
             let capacity = self
                 .replica
-                .round_trip_times()
+                .peer_table()
                 .pipeline_window(CONCURRENT_ROUNDS_MIN)
                 .wait_for_capacity(rounds.len(), last_sent_at);
             tokio::select! {

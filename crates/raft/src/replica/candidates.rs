@@ -20,6 +20,7 @@ use crate::types::NodeId;
 const LATENCY_GAIN_MIN: Duration = Duration::from_millis(5);
 
 /// The reachable voters, with the priority, readiness and round-trip times that each has reported.
+#[derive(Clone)]
 pub(crate) struct LeaderCandidates {
     /// Each voter's report on its suitability as leader, or `None` if it runs an older release.
     reports: BTreeMap<NodeId, Option<Candidacy>>,
@@ -30,6 +31,15 @@ pub(crate) struct LeaderCandidates {
 }
 
 impl LeaderCandidates {
+    /// Ranks those of the `voters` that have a recent report.
+    pub(crate) fn new(
+        mut reports: BTreeMap<NodeId, Option<Candidacy>>,
+        voters: BTreeSet<NodeId>,
+    ) -> Self {
+        reports.retain(|node, _| voters.contains(node));
+        Self { reports, voter_count: voters.len(), voters_to_reach: voters }
+    }
+
     /// Excludes a voter that is down or about to stop.
     pub(crate) fn without(mut self, node: NodeId) -> Self {
         self.reports.remove(&node);
@@ -142,19 +152,19 @@ impl Replica {
     /// from the leader's last response, so that they all prefer the same successor.
     pub(crate) fn candidates(&self) -> LeaderCandidates {
         let leadership = self.leadership();
-        let mut reports = if leadership.is_leader() {
-            self.liveness.recent_reports(Instant::now(), |report| report.candidacy.clone())
+        let reports = if leadership.is_leader() {
+            self.peer_table.recent_reports(Instant::now(), |report| report.candidacy.clone())
         } else {
-            let members =
-                self.liveness.leader_report().into_iter().flat_map(|(_, cluster)| cluster.members);
+            let members = self
+                .peer_table
+                .leader_report()
+                .into_iter()
+                .flat_map(|(_, cluster)| cluster.members);
             // `silent_ms` is set only for members that the leader can't reach.
             let reachable = members.filter(|member| member.silent_ms.is_none());
             reachable.map(|member| (member.node_id, member.candidacy)).collect()
         };
-
-        reports.retain(|node, _| leadership.is_voter(*node));
-        let voters = leadership.voters();
-        LeaderCandidates { reports, voter_count: voters.len(), voters_to_reach: voters }
+        LeaderCandidates::new(reports, leadership.voters())
     }
 }
 

@@ -5,18 +5,17 @@
 //! in flight. Safety never depends on these measurements.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::{join_all, ready};
 use futures::{Stream, StreamExt as _};
 use jeton_core::planted::PlantedFault;
-use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use super::Replica;
+use super::peer_table::{PeerTable, SILENCE_TIMEOUT};
 use crate::peer::handler::RoundTrip;
-use crate::time::flapping::FlapDetector;
 use crate::types::leadership::{Leadership, is_majority};
 use crate::types::{Member, NodeId};
 
@@ -25,8 +24,6 @@ use crate::types::{Member, NodeId};
 pub(crate) const REMOTE_ROUND_TRIP_MIN: Duration = Duration::from_millis(6);
 /// Interval between round-trip measurements.
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
-/// A link counts as cut if the member has not responded for this long.
-const LINK_TIMEOUT: Duration = Duration::from_secs(3);
 /// A response that is this late has probably lost a packet, which TCP resends after 200 ms.
 const RETRANSMISSION_DELAY: Duration = Duration::from_millis(180);
 /// Number of round-trip samples kept per member. The shortest sample is used, because longer
@@ -40,17 +37,6 @@ const SAMPLES_MIN: usize = 3;
 pub(crate) const PACING_INTERVAL_MIN: Duration = Duration::from_millis(2);
 /// Maximum number of pipelined requests per round trip.
 const IN_FLIGHT_MAX: u32 = 64;
-
-/// The measured round-trip times from this node to the other members.
-#[derive(Default)]
-pub(crate) struct RoundTripTimes {
-    samples: Mutex<BTreeMap<NodeId, VecDeque<Duration>>>,
-    /// When each member last responded.
-    responded_at: Mutex<BTreeMap<NodeId, Instant>>,
-    late_responses: Mutex<BTreeMap<NodeId, FlapDetector>>,
-    /// See [`Self::call_latency`].
-    call_latency_micros: AtomicU32,
-}
 
 /// The result of measuring the round trip to one member.
 struct Probe {
@@ -105,10 +91,10 @@ impl PipelineWindow {
     }
 }
 
-impl RoundTripTimes {
+impl PeerTable {
     /// The round trip to a member, if it is known.
     pub(crate) fn round_trip_to(&self, node: NodeId) -> Option<Duration> {
-        shortest_sample(self.samples.lock().get(&node)?)
+        self.read(node, |peer| shortest_sample(&peer.round_trips))
     }
 
     /// Whether a member is known to be in another data centre.
@@ -127,7 +113,7 @@ impl RoundTripTimes {
 
     /// Returns the round trips to the members that this node reaches now.
     pub(crate) fn round_trips(&self) -> Vec<RoundTrip> {
-        let nodes: Vec<NodeId> = self.samples.lock().keys().copied().collect();
+        let nodes: Vec<NodeId> = self.inner.lock().peers.keys().copied().collect();
         let mut round_trips = Vec::new();
         for node_id in nodes {
             // `StaleLinks` is a deliberate bug that tests can enable.
@@ -139,25 +125,25 @@ impl RoundTripTimes {
         round_trips
     }
 
-    /// Whether `node` has responded to a round-trip measurement within [`LINK_TIMEOUT`].
-    pub(super) fn responds(&self, node: NodeId) -> bool {
-        self.responded_at.lock().get(&node).is_some_and(|at| at.elapsed() < LINK_TIMEOUT)
+    /// Whether `node` has responded to a round-trip measurement within [`SILENCE_TIMEOUT`].
+    pub(crate) fn responds(&self, node: NodeId) -> bool {
+        self.read(node, |peer| peer.responded_at).is_some_and(|at| at.elapsed() < SILENCE_TIMEOUT)
     }
 
     /// Returns the members whose responses are often late or missing.
     pub(crate) fn lossy_links(&self) -> Vec<NodeId> {
-        let links = self.late_responses.lock();
-        links.iter().filter(|(_, link)| link.is_flapping()).map(|(node, _)| *node).collect()
+        let inner = self.inner.lock();
+        let lossy = inner.peers.iter().filter(|(_, peer)| peer.late_responses.is_flapping());
+        lossy.map(|(node, _)| *node).collect()
     }
 
     /// Records which responses to one round of probes were late.
     fn record_delays(&self, probes: &[Probe]) {
         // If no member responds in time, this node itself may have stalled.
         let is_conclusive = probes.iter().any(|probe| probe.has_responded && !probe.is_late);
-        let mut links = self.late_responses.lock();
-        links.retain(|node, _| probes.iter().any(|probe| probe.node == *node));
+        let mut inner = self.inner.lock();
         for probe in probes.iter().filter(|probe| is_conclusive || !probe.is_late) {
-            links.entry(probe.node).or_default().record(probe.is_late, MEASUREMENT_INTERVAL);
+            inner.peer_mut(probe.node).late_responses.record(probe.is_late, MEASUREMENT_INTERVAL);
         }
     }
 
@@ -176,9 +162,10 @@ impl RoundTripTimes {
     /// Records a measured round-trip time to `node`. Returns the shortest of the recent
     /// measurements, or `None` while there are too few.
     fn record(&self, node: NodeId, elapsed: Duration) -> Option<Duration> {
-        self.responded_at.lock().insert(node, Instant::now());
-        let mut samples_by_node = self.samples.lock();
-        let samples = samples_by_node.entry(node).or_default();
+        let mut inner = self.inner.lock();
+        let peer = inner.peer_mut(node);
+        peer.responded_at = Some(Instant::now());
+        let samples = &mut peer.round_trips;
         samples.truncate(SAMPLES_MAX - 1);
         samples.push_front(elapsed);
         shortest_sample(samples)
@@ -191,8 +178,6 @@ impl RoundTripTimes {
         leadership: &Leadership,
         reachable: BTreeSet<NodeId>,
     ) {
-        self.samples.lock().retain(|node, _| leadership.has_member(*node));
-        self.responded_at.lock().retain(|node, _| leadership.has_member(*node));
         let mut trips: BTreeMap<NodeId, Duration> = reachable
             .into_iter()
             .filter_map(|node| Some((node, self.round_trip_to(node)?)))
@@ -234,10 +219,10 @@ impl Replica {
             let probes = others.map(|(node, member)| self.probe(*node, member, deadline));
             let probes = join_all(probes).await;
 
-            self.round_trip_times.record_delays(&probes);
+            self.peer_table.record_delays(&probes);
             let responses = probes.iter().filter(|probe| probe.has_responded);
             let reachable = responses.map(|probe| probe.node).collect();
-            self.round_trip_times.update_call_latency(self.id(), &self.leadership(), reachable);
+            self.peer_table.update_call_latency(self.id(), &self.leadership(), reachable);
             sleep_until(deadline).await;
         }
     }
@@ -245,7 +230,7 @@ impl Replica {
     /// Measures the round trip to a member, repeatedly if there are too few samples.
     async fn probe(&self, node: NodeId, member: &Member, deadline: Instant) -> Probe {
         while let Some(elapsed) = self.peers.measure_round_trip(node, member, deadline).await {
-            if let Some(shortest) = self.round_trip_times.record(node, elapsed) {
+            if let Some(shortest) = self.peer_table.record(node, elapsed) {
                 self.response_times.record_round_trip(node, elapsed, shortest);
                 let is_late = elapsed >= shortest + RETRANSMISSION_DELAY;
                 return Probe { node, has_responded: true, is_late };
@@ -279,19 +264,19 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn round_trip_to_a_silent_member_is_no_longer_reported() {
-        let times = RoundTripTimes::default();
+        let times = PeerTable::default();
         for _ in 0..SAMPLES_MIN {
             times.record(2, ms(65));
             times.record(3, ms(80));
         }
-        tokio::time::sleep(LINK_TIMEOUT).await;
+        tokio::time::sleep(SILENCE_TIMEOUT).await;
         times.record(3, ms(80));
         assert_eq!(times.round_trips(), [RoundTrip { node_id: 3, micros: 80_000 }]);
     }
 
     #[tokio::test]
     async fn stream_ends_when_a_member_proves_to_be_near() {
-        let times = RoundTripTimes::default();
+        let times = PeerTable::default();
         for _ in 0..SAMPLES_MIN {
             times.record(2, ms(20));
         }
@@ -304,7 +289,7 @@ mod tests {
 
     #[test]
     fn call_latency_is_max_of_leader_and_quorum_round_trips() {
-        let round_trip_times = RoundTripTimes::default();
+        let round_trip_times = PeerTable::default();
         for (node, trip) in [(2, 1), (3, 65), (4, 66), (5, 80)] {
             for elapsed in [trip + 300, trip, trip + 9] {
                 round_trip_times.record(node, ms(elapsed));

@@ -46,7 +46,7 @@ impl LeaderFitness {
 impl Replica {
     /// Returns the data by which this node is ranked as a leader. `ready` is whether it serves.
     pub(crate) fn candidacy(&self, ready: bool) -> Candidacy {
-        let mut round_trips = self.round_trip_times.round_trips();
+        let mut round_trips = self.peer_table.round_trips();
         round_trips.retain(|link| !self.loses_large_packets(link.node_id));
         Candidacy {
             priority: self.config.leader_priority,

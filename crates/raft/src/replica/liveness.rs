@@ -1,61 +1,23 @@
 //! Which members are reachable, as far as this node knows.
 //!
-//! This module stores what the members and the leader have reported, and when. [`crate::health`]
-//! records the reports. A removed node doesn't learn of its removal here, but when it contacts the
-//! members ([`crate::membership::introductions`]).
+//! The [`PeerTable`] stores what the members and the leader have reported, and when.
+//! [`crate::health`] records the reports.
 //!
-//! Nothing here is durable, and safety never depends on it.
+//! A removed node doesn't learn of its removal here, but when it contacts the members
+//! ([`crate::membership::introductions`]).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::peer_table::{PeerTable, SILENCE_TIMEOUT};
 use crate::peer::handler::{ClusterHealth, HealthReport};
+use crate::types::NodeId;
 use crate::types::alarm::Alarm;
-use crate::types::{Member, NodeId};
 
-/// How long a member counts as reachable after its last contact, and how long reports stay valid.
-const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The last contact time and the last health report of each member.
-pub(crate) struct MemberLiveness {
-    /// When this node started.
-    started_at: Instant,
-    inner: Mutex<LivenessState>,
-    new_reports: watch::Sender<()>,
-}
-
-#[derive(Default)]
-struct LivenessState {
-    /// Last contact with each member, seen by this node or reported by a leader.
-    last_seen: BTreeMap<NodeId, Instant>,
-    /// The last health report that each member sent to this node, and when it arrived.
-    reports: BTreeMap<NodeId, (Instant, HealthReport)>,
-    /// When this node first saw each member in the membership.
-    member_since: BTreeMap<NodeId, Instant>,
-    /// When a leader last responded to this node's health report. A response from an older release
-    /// counts, too, although it contains no information about the other members.
-    leader_responded_at: Option<Instant>,
-    /// The cluster health that a leader last sent to this node, and when it arrived.
-    leader_report: Option<(Instant, ClusterHealth)>,
-    /// Whether the leader is reachable again after this node considered it down.
-    leader_is_back: bool,
-}
-
-impl Default for MemberLiveness {
-    fn default() -> Self {
-        Self {
-            started_at: Instant::now(),
-            inner: Mutex::default(),
-            new_reports: watch::Sender::default(),
-        }
-    }
-}
-
-impl MemberLiveness {
+impl PeerTable {
     /// Returns the time since this node started.
     pub(crate) fn uptime(&self) -> Duration {
         self.started_at.elapsed()
@@ -63,14 +25,15 @@ impl MemberLiveness {
 
     /// Records contact with a member.
     pub(crate) fn record_contact(&self, node: NodeId, now: Instant) {
-        self.inner.lock().last_seen.insert(node, now);
+        self.inner.lock().peer_mut(node).last_seen = Some(now);
     }
 
     /// Records a health report that this node received as leader.
     pub(crate) fn record_report(&self, report: HealthReport, now: Instant) {
         let mut inner = self.inner.lock();
-        inner.last_seen.insert(report.node, now);
-        inner.reports.insert(report.node, (now, report));
+        let peer = inner.peer_mut(report.node);
+        peer.last_seen = Some(now);
+        peer.report = Some((now, report));
         self.new_reports.send_replace(());
     }
 
@@ -85,19 +48,21 @@ impl MemberLiveness {
         node: NodeId,
         select: impl Fn(&HealthReport) -> T,
     ) -> Option<T> {
-        self.inner.lock().reports.get(&node).map(|(_, report)| select(report))
+        self.read(node, |peer| peer.report.as_ref().map(|(_, report)| select(report)))
     }
 
     /// Returns the result of `select` for each member whose last health report is younger than
-    /// [`LIVENESS_TIMEOUT`].
+    /// [`SILENCE_TIMEOUT`].
     pub(crate) fn recent_reports<T>(
         &self,
         now: Instant,
         select: impl Fn(&HealthReport) -> T,
     ) -> BTreeMap<NodeId, T> {
         let inner = self.inner.lock();
-        let is_recent = |at: &Instant| now.saturating_duration_since(*at) < LIVENESS_TIMEOUT;
-        let reports = inner.reports.iter().filter(|(_, (at, _))| is_recent(at));
+        let is_recent = |at: &Instant| now.saturating_duration_since(*at) < SILENCE_TIMEOUT;
+        let reports =
+            inner.peers.iter().filter_map(|(node, peer)| Some((node, peer.report.as_ref()?)));
+        let reports = reports.filter(|(_, (at, _))| is_recent(at));
         reports.map(|(node, (_, report))| (*node, select(report))).collect()
     }
 
@@ -121,7 +86,7 @@ impl MemberLiveness {
         now: Instant,
     ) {
         let mut inner = self.inner.lock();
-        inner.last_seen.insert(leader, now);
+        inner.peer_mut(leader).last_seen = Some(now);
         inner.leader_responded_at = Some(now);
 
         // Adopt the leader's view of when each member was last seen.
@@ -131,7 +96,7 @@ impl MemberLiveness {
             // reachable member has none, and counts as seen now.
             let silent_for = Duration::from_millis(member.silent_ms.unwrap_or_default());
             let seen_at = now.checked_sub(silent_for);
-            inner.last_seen.insert(member.node_id, seen_at.unwrap_or(self.started_at));
+            inner.peer_mut(member.node_id).last_seen = Some(seen_at.unwrap_or(self.started_at));
         }
         inner.leader_report = Some((now, cluster));
         self.new_reports.send_replace(());
@@ -157,24 +122,10 @@ impl MemberLiveness {
         let inner = self.inner.lock();
         let (received_at, cluster) = inner.leader_report.as_ref()?;
         let age = received_at.elapsed();
-        if age >= LIVENESS_TIMEOUT {
+        if age >= SILENCE_TIMEOUT {
             return None;
         }
         Some((age, cluster.clone()))
-    }
-
-    /// Replaces the list of members.
-    pub(crate) fn set_members(&self, members: &[(NodeId, Member)], now: Instant) {
-        let mut inner = self.inner.lock();
-        let LivenessState { last_seen, member_since, reports, .. } = &mut *inner;
-        let is_member = |node: &NodeId| members.iter().any(|(id, _)| id == node);
-        last_seen.retain(|node, _| is_member(node));
-        member_since.retain(|node, _| is_member(node));
-        reports.retain(|node, _| is_member(node));
-
-        for (node, _) in members {
-            member_since.entry(*node).or_insert(now);
-        }
     }
 
     /// Returns two values: whether the member is reachable (`None` if unknown), and, if it is
@@ -185,17 +136,18 @@ impl MemberLiveness {
         now: Instant,
     ) -> (Option<bool>, Option<Duration>) {
         let inner = self.inner.lock();
-        let last_seen = inner.last_seen.get(&node);
-        let silent_since = last_seen.or_else(|| inner.member_since.get(&node));
-        let silence_duration = silent_since.map(|since| now.saturating_duration_since(*since));
+        let Some(peer) = inner.peers.get(&node) else { return (None, None) };
+        let last_seen = peer.last_seen;
+        let silent_since = last_seen.or(peer.member_since);
+        let silence_duration = silent_since.map(|since| now.saturating_duration_since(since));
 
-        let is_recent = |at: Instant| now.saturating_duration_since(at) < LIVENESS_TIMEOUT;
+        let is_recent = |at: Instant| now.saturating_duration_since(at) < SILENCE_TIMEOUT;
         // A leader of an older release responds, but sends no information about the other members.
         // Their silence then doesn't mean that they are unreachable.
         let leader_runs_older_release = inner.leader_responded_at.is_some_and(is_recent)
             && !inner.leader_report.as_ref().is_some_and(|(at, _)| is_recent(*at));
 
-        let has_timed_out = silence_duration.is_some_and(|silent| silent >= LIVENESS_TIMEOUT);
+        let has_timed_out = silence_duration.is_some_and(|silent| silent >= SILENCE_TIMEOUT);
         if has_timed_out && !leader_runs_older_release {
             (Some(false), silence_duration)
         } else if !has_timed_out && last_seen.is_some() {
@@ -209,24 +161,21 @@ impl MemberLiveness {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::Member;
 
     #[test]
     fn reachability_of_other_followers_is_unknown_if_the_leader_runs_an_older_release() {
-        let liveness = MemberLiveness::default();
+        let table = PeerTable::default();
         let started_at = Instant::now();
-        liveness.set_members(&[(1, Member::default()), (2, Member::default())], started_at);
+        table.set_members(&[(1, Member::default()), (2, Member::default())], started_at);
 
-        let later = started_at + LIVENESS_TIMEOUT * 9;
-        liveness.record_leader_response(1, None, later);
-        assert_eq!(liveness.reachability(1, later), (Some(true), None));
-        assert_eq!(
-            liveness.reachability(2, later),
-            (None, None),
-            "the leader is of an older release"
-        );
+        let later = started_at + SILENCE_TIMEOUT * 9;
+        table.record_leader_response(1, None, later);
+        assert_eq!(table.reachability(1, later), (Some(true), None));
+        assert_eq!(table.reachability(2, later), (None, None), "the leader is of an older release");
 
         // Once the leader stops responding, too, member 2 counts as unreachable.
-        let end = later + LIVENESS_TIMEOUT;
-        assert_eq!(liveness.reachability(2, end), (Some(false), Some(LIVENESS_TIMEOUT * 10)));
+        let end = later + SILENCE_TIMEOUT;
+        assert_eq!(table.reachability(2, end), (Some(false), Some(SILENCE_TIMEOUT * 10)));
     }
 }

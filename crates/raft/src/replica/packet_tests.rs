@@ -8,15 +8,12 @@
 //! A small request accompanies each test. If that request is slow too, the member is overloaded or
 //! down, and the test doesn't count.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use super::Replica;
-use crate::types::leadership::is_majority;
 use crate::types::{Member, NodeId};
 
 /// The interval of the tests at a leader, and at any node after a failed test.
@@ -26,12 +23,8 @@ const ROUTINE_TEST_INTERVAL: Duration = Duration::from_secs(3);
 /// A link counts as cut after this many consecutive failed tests.
 const FAILED_TESTS_MAX: u32 = 3;
 
-/// For each member, the failed tests since the last successful one.
 #[derive(Default)]
-pub(super) struct PacketTestFailures(Mutex<BTreeMap<NodeId, FailedTests>>);
-
-#[derive(Default)]
-struct FailedTests {
+pub(super) struct FailedTests {
     count: u32,
     /// When the count reached [`FAILED_TESTS_MAX`].
     cut_since: Option<Instant>,
@@ -39,23 +32,13 @@ struct FailedTests {
 
 impl Replica {
     /// Whether the link to `node` loses large packets in either direction.
-    pub(super) fn loses_large_packets(&self, node: NodeId) -> bool {
+    pub(crate) fn loses_large_packets(&self, node: NodeId) -> bool {
         self.loses_large_packets_since(node).is_some()
     }
 
     /// Since when the link to `node` is known to lose large packets.
     pub(crate) fn loses_large_packets_since(&self, node: NodeId) -> Option<Instant> {
-        self.packet_test_failures.0.lock().get(&node)?.cut_since
-    }
-
-    /// Whether some links lose large packets, and the remaining ones reach no majority of `voters`.
-    pub(crate) fn is_isolated_by_lost_packets(&self, voters: &BTreeSet<NodeId>) -> bool {
-        let has_working_link = |voter: NodeId| {
-            self.round_trip_times.responds(voter) && !self.loses_large_packets(voter)
-        };
-        let reaches_majority =
-            is_majority(voters, |voter| *voter == self.id() || has_working_link(*voter));
-        !reaches_majority && voters.iter().any(|voter| self.loses_large_packets(*voter))
+        self.peer_table.read(node, |peer| peer.failed_tests.as_ref()?.cut_since)
     }
 
     /// Tests the links to the other members, for as long as the node runs.
@@ -64,13 +47,13 @@ impl Replica {
         loop {
             let now = Instant::now();
             let leadership = self.leadership();
-            self.packet_test_failures.0.lock().retain(|node, _| leadership.has_member(*node));
-            let has_failures = !self.packet_test_failures.0.lock().is_empty();
+            let has_failures =
+                self.peer_table.inner.lock().peers.values().any(|peer| peer.failed_tests.is_some());
 
             if leadership.is_leader() || has_failures || now - tested_at >= ROUTINE_TEST_INTERVAL {
                 tested_at = now;
                 let members = leadership.members.iter();
-                let responsive = members.filter(|(node, _)| self.round_trip_times.responds(*node));
+                let responsive = members.filter(|(node, _)| self.peer_table.responds(*node));
                 join_all(responsive.map(|(node, member)| self.test_link(*node, member))).await;
             }
             sleep_until(now + URGENT_TEST_INTERVAL).await;
@@ -85,11 +68,12 @@ impl Replica {
             self.peers.measure_round_trip(node, member, Instant::now() + timeout / 4);
         let (has_passed, small_round_trip) = join(large_request, small_request).await;
 
-        let mut failures = self.packet_test_failures.0.lock();
+        let mut table = self.peer_table.inner.lock();
+        let failures = &mut table.peer_mut(node).failed_tests;
         if has_passed {
-            failures.remove(&node);
+            *failures = None;
         } else if small_round_trip.is_some() {
-            let failed = failures.entry(node).or_default();
+            let failed = failures.get_or_insert_default();
             failed.count = failed.count.saturating_add(1);
             if failed.count == FAILED_TESTS_MAX {
                 failed.cut_since = Some(Instant::now());

@@ -136,7 +136,7 @@ impl Replica {
                     // recent health report (`None`). The read index would include the promised
                     // entry, so reads would have to wait for that voter.
                     if let Some(next) = next_promise
-                        && replica.liveness.disk_full(node) == Some(false)
+                        && replica.peer_table.disk_full(node) == Some(false)
                     {
                         replica.commit_promises.record(next);
                         return Some((next, (replica, metrics, Some(next), subscription)));
@@ -175,10 +175,10 @@ impl Replica {
 
     async fn subscribe_to_promises(&self, leader: NodeId, member: &Member) {
         loop {
-            if self.round_trip_times.is_remote(leader) {
+            if self.peer_table.is_remote(leader) {
                 match self.peers.promises(leader, member).await {
                     Ok(promises) => {
-                        let promises = self.round_trip_times.while_remote(leader, promises);
+                        let promises = self.peer_table.while_remote(leader, promises);
                         self.commit_promised(promises).await;
                     }
                     Err(error) => tracing::debug!(%error, "can't subscribe to commit promises"),

@@ -31,6 +31,12 @@ impl Replica {
         self.leadership.borrow().is_leader()
     }
 
+    /// Returns the term in which this node leads, or `None` if it doesn't.
+    pub(crate) fn leader_term(&self) -> Option<u64> {
+        let leadership = self.leadership.borrow();
+        leadership.is_leader().then_some(leadership.term)
+    }
+
     /// Returns whether this node is the leader and is healthy enough to serve calls.
     pub(crate) fn is_serving_leader(&self) -> bool {
         self.is_leader() && self.not_serving_reason().is_none()

@@ -382,7 +382,7 @@ impl WriteCoordinator {
 
     /// Proposes batches from the queue until it is empty, or no further batch may start.
     async fn propose_queued(self: &Arc<Self>, batcher: &mut BatcherState) {
-        let window = self.replica.round_trip_times().pipeline_window(BATCHES_MIN);
+        let window = self.replica.peer_table().pipeline_window(BATCHES_MIN);
         self.queue.is_quorum_distant.store(window.capacity > BATCHES_MIN, Ordering::Relaxed);
         loop {
             let QueueBacklog { queued, has_full_batch } = self.queue.backlog();

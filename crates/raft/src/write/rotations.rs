@@ -101,7 +101,7 @@ impl WriteCoordinator {
         loop {
             let capacity_available = self
                 .replica
-                .round_trip_times()
+                .peer_table()
                 .pipeline_window(1)
                 .wait_for_capacity(reads_in_flight.len(), last_started);
             tokio::select! {

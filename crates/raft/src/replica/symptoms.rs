@@ -2,7 +2,7 @@
 //!
 //! A member can respond to every heartbeat and still be useless for a majority: its disk hangs, it
 //! loses large packets, it doesn't serve, or it reaches only the leader. Each of these symptoms is
-//! normal for a moment, so [`super::problem`] judges them by their duration.
+//! normal for a moment, so [`crate::health::problem`] judges them by their duration.
 //!
 //! Lag is the age of the oldest entry that a member has not synced. Unlike a number of entries, it
 //! means the same at any load. An idle leader writes one entry a second, so a hung disk also shows
@@ -17,6 +17,7 @@ use std::time::Duration;
 use jeton_core::ids::millis;
 use tokio::time::Instant;
 
+use super::peer_table::PeerTable;
 use crate::peer::handler::{BrokenLink, Symptoms};
 use crate::types::NodeId;
 
@@ -28,26 +29,19 @@ const UNSYNCED_SAMPLES_MAX: usize = 600;
 
 /// The state of one member at one moment.
 #[derive(Default)]
-pub(super) struct MemberObservation {
-    pub(super) node: NodeId,
+pub(crate) struct MemberObservation {
+    pub(crate) node: NodeId,
     /// The number of entries that the member has not synced. `None` if the member has not
     /// acknowledged any entry to the current leader.
-    pub(super) lag_entries: Option<u64>,
-    pub(super) is_unready: bool,
+    pub(crate) lag_entries: Option<u64>,
+    pub(crate) is_unready: bool,
     /// The voters that are running, but that this member doesn't reach. `None` if the member has
     /// not reported lately, as just after an election.
-    pub(super) unreached_voters: Option<Vec<NodeId>>,
-}
-
-/// Tracks the symptoms of all members.
-#[derive(Default)]
-pub(super) struct SymptomTracker {
-    observed_at: Option<Instant>,
-    members: BTreeMap<NodeId, MemberHistory>,
+    pub(crate) unreached_voters: Option<Vec<NodeId>>,
 }
 
 #[derive(Default)]
-struct MemberHistory {
+pub(super) struct MemberHistory {
     /// Samples of the entries that the member has not synced, oldest first.
     unsynced: VecDeque<EntrySample>,
     unready_since: Option<Instant>,
@@ -59,17 +53,22 @@ struct EntrySample {
     seen_at: Instant,
 }
 
-impl SymptomTracker {
+impl PeerTable {
     /// Records the state of all members at a moment when the log ends at `last_index`.
-    pub(super) fn record(&mut self, last_index: u64, members: &[MemberObservation], now: Instant) {
-        if self.observed_at.is_some_and(|previous| now - previous > OBSERVATION_GAP_MAX) {
-            self.members.clear();
+    pub(crate) fn record_symptoms(
+        &self,
+        last_index: u64,
+        members: &[MemberObservation],
+        now: Instant,
+    ) {
+        let mut inner = self.inner.lock();
+        if inner.observed_at.is_some_and(|previous| now - previous > OBSERVATION_GAP_MAX) {
+            inner.peers.values_mut().for_each(|peer| peer.symptoms = None);
         }
-        self.observed_at = Some(now);
-        self.members.retain(|node, _| members.iter().any(|member| member.node == *node));
+        inner.observed_at = Some(now);
 
         for member in members {
-            let history = self.members.entry(member.node).or_default();
+            let history = inner.peer_mut(member.node).symptoms.get_or_insert_default();
             history.record_lag(last_index, member.lag_entries, now);
 
             if member.is_unready {
@@ -87,9 +86,10 @@ impl SymptomTracker {
     }
 
     /// Returns a member's symptoms as of the latest observation.
-    pub(super) fn symptoms(&self, node: NodeId) -> Option<Symptoms> {
-        let observed_at = self.observed_at?;
-        let history = self.members.get(&node)?;
+    pub(crate) fn symptoms(&self, node: NodeId) -> Option<Symptoms> {
+        let inner = self.inner.lock();
+        let observed_at = inner.observed_at?;
+        let history = inner.peers.get(&node)?.symptoms.as_ref()?;
         let age_ms = |since: Instant| millis(observed_at - since);
         let broken_links = history
             .unreached_since
@@ -125,21 +125,21 @@ mod tests {
 
     /// Observes one member once a second.
     struct Observer {
-        tracker: SymptomTracker,
+        table: PeerTable,
         now: Instant,
     }
 
     impl Observer {
         fn new() -> Self {
-            Self { tracker: SymptomTracker::default(), now: Instant::now() }
+            Self { table: PeerTable::default(), now: Instant::now() }
         }
 
         /// Lets a second pass, and returns the member's lag in seconds.
         fn tick(&mut self, last_index: u64, lag_entries: Option<u64>) -> u64 {
             self.now += Duration::from_secs(1);
             let member = MemberObservation { lag_entries, ..MemberObservation::default() };
-            self.tracker.record(last_index, &[member], self.now);
-            self.tracker.symptoms(0).unwrap().lag_ms / 1_000
+            self.table.record_symptoms(last_index, &[member], self.now);
+            self.table.symptoms(0).unwrap().lag_ms / 1_000
         }
     }
 
