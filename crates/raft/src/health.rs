@@ -128,6 +128,7 @@ impl HealthMonitor {
         alarms.extend(self.slow_disk.lock().alarm());
         alarms.extend(self.backlog.alarm());
         alarms.extend(self.sled_alarm());
+        alarms.extend(self.replica.supervisor().alarm());
         alarms
     }
 

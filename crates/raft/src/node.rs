@@ -60,6 +60,7 @@ use crate::replica::Replica;
 use crate::replica::dependencies::NodeDependencies;
 use crate::replica::distances::REMOTE_ROUND_TRIP_MIN;
 use crate::replica::leader_check::LeaderCheck;
+use crate::replica::supervisor::Supervisor;
 use crate::store::timeline::EntryTimes;
 use crate::types::alarm::Alarm;
 use crate::types::errors::{
@@ -520,14 +521,24 @@ impl Node {
     /// Returns the current term if this node considers itself the leader.
     #[must_use]
     pub fn leader_term(&self) -> Option<u64> {
-        let leadership = self.inner.components.replica.leadership();
-        leadership.is_leader().then_some(leadership.term)
+        self.inner.components.replica.leader_term()
     }
 
-    /// Waits until [`Node::leader_term`] differs from `term`.
-    pub async fn wait_for_leader_term_change(&self, term: Option<u64>) {
-        let mut changes = self.inner.components.replica.watch_leadership();
-        while self.leader_term() == term && changes.changed().await.is_ok() {}
+    /// Waits until this node leads, and returns the term. The leader's tasks begin each round with
+    /// this call.
+    pub async fn wait_until_leader(&self) -> u64 {
+        self.inner.components.replica.wait_until_leader().await
+    }
+
+    /// Waits until this node doesn't lead in `term`.
+    pub async fn wait_for_end_of_term(&self, term: u64) {
+        self.inner.components.replica.wait_for_end_of_term(term).await;
+    }
+
+    /// Returns the supervisor of this node's background tasks.
+    #[must_use]
+    pub fn supervisor(&self) -> &Supervisor {
+        self.inner.components.replica.supervisor()
     }
 
     /// Returns whether this node is so far from the leader or from a majority that its calls need a

@@ -15,6 +15,7 @@ pub(crate) mod quorum;
 mod response_times;
 mod role;
 mod serving;
+pub(crate) mod supervisor;
 pub(crate) mod symptoms;
 
 use std::sync::Arc;
@@ -63,6 +64,7 @@ use peer_table::PeerTable;
 use promises::CommitPromises;
 use quorum::QueryLimiter;
 use response_times::ResponseTimes;
+use supervisor::Supervisor;
 
 /// A node's running Raft instance, on which all other components build.
 ///
@@ -88,6 +90,7 @@ pub(crate) struct Replica {
     health: watch::Sender<NodeHealth>,
     /// Whether a leader has found that this node has lost acknowledged entries.
     is_outdated: AtomicBool,
+    supervisor: Supervisor,
     peer_table: PeerTable,
     response_times: ResponseTimes,
     commit_promises: CommitPromises,
@@ -200,6 +203,7 @@ impl Replica {
             digests: Mutex::default(),
             leadership: watch::Sender::default(),
             health: watch::Sender::new(NodeHealth::Serving),
+            supervisor: dependencies.supervisor.clone(),
             peer_table: PeerTable::default(),
             response_times: ResponseTimes::default(),
             commit_promises: CommitPromises::default(),
@@ -278,6 +282,10 @@ impl Replica {
 
     pub(crate) fn stall_detector(&self) -> &StallDetector {
         &self.stall_detector
+    }
+
+    pub(crate) fn supervisor(&self) -> &Supervisor {
+        &self.supervisor
     }
 
     pub(crate) fn peer_table(&self) -> &PeerTable {

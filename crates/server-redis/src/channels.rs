@@ -23,7 +23,7 @@ use jeton_core::budget::{Budget, Work};
 use jeton_core::command::{ChannelMessage, RedisError, RunKeys};
 use jeton_core::ids::TenantId;
 use jeton_core::reply::{Event, KeyNotice};
-use jeton_raft::EventSink;
+use jeton_raft::{EventSink, OnPanic, Supervisor};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
@@ -61,6 +61,7 @@ pub(crate) struct Channels {
     queued_bytes: Backlog,
     /// The sequence number of the most recently queued message.
     last_sequence_number_used: AtomicU64,
+    supervisor: Supervisor,
 }
 
 /// A tenant's subscriptions and message queue. They are dropped with the tenant's last subscriber.
@@ -92,6 +93,10 @@ pub(crate) struct Subscriber {
 }
 
 impl Channels {
+    pub(crate) fn new(supervisor: Supervisor) -> Self {
+        Self { supervisor, ..Self::default() }
+    }
+
     /// Returns the tenant's Pub/Sub state, or `None` if it has no subscribers on this node.
     pub(crate) fn for_tenant(&self, tenant: &TenantId) -> Option<Arc<TenantChannels>> {
         self.tenants.lock().get(tenant)?.upgrade()
@@ -129,7 +134,13 @@ impl Channels {
 
             tenants.retain(|_, others| others.strong_count() > 0);
             tenants.insert(tenant.clone(), Arc::downgrade(&new));
-            tokio::spawn(Arc::clone(self).distribute(Arc::downgrade(&new), messages));
+            let state = (Arc::clone(self), Arc::downgrade(&new), messages);
+            tokio::spawn(self.supervisor.supervise(
+                "Pub/Sub",
+                OnPanic::Restart,
+                state,
+                |(this, channels, messages)| Box::pin(this.distribute(channels, messages)),
+            ));
             new
         });
 
@@ -144,9 +155,9 @@ impl Channels {
 
     /// Runs a tenant's delivery task, which moves queued messages into the subscribers' mailboxes.
     async fn distribute(
-        self: Arc<Self>,
-        tenant_channels: Weak<TenantChannels>,
-        mut messages: UnboundedReceiver<(QueuedMessage, BacklogGuard)>,
+        &self,
+        tenant_channels: &Weak<TenantChannels>,
+        messages: &mut UnboundedReceiver<(QueuedMessage, BacklogGuard)>,
     ) {
         let mut work = Work::NONE;
         while let Some((message, _)) = messages.recv().await

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use jeton_core::command::RedisError;
 use jeton_core::ids::TenantId;
-use jeton_raft::EventSink;
 use jeton_raft::bootstrap::StartProgress;
+use jeton_raft::{EventSink, Supervisor};
 use jeton_server_base::access::AccessControl;
 use jeton_server_base::resources::memory;
 use jeton_server_base::resources::shares::PerOwnerSemaphores;
@@ -60,10 +60,11 @@ impl RedisServer {
         access: Arc<AccessControl>,
         closing: watch::Receiver<bool>,
         subjects: &[String],
+        supervisor: Supervisor,
     ) -> Arc<Self> {
         let pinned_memory = PinnedMemory::new(memory::state_budget());
         let subjects = Arc::new(SessionSubjects::new(subjects));
-        let channels = Arc::default();
+        let channels = Arc::new(Channels::new(supervisor));
         let members = OtherMembers::default();
 
         Arc::new(Self {

@@ -21,7 +21,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use jeton_raft::{Clock, IncomingPeerConnections, LevelLimit, NodeDependencies, StartingNode};
+use jeton_raft::{
+    Clock, IncomingPeerConnections, LevelLimit, NodeDependencies, StartingNode, Supervisor,
+};
 use jeton_server_base::access::AccessControl;
 use jeton_server_base::connections::accept;
 use jeton_server_base::limits::Limiter;
@@ -57,6 +59,7 @@ pub struct App {
 struct Components {
     config: Config,
     clock: Arc<dyn Clock>,
+    supervisor: Supervisor,
     backups: Option<Backups>,
     limits: Arc<Limiter>,
     level_max: LevelLimit,

@@ -35,7 +35,6 @@ use jeton_core::ids::DurationMs;
 use jeton_core::text::error_chain;
 use jeton_raft::{Clock as _, Node, ProblemKind, SystemClock};
 use jeton_server_base::metrics::Metrics;
-use jeton_server_base::services::Services;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
@@ -158,34 +157,37 @@ impl Backups {
     }
 
     /// Runs backup rounds whenever this node is the leader. Never returns.
-    pub(crate) async fn run(mut self, services: Arc<Services>) {
+    pub(crate) async fn run(&mut self, node: &Node) {
         loop {
-            let term = services.node.leader_term();
-            let term_change = services.node.wait_for_leader_term_change(term);
-            if term.is_none() {
+            if node.leader_term().is_none() {
                 // Only the leader reports backup problems.
                 self.metrics.backup_alarms.lock().clear();
-                term_change.await;
+                node.wait_until_leader().await;
             } else {
-                let rekey = self.wait_for_rekey();
-                let result = catch_panic(self.run_round(&services.node)).await;
-
-                // Run again when the next backup is due, but after `round_delay` at the latest.
-                let newest_age_ms =
-                    result.as_ref().map_or(0, |name| SystemClock.wall().since(name.started_at).0);
-                let due_in = Duration::from_millis(self.interval.0.saturating_sub(newest_age_ms));
-                let delay = due_in.min(self.round_delay);
-                self.report_round(result.err());
-                tokio::select! {
-                    biased;
-                    _ = tokio::time::timeout(delay, term_change) => {}
-                    // The new recovery secret opens no backup yet, so make one at once.
-                    () = rekey => {}
-                    () = self.coverage.wait_for_new_chain() => {}
-                }
+                self.run_round_and_wait(node).await;
             }
-
             sleep(ROUND_PAUSE).await;
+        }
+    }
+
+    /// Runs one round, and waits until the next is due or this node's term has ended.
+    async fn run_round_and_wait(&mut self, node: &Node) {
+        let Some(term) = node.leader_term() else { return };
+        let rekey = self.wait_for_rekey();
+        let result = catch_panic(self.run_round(node)).await;
+
+        // Run again when the next backup is due, but after `round_delay` at the latest.
+        let newest_age_ms =
+            result.as_ref().map_or(0, |name| SystemClock.wall().since(name.started_at).0);
+        let due_in = Duration::from_millis(self.interval.0.saturating_sub(newest_age_ms));
+        let delay = due_in.min(self.round_delay);
+        self.report_round(result.err());
+        tokio::select! {
+            biased;
+            _ = tokio::time::timeout(delay, node.wait_for_end_of_term(term)) => {}
+            // The new recovery secret opens no backup yet, so make one at once.
+            () = rekey => {}
+            () = self.coverage.wait_for_new_chain() => {}
         }
     }
 

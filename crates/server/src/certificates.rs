@@ -123,9 +123,10 @@ impl Certificates {
     }
 
     /// Reloads the certificates periodically until the last clone is dropped.
-    pub(crate) fn start_reloading(&self) {
+    pub(crate) async fn run_reloading(&self) {
         if self.key_store.is_none() && self.ports.iter().any(|tls| tls.port.is_some()) {
-            reread::spawn_periodic(&self.ports, |ports| Self { ports, key_store: None }.reload());
+            let certificates = self.clone();
+            reread::periodically(move || certificates.reload()).await;
         }
     }
 

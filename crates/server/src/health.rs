@@ -131,63 +131,71 @@ impl Outage {
     }
 }
 
-/// Polls the node's status and publishes its readiness. Never returns.
-pub(crate) async fn monitor(
-    services: Arc<Services>,
-    event_transmitter: Arc<Transmitter>,
-    token_keys: TokenVerifier,
-    certificates: Certificates,
-    restart_check: Arc<RestartCheck>,
-    reporter: HealthReporter,
-    not_ready_reason: watch::Sender<Option<String>>,
-) {
-    let mut has_published = false;
-    // The kind of problem that was last published, or `None` while the node serves.
-    let mut last_kind = None;
-    let mut outage = Outage::default();
-    let mut logged_alarms: BTreeSet<&str> = BTreeSet::new();
-    let mut ticks = tokio::time::interval(HEALTH_POLL_INTERVAL);
+/// Collects the server's own problems, and publishes the node's readiness.
+pub(crate) struct HealthPublisher {
+    pub(crate) services: Arc<Services>,
+    pub(crate) event_transmitter: Arc<Transmitter>,
+    pub(crate) token_keys: TokenVerifier,
+    pub(crate) certificates: Certificates,
+    pub(crate) restart_check: Arc<RestartCheck>,
+    pub(crate) reporter: HealthReporter,
+    pub(crate) not_ready_reason: watch::Sender<Option<String>>,
+}
 
-    loop {
-        ticks.tick().await;
-        let status = services.status();
+impl HealthPublisher {
+    /// Polls the node's status. Never returns.
+    pub(crate) async fn run(&self) {
+        let Self { services, event_transmitter, token_keys, certificates, restart_check, .. } =
+            self;
+        let mut has_published = false;
+        // The kind of problem that was last published, or `None` while the node serves.
+        let mut last_kind = None;
+        let mut outage = Outage::default();
+        let mut logged_alarms: BTreeSet<&str> = BTreeSet::new();
+        let mut ticks = tokio::time::interval(HEALTH_POLL_INTERVAL);
 
-        // Collect the problems outside of Raft, such as those of certificates, backups and event
-        // delivery. Pass them to the Raft node, which includes them in its status.
-        let mut alarms = checks::find_problems(&certificates, &status, SystemClock.wall());
-        let restart_findings = restart_check.findings();
-        alarms.extend(restart_findings.alarms);
-        alarms.extend(services.metrics.backup_alarms.lock().clone());
-        alarms.extend(event_transmitter.alarm());
-        alarms.extend(token_keys.alarm());
-        alarms.extend(services.access.audit.alarm());
-        services.node.set_alarms(alarms);
-        restart_check.requests().mark_published(restart_findings.request);
-        services.metrics.log_lines_lost.store(logging::lost_lines(), Ordering::Relaxed);
-        log_alarm_changes(&status, &mut logged_alarms);
+        loop {
+            ticks.tick().await;
+            services.node.supervisor().check_threads();
+            let status = services.status();
 
-        let blocker = status.why_not_ready();
-        if outage.should_warn(blocker)
-            && let Some(problem) = blocker
-        {
-            warn!(why = %problem, todo = problem.advice(), "this node still does not serve");
+            // Collect the problems outside of Raft, such as those of certificates, backups and
+            // event delivery. Pass them to the Raft node, which includes them in its status.
+            let mut alarms = checks::find_problems(certificates, &status, SystemClock.wall());
+            let restart_findings = restart_check.findings();
+            alarms.extend(restart_findings.alarms);
+            alarms.extend(services.metrics.backup_alarms.lock().clone());
+            alarms.extend(event_transmitter.alarm());
+            alarms.extend(token_keys.alarm());
+            alarms.extend(services.access.audit.alarm());
+            services.node.set_alarms(alarms);
+            restart_check.requests().mark_published(restart_findings.request);
+            services.metrics.log_lines_lost.store(logging::lost_lines(), Ordering::Relaxed);
+            log_alarm_changes(&status, &mut logged_alarms);
+
+            let blocker = status.why_not_ready();
+            if outage.should_warn(blocker)
+                && let Some(problem) = blocker
+            {
+                warn!(why = %problem, todo = problem.advice(), "this node still does not serve");
+            }
+
+            // Update the health service only when the kind of problem changes. Don't compare the
+            // problem's text, which may differ on every poll.
+            let kind = blocker.map(HealthProblem::kind);
+            if has_published && last_kind == kind {
+                continue;
+            }
+
+            match blocker {
+                None => info!("this node serves"),
+                Some(problem) => info!(why = %problem, "this node does not serve"),
+            }
+            set_serving_status(&self.reporter, blocker.is_none()).await;
+            self.not_ready_reason.send_replace(blocker.map(HealthProblem::to_string));
+            has_published = true;
+            last_kind = kind;
         }
-
-        // Update the health service only when the kind of problem changes. Don't compare the
-        // problem's text, which may differ on every poll.
-        let kind = blocker.map(HealthProblem::kind);
-        if has_published && last_kind == kind {
-            continue;
-        }
-
-        match blocker {
-            None => info!("this node serves"),
-            Some(problem) => info!(why = %problem, "this node does not serve"),
-        }
-        set_serving_status(&reporter, blocker.is_none()).await;
-        not_ready_reason.send_replace(blocker.map(HealthProblem::to_string));
-        has_published = true;
-        last_kind = kind;
     }
 }
 

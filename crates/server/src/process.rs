@@ -3,3 +3,4 @@
 pub(crate) mod clock;
 pub mod logging;
 pub(crate) mod open_files;
+pub(crate) mod tasks;

@@ -29,10 +29,10 @@ use jeton_server_base::calls::failures::not_possible_now;
 use jeton_server_base::calls::local_state::read_state;
 use jeton_server_base::services::Services;
 use jeton_wire::{Failure, Violation};
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::keys::KeyStore;
+use crate::process::tasks::Tasks;
 
 /// The size limit of the service's requests. It is low, because anonymous callers can send some.
 pub(crate) const REQUEST_BYTES_MAX: usize = 64 << 10;
@@ -61,11 +61,15 @@ impl Trust {
     }
 
     /// Spawns the background tasks of a node with `keys_dir`.
-    pub(crate) fn start_tasks(&self, tasks: &mut JoinSet<()>) {
-        if let Some(store) = &self.store {
-            tasks.spawn(sync::run(self.node().clone(), Arc::clone(store)));
-            tasks.spawn(reconcile::run(self.node().clone(), store.key_hash()));
-        }
+    pub(crate) fn start_tasks(&self, tasks: &mut Tasks) {
+        let Some(store) = &self.store else { return };
+        let state = (self.node().clone(), Arc::clone(store));
+        tasks.spawn("members' keys", state.clone(), |(node, store)| {
+            Box::pin(sync::run(node.clone(), Arc::clone(store)))
+        });
+        tasks.spawn("key reconciliation", state, |(node, store)| {
+            Box::pin(reconcile::run(node.clone(), store.key_hash()))
+        });
     }
 
     /// Binds `method` to this service.

@@ -5,11 +5,14 @@
 //! that work itself.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::Instant;
 
@@ -21,6 +24,11 @@ const NICE: i32 = 5;
 /// A low-priority thread sleeps for [`YIELD_DELAY`] after it has worked for this long.
 const WORK_PER_YIELD: Duration = Duration::from_millis(1);
 const YIELD_DELAY: Duration = Duration::from_micros(200);
+
+/// The pause before work that has panicked starts again.
+pub const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+static WORKER_PANICS: Mutex<BTreeMap<&str, OnPanic>> = Mutex::new(BTreeMap::new());
 
 /// A background task.
 pub type BackgroundTask = Box<dyn FnOnce() + Send>;
@@ -74,7 +82,45 @@ fn start_on(thread: Builder, name: &str, work: impl FnOnce() + Send + 'static) -
     Ok(())
 }
 
-/// Spawns a long-lived worker thread. Must not be called in a simulation.
+/// What follows when a long-lived task or thread panics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OnPanic {
+    /// The node fails, and the other members take over. This is for work that never depends on what
+    /// callers or other hosts send, because all nodes could get the same input.
+    FailNode,
+    /// The work starts again after [`RESTART_DELAY`], and the node reports a problem.
+    Restart,
+}
+
+/// Spawns a thread that works for as long as its node runs. Must not be called in a simulation.
+/// A panic of `work` is kept for [`take_panics`].
+///
+/// # Errors
+/// If the system can't start a thread.
+pub fn worker(
+    name: &'static str,
+    on_panic: OnPanic,
+    mut work: impl FnMut() + Send + 'static,
+) -> io::Result<JoinHandle<()>> {
+    thread(name, move || {
+        while catch_unwind(AssertUnwindSafe(&mut work)).is_err() {
+            WORKER_PANICS.lock().insert(name, on_panic);
+            if on_panic == OnPanic::FailNode {
+                return;
+            }
+            std::thread::sleep(RESTART_DELAY);
+        }
+    })
+}
+
+/// Returns the names of this process's [`worker`] threads that have panicked since the last call.
+#[must_use]
+pub fn take_panics() -> BTreeMap<&'static str, OnPanic> {
+    std::mem::take(&mut WORKER_PANICS.lock())
+}
+
+/// Spawns a thread for one job, whose caller notices if it ends early. Must not be called in a
+/// simulation.
 ///
 /// # Errors
 /// If the system can't start a thread.
@@ -121,5 +167,28 @@ pub(crate) fn pause() {
     if !is_simulated() {
         std::thread::sleep(YIELD_DELAY);
         YIELDED_AT.set(YIELDED_AT.get().map(|_| Instant::now()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn panic_of_a_worker_is_reported_and_restarts_it_only_if_asked() {
+        for (name, on_panic, expected_runs) in
+            [("test-fails", OnPanic::FailNode, 1), ("test-restarts", OnPanic::Restart, 2)]
+        {
+            let (sender, runs) = std::sync::mpsc::channel();
+            let mut is_first_run = true;
+            let work = move || {
+                sender.send(()).unwrap();
+                assert!(!std::mem::take(&mut is_first_run), "a planted panic");
+            };
+            worker(name, on_panic, work).unwrap().join().unwrap();
+
+            assert_eq!(runs.iter().count(), expected_runs);
+            assert_eq!(take_panics().get(name), Some(&on_panic));
+        }
     }
 }

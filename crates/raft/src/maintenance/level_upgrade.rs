@@ -34,6 +34,7 @@ const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Raises the active level whenever this node leads and all members support a higher level.
 pub(crate) async fn run(replica: &Replica, writes: &WriteCoordinator, membership: &Membership) {
     loop {
+        replica.wait_until_leader().await;
         // Every health report wakes this loop, including the leader's own report once a second.
         replica.progress().levels.level_reported.notified().await;
         raise_level(replica, writes, membership).await;

@@ -30,26 +30,16 @@ const NO_EXPIRY: u64 = u64::MAX;
 /// While this node is the leader, proposes an entry whenever a lock lease or waiter is due to
 /// expire.
 pub(crate) async fn run(replica: &Replica, writes: &WriteCoordinator) {
-    let mut leadership = replica.watch_leadership();
-    let mut leader_term = None;
     loop {
-        let (is_leader, term) = {
-            let current = leadership.borrow_and_update();
-            (current.is_leader(), current.term)
-        };
-        if !is_leader || replica.not_serving_reason().is_some() {
-            leader_term = None;
-            if leadership.changed().await.is_err() {
-                return;
-            }
-            continue;
-        }
+        let term = replica.wait_until_leader().await;
+        reload_next_expiry(replica);
+        expire_during_term(replica, writes, term).await;
+        replica.wait_for_end_of_term(term).await;
+    }
+}
 
-        if leader_term != Some(term) {
-            reload_next_expiry(replica);
-            leader_term = Some(term);
-        }
-
+async fn expire_during_term(replica: &Replica, writes: &WriteCoordinator, term: u64) {
+    while replica.leader_term() == Some(term) && replica.not_serving_reason().is_none() {
         let remaining = time_to_next_expiry(replica);
         if remaining == Some(Duration::ZERO) {
             let sweep = Sweep { rows_max: limits::SWEEP_ROWS_MAX };
@@ -63,7 +53,7 @@ pub(crate) async fn run(replica: &Replica, writes: &WriteCoordinator) {
         // Sleep until the next expiry, unless an earlier one is added or the leader changes.
         tokio::select! {
             biased;
-            changed = leadership.changed() => if changed.is_err() { return },
+            () = replica.wait_for_end_of_term(term) => {}
             () = replica.progress().lease_due_earlier.notified() => {}
             () = tokio::time::sleep(remaining.unwrap_or_default()), if remaining.is_some() => {}
         }

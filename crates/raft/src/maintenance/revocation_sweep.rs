@@ -40,9 +40,9 @@ enum PauseReason {
 /// The tenants take turns, and each tenant's oldest predicate is swept first.
 pub(crate) async fn run(replica: &Replica, writes: &WriteCoordinator) {
     let mut tenant_cursor = None;
-    let mut leadership = replica.watch_leadership();
     let mut applied = replica.progress().applied.subscribe();
-    while leadership.wait_for(|current| current.is_leader()).await.is_ok() {
+    loop {
+        replica.wait_until_leader().await;
         applied.mark_unchanged();
         let run_step = || sweep_step(replica, writes, next_due(replica, &mut tenant_cursor));
         let delay = match steps::repeat(replica, run_step).await {

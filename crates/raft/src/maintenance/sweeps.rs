@@ -43,6 +43,7 @@ pub(crate) async fn run_digests(replica: &Replica, writes: &WriteCoordinator) {
 
     // An interval of zero disables digests.
     while !interval.is_zero() {
+        replica.wait_until_leader().await;
         sleep_until(next_digest_at).await;
         next_digest_at = Instant::now() + interval;
 
@@ -64,6 +65,7 @@ pub(crate) async fn run(replica: &Replica, writes: &WriteCoordinator) {
 
     // An interval of zero disables sweeps.
     while !delay.is_zero() {
+        replica.wait_until_leader().await;
         sleep(period).await;
         // After a sweep that removed nothing, `delay` spans several sweep intervals. Don't sweep
         // until that delay has passed, unless a row expires earlier.

@@ -9,7 +9,6 @@ use jeton_tls::{IncomingConnection, OpenConnections};
 use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 
 use super::NodeComponents;
 use crate::config::NodeConfig;
@@ -79,19 +78,17 @@ pub(super) fn accept(listener: TcpListener, names: Arc<MemberNames>) -> Connecti
     incoming.boxed()
 }
 
-/// Spawns a task that runs the peer server on `incoming` until the stop signal arrives.
-pub(super) fn serve(
+/// Runs the peer server on `incoming` until the stop signal arrives.
+pub(super) async fn serve(
     server: PeerServer<NodeComponents>,
     incoming: ConnectionStream,
     stop_signal: oneshot::Receiver<()>,
-) -> JoinHandle<()> {
-    tokio::spawn(async move {
-        let stop = async move {
-            // A message and a dropped sender both mean: stop.
-            let _ = stop_signal.await;
-        };
-        if let Err(error) = server.serve(incoming, stop).await {
-            tracing::error!(%error, "the peer server stopped");
-        }
-    })
+) {
+    let stop = async move {
+        // A message and a dropped sender both mean: stop.
+        let _ = stop_signal.await;
+    };
+    if let Err(error) = server.serve(incoming, stop).await {
+        tracing::error!(%error, "the peer server stopped");
+    }
 }

@@ -115,7 +115,8 @@ impl OpenedNode {
             ConnectionSource::Tcp(listener) => peer_port::accept(listener, Arc::clone(&names)),
             ConnectionSource::Simulated(connections) => ReceiverStream::new(connections).boxed(),
         };
-        let server_task = peer_port::serve(server.clone(), incoming, stop_signal);
+        let serve = Box::pin(peer_port::serve(server.clone(), incoming, stop_signal));
+        let server_task = tokio::spawn(dependencies.supervisor.supervise_once("peer port", serve));
 
         // Wait until this node belongs to a cluster.
         let bootstrap_result = {

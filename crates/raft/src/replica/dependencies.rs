@@ -7,6 +7,7 @@ use jeton_storage::disk::{Disk, RealDisk};
 use jeton_tls::{IncomingConnection, TlsPort};
 use tokio::sync::mpsc;
 
+use super::supervisor::Supervisor;
 use crate::config::{LARGE_BASE_BYTES, PERMIT_BYTES_MIN};
 use crate::peer::resolver::{Resolver, SystemResolver};
 use crate::peer::{Connector, TcpConnector};
@@ -24,6 +25,8 @@ pub struct NodeDependencies {
     pub clock: Arc<dyn Clock>,
     /// Receives security events, if set.
     pub events: Option<Arc<dyn EventSink>>,
+    /// Supervises the background tasks. The server adds its own.
+    pub supervisor: Supervisor,
     /// An already bound listener for the peer port. If `None`, the node binds `peer_listen`.
     pub peer_listener: Option<tokio::net::TcpListener>,
     /// Simulated incoming peer connections. If set, the node opens no socket for peers.
@@ -52,6 +55,7 @@ impl Default for NodeDependencies {
             disk: Arc::new(RealDisk),
             clock: Arc::new(SystemClock),
             events: None,
+            supervisor: Supervisor::default(),
             peer_listener: None,
             peer_connections: None,
             connector: Arc::new(TcpConnector),

@@ -37,6 +37,21 @@ impl Replica {
         leadership.is_leader().then_some(leadership.term)
     }
 
+    /// Waits until this node leads, and returns the term. The leader's tasks begin each round with
+    /// this call.
+    pub(crate) async fn wait_until_leader(&self) -> u64 {
+        let mut leadership = self.watch_leadership();
+        let current = leadership.wait_for(Leadership::is_leader).await;
+        current.expect("the replica holds the sender").term
+    }
+
+    /// Waits until this node doesn't lead in `term`.
+    pub(crate) async fn wait_for_end_of_term(&self, term: u64) {
+        let mut leadership = self.watch_leadership();
+        // Waiting can't fail, because the replica holds the sender.
+        let _ = leadership.wait_for(|current| !current.is_leader() || current.term != term).await;
+    }
+
     /// Returns whether this node is the leader and is healthy enough to serve calls.
     pub(crate) fn is_serving_leader(&self) -> bool {
         self.is_leader() && self.not_serving_reason().is_none()

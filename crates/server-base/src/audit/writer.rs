@@ -79,7 +79,7 @@ impl AuditWriter {
     /// Starts the writer thread. `format_event` formats the audit lines about the audit log itself,
     /// such as a report of lost lines.
     pub(super) fn start(
-        log: AuditFiles,
+        mut log: AuditFiles,
         counters: Arc<AuditCounters>,
         format_event: impl Fn(WriterEvent) -> String + Send + Sync + 'static,
     ) -> std::io::Result<Self> {
@@ -99,7 +99,9 @@ impl AuditWriter {
         });
 
         let thread_state = Arc::clone(&shared);
-        background::thread("jeton-audit", move || run(log, &inbox, &thread_state))?;
+        let mut progress = Progress::default();
+        let write = move || run(&mut log, &inbox, &thread_state, &mut progress);
+        background::worker("jeton-audit", background::OnPanic::Restart, write)?;
         Ok(Self { file, jobs, shared })
     }
 
@@ -168,20 +170,29 @@ impl AuditWriter {
 }
 
 /// Runs the writer thread until all senders of jobs are dropped.
-fn run(mut log: AuditFiles, inbox: &Receiver<Job>, shared: &WriterState) {
-    let Some(early_jobs) = wait_for_begin(&mut log, inbox, shared) else { return };
+fn run(log: &mut AuditFiles, inbox: &Receiver<Job>, shared: &WriterState, progress: &mut Progress) {
+    if progress.early_jobs.is_none() {
+        progress.early_jobs = wait_for_begin(log, inbox, shared).map(Vec::into_iter);
+    }
+    let Some(early_jobs) = &mut progress.early_jobs else { return };
 
     // Write in batches, beginning with the buffered jobs.
-    let mut early_jobs = early_jobs.into_iter();
-    let mut reported_losses = 0;
     while let Some(first) = early_jobs.next().or_else(|| inbox.recv().ok()) {
         let mut jobs = vec![first];
         jobs.extend(early_jobs.by_ref().chain(inbox.try_iter()).take(BATCH_LINES_MAX - 1));
-        write_batch(&mut log, jobs, shared, &mut reported_losses);
-        if let Err(error) = prune_files(&mut log, shared) {
+        write_batch(log, jobs, shared, &mut progress.reported_losses);
+        if let Err(error) = prune_files(log, shared) {
             warn!(%error, "an old file of the audit log can't be removed");
         }
     }
+}
+
+/// What the writer thread continues from after a panic.
+#[derive(Default)]
+struct Progress {
+    /// The jobs that arrived before [`Job::Begin`]. `None` until that has arrived.
+    early_jobs: Option<std::vec::IntoIter<Job>>,
+    reported_losses: u64,
 }
 
 /// Waits for [`Job::Begin`], which determines the sequence number of the next audit line. Returns
@@ -344,7 +355,7 @@ mod tests {
     fn audit_lines_dropped_before_the_cluster_forms_are_counted_and_reported() {
         let disk = MemDisk::new();
         let path = Path::new("/logs/audit.jsonl");
-        let (log, shared) = open_log(&disk, path);
+        let (mut log, shared) = open_log(&disk, path);
 
         // Send three lines more than the writer buffers before `Job::Begin`.
         let (jobs, inbox) = sync_channel(QUEUED_LINES_MAX + 4);
@@ -362,7 +373,9 @@ mod tests {
             std::io::sink()
         };
         let subscriber = tracing_subscriber::fmt().with_max_level(Level::ERROR).with_writer(writer);
-        tracing::subscriber::with_default(subscriber.finish(), || run(log, &inbox, &shared));
+        tracing::subscriber::with_default(subscriber.finish(), || {
+            run(&mut log, &inbox, &shared, &mut Progress::default())
+        });
 
         assert_eq!(errors.load(Ordering::Relaxed), 1);
         assert_eq!(shared.counters.lines_lost.load(Ordering::Relaxed), 3);

@@ -38,7 +38,7 @@ use jeton_core::ids::{Position, SubjectId, TenantId};
 use jeton_core::personal_data::{self, Erasure};
 use jeton_core::reply::LoginEvent;
 use jeton_raft::{Clock, Node};
-use jeton_storage::background;
+use jeton_storage::background::{self, OnPanic};
 use jeton_storage::data_dir::LOGINS;
 use jeton_storage::disk::{Disk, RealDisk};
 use jeton_wire::pb::v1;
@@ -153,10 +153,18 @@ impl History {
         let Some((unstarted_thread, inbox)) = self.unstarted_thread.lock().take() else { return };
         self.repeat_erasures(node);
 
-        let space_shortfall = node.lacking_space();
-        let start_result = background::thread("jeton-history", move || {
-            background::lower_priority();
-            unstarted_thread.run(&disk, &inbox, space_shortfall);
+        let space_shortfall = Arc::new(Mutex::new(node.lacking_space()));
+        let mut is_restart = false;
+        let start_result = background::worker("jeton-history", OnPanic::Restart, move || {
+            if std::mem::replace(&mut is_restart, true) {
+                // The panic may have lost an erasure, so no earlier event may stay.
+                unstarted_thread.shared.pending.lock().is_invalidated = true;
+            } else {
+                background::lower_priority();
+            }
+            let space_shortfall = Arc::clone(&space_shortfall);
+            let space_shortfall = Box::new(move || space_shortfall.lock()());
+            unstarted_thread.clone().run(&disk, &inbox, space_shortfall);
         });
         if let Err(error) = start_result {
             warn!(%error, "the history of logins can't be started");

@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use futures::future::join_all;
 use jeton_core::ids::TenantId;
 use jeton_raft::{Alarm, ProblemKind};
 use jeton_server_base::calls::failures::{not_executed_failure, timed_out};
@@ -15,7 +16,6 @@ use jeton_server_base::resources::threads::BlockingTaskRunner;
 use jeton_wire::Failure;
 use jeton_wire::failure::reason;
 use serde_json::{Map, Value};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
@@ -60,23 +60,22 @@ impl TokenVerifier {
         }
     }
 
-    /// Reloads the key files periodically while a clone of the verifier exists.
-    pub fn reload_periodically(&self) {
+    /// Reloads the key files periodically. Returns at once if there are no keys.
+    pub async fn run_reloading(&self) {
         if !self.0.is_empty() {
-            reread::spawn_periodic(&self.0, |key_sets| {
-                key_sets.iter().for_each(|key_set| key_set.reread_file());
-            });
+            let key_sets = Arc::clone(&self.0);
+            reread::periodically(move || key_sets.iter().for_each(|keys| keys.reread_file())).await;
         }
     }
 
-    /// Starts a task for each URL. It trusts the CAs in the file `authorities`, or the system's CAs
-    /// if the path is empty.
-    pub fn start_fetching(&self, tasks: &mut JoinSet<()>, authorities: &Path) {
-        for key_set in self.0.iter().filter(|key_set| key_set.url().is_some()) {
-            let key_set = Arc::clone(key_set);
-            let transport = Transport::new(authorities);
-            tasks.spawn(async move { key_set.keep_fetching(&transport).await });
-        }
+    /// Keeps fetching the keys of all URLs. Trusts the CAs in the file `authorities`, or the
+    /// system's CAs if the path is empty.
+    pub async fn run_fetching(&self, authorities: &Path) {
+        let key_sets = self.0.iter().filter(|key_set| key_set.url().is_some());
+        let fetches = key_sets.map(|key_set| async move {
+            key_set.keep_fetching(&Transport::new(authorities)).await;
+        });
+        join_all(fetches).await;
     }
 
     /// Returns an alarm for the first failed fetch, or else for the first unusable key.

@@ -27,6 +27,7 @@ use jeton_core::ids::{DurationMs, UnixMs};
 use jeton_core::issuer;
 use jeton_core::stream::{self, Delivery, EventPosition, Status};
 use jeton_core::tables::TablesError;
+use jeton_raft::OnPanic;
 use jeton_server_base::access::stream_owners::has_owner_lost_access;
 use jeton_server_base::admission::Permit;
 use jeton_server_base::calls::local_state::catch_up;
@@ -252,27 +253,34 @@ impl PushDelivery {
     /// Keeps one worker running per push stream while this node is the leader, and none otherwise.
     async fn manage_workers(transmitter: Arc<Transmitter>) {
         let this = Arc::new(Self { transmitter, limiter: CallLimiter::new() });
-        let mut workers: HashMap<StreamKey, Worker> = HashMap::new();
+        let node = &this.transmitter.services.node;
         loop {
-            let node = &this.transmitter.services.node;
-            if node.leader_term().is_none() {
-                workers.clear();
-                this.transmitter.retry_schedules.prune(&[], node);
-            } else if let Ok(streams) = this.push_streams() {
-                workers.retain(|stream_key, worker| {
-                    streams.contains(stream_key) && !worker.0.is_finished()
-                });
-                this.transmitter.retry_schedules.prune(&streams, node);
-                for stream_key in streams {
-                    workers.entry(stream_key).or_insert_with_key(|stream_key| {
-                        let this = Arc::clone(&this);
-                        let stream_key = stream_key.clone();
-                        Worker(tokio::spawn(async move { this.serve(&stream_key).await }))
+            node.wait_until_leader().await;
+            let mut workers: HashMap<StreamKey, Worker> = HashMap::new();
+            while node.leader_term().is_some() {
+                if let Ok(streams) = this.push_streams() {
+                    workers.retain(|stream_key, worker| {
+                        streams.contains(stream_key) && !worker.0.is_finished()
                     });
+                    this.transmitter.retry_schedules.prune(&streams, node);
+                    for stream_key in streams {
+                        workers.entry(stream_key).or_insert_with_key(|key| this.start_worker(key));
+                    }
                 }
+                sleep(RECONCILE_INTERVAL).await;
             }
-            sleep(RECONCILE_INTERVAL).await;
+            drop(workers);
+            this.transmitter.retry_schedules.prune(&[], node);
         }
+    }
+
+    fn start_worker(self: &Arc<Self>, stream_key: &StreamKey) -> Worker {
+        let supervisor = self.transmitter.services.node.supervisor();
+        let state = (Arc::clone(self), stream_key.clone());
+        let task = supervisor.supervise("event stream", OnPanic::Restart, state, |(this, key)| {
+            Box::pin(this.serve(key))
+        });
+        Worker(tokio::spawn(task))
     }
 
     /// Returns all streams that use push delivery.

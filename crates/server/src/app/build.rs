@@ -47,6 +47,7 @@ impl App {
         }
 
         let clock = Arc::clone(&dependencies.clock);
+        let supervisor = dependencies.supervisor.clone();
         let (certificates, token_keys, client_keys) = match simulated_clients {
             Some(_) => read_keys(&config)?,
             // Read on another thread, so that the node can be stopped while file I/O hangs.
@@ -144,6 +145,7 @@ impl App {
         let components = Components {
             config,
             clock,
+            supervisor,
             backups,
             limits,
             level_max,

@@ -4,8 +4,8 @@ use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures::StreamExt as _;
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _};
 use jeton_raft::bootstrap::StartProgress;
 use jeton_raft::{Node, NodeHealth};
 use jeton_server_api::grpc;
@@ -29,7 +29,7 @@ use jeton_server_oauth::signals::push::PushDelivery;
 use jeton_server_redis::{RedisServer, detect_protocol};
 use jeton_storage::disk::Disk;
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
@@ -37,13 +37,14 @@ use tracing::{error, info, warn};
 
 use super::{App, Components, RunError, routes};
 use crate::config::Config;
-use crate::health::{self, HealthChecks};
+use crate::health::{self, HealthChecks, HealthPublisher};
 use crate::port::ClientPortRouter;
 use crate::port::gate::Gate;
 use crate::port::http_server::serve;
 use crate::port::relayed_calls::RelayedCalls;
 use crate::port::web_pages::OriginPolicy;
 use crate::process::open_files;
+use crate::process::tasks::Tasks;
 use crate::start_error::StartError;
 use crate::trust::{Trust, policy, sync};
 
@@ -51,6 +52,8 @@ use crate::trust::{Trust, policy, sync};
 const UNIDENTIFIED_BYTES_MAX: usize = 32 << 20;
 /// Timeout for closing connections after all calls have ended.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a server that has failed tries to stop cleanly.
+const FAILED_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval for polling startup progress. If the node starts within one interval, no progress
 /// is logged.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -102,18 +105,13 @@ impl App {
             Arc::clone(access),
             closing.clone(),
             subjects,
+            components.supervisor.clone(),
         );
         components.events.subscribers.get_or_init(|| redis.subscribers());
         let connections = detect_protocol(connections, Arc::clone(&redis));
 
-        let mut tasks = JoinSet::new();
-        if let Some(store) = certificates.key_store() {
-            tasks.spawn(store.run_renewal());
-        }
-        certificates.start_reloading();
-        components.token_keys.reload_periodically();
-        components.token_keys.start_fetching(&mut tasks, &config.outgoing_tls_authorities);
-        components.client_keys.reload_periodically();
+        let mut tasks = Tasks::new(&components.supervisor);
+        components.start_key_tasks(&mut tasks);
 
         let server_task = serve(
             config.calls_per_connection_max,
@@ -147,36 +145,35 @@ impl App {
         let services = components.build_services(node, account, closing);
         let trust = components.build_trust(&services);
         // Start the audit log before any call can arrive.
-        tasks.spawn(Arc::clone(&access.audit).run_reporter(services.node.clone()));
+        tasks.spawn("audit reports", Arc::clone(&services), |services| {
+            Arc::clone(&services.access.audit).run_reporter(services.node.clone()).boxed()
+        });
         let transmitter =
             components.open_port(&services, &routes_slot, &redis, &trust, health_service);
         redis.open(Arc::clone(&services));
 
         // Start the health checks and the other background tasks.
         let mut node_health = services.node.health();
-        tasks.spawn(health::monitor(
-            Arc::clone(&services),
-            Arc::clone(&transmitter),
-            components.token_keys.clone(),
-            certificates.clone(),
-            Arc::clone(&components.restart_check),
-            reporter.clone(),
+        let monitor = HealthPublisher {
+            services: Arc::clone(&services),
+            event_transmitter: Arc::clone(&transmitter),
+            token_keys: components.token_keys.clone(),
+            certificates: certificates.clone(),
+            restart_check: Arc::clone(&components.restart_check),
+            reporter: reporter.clone(),
             not_ready_reason,
-        ));
-        if let Some(load) = components.config_loader.clone() {
-            let check = Arc::clone(&components.restart_check);
-            let config = Arc::new(components.config.clone());
-            tasks.spawn(Arc::clone(&check).run_file_checks(services.node.clone()));
-            tasks.spawn(health::restart_check::run_connection_checks(services.node.clone()));
-            tasks.spawn(check.run(load, certificates.clone(), services.node.clone(), config));
-        }
+        };
+        tasks.spawn("health", monitor, |monitor| monitor.run().boxed());
+        components.start_restart_checks(&mut tasks, &services.node);
         let continuous_backups =
             components.backups.as_ref().and_then(|backups| backups.start_changes(&services.node));
         components.start_tasks(&mut tasks, &services, transmitter, disk);
         trust.start_tasks(&mut tasks);
-        let mut policy_watch = JoinSet::new();
+        let mut policy_watch = Tasks::new(services.node.supervisor());
         if may_violate_policy {
-            policy_watch.spawn(policy::wait_until_in_force(services.node.clone()));
+            policy_watch.spawn("access policy", services.node.clone(), |node| {
+                policy::wait_until_in_force(node.clone()).boxed()
+            });
         }
 
         // Serve until the server is asked to stop, or until the port or the node fails.
@@ -184,7 +181,7 @@ impl App {
             biased;
             () = &mut stop => None,
             result = &mut server_task => Some(port_closed_error(result)),
-            Some(Ok(())) = policy_watch.join_next() => {
+            () = policy_watch.join(), if may_violate_policy => {
                 services.admission.drain();
                 Some(StartError::AccessControlRequired.into())
             }
@@ -194,16 +191,22 @@ impl App {
             }
         };
 
-        tasks.abort_all();
-        policy_watch.abort_all();
+        drop(tasks);
+        drop(policy_watch);
         health::set_serving_status(&reporter, false).await;
 
         // If the node or its client port has failed, shut down without waiting for outstanding
         // requests.
         if let Some(error) = failure {
             drop(continuous_backups);
-            services.access.audit.close(&services.node).await;
-            services.node.shutdown().await;
+            let close = async {
+                services.access.audit.close(&services.node).await;
+                services.node.shutdown().await;
+            };
+            // A clean stop may need the very task or thread that has failed.
+            if timeout(FAILED_STOP_TIMEOUT, close).await.is_err() {
+                warn!("the node did not stop cleanly: the next start replays the log");
+            }
             return Err(error);
         }
 
@@ -330,28 +333,77 @@ impl Components {
         transmitter
     }
 
-    /// Spawns the background tasks.
+    /// Spawns the tasks that keep certificates and public keys current. They need no node.
+    fn start_key_tasks(&self, tasks: &mut Tasks) {
+        if let Some(store) = self.certificates.key_store() {
+            tasks.spawn("certificate renewal", store, |store| {
+                Arc::clone(store).run_renewal().boxed()
+            });
+        }
+        tasks.spawn("certificate files", self.certificates.clone(), |certificates| {
+            certificates.run_reloading().boxed()
+        });
+        for keys in [&self.token_keys, &self.client_keys] {
+            tasks.spawn("key files", keys.clone(), |keys| keys.run_reloading().boxed());
+        }
+        let state = (self.token_keys.clone(), self.config.outgoing_tls_authorities.clone());
+        tasks
+            .spawn("key URLs", state, |(keys, authorities)| keys.run_fetching(authorities).boxed());
+    }
+
+    /// Spawns the tasks that rehearse the next start, if the node can reload its configuration.
+    fn start_restart_checks(&self, tasks: &mut Tasks, node: &Node) {
+        let Some(load) = self.config_loader.clone() else { return };
+        let check = Arc::clone(&self.restart_check);
+        tasks.spawn(
+            "requested file checks",
+            (Arc::clone(&check), node.clone()),
+            |(check, node)| Arc::clone(check).run_file_checks(node.clone()).boxed(),
+        );
+        tasks.spawn("connection checks", node.clone(), |node| {
+            health::restart_check::run_connection_checks(node.clone()).boxed()
+        });
+        let config = Arc::new(self.config.clone());
+        let state = (check, load, self.certificates.clone(), node.clone(), config);
+        tasks.spawn("restart checks", state, |state| {
+            let (check, load, certificates, node, config) = state.clone();
+            check.run(load, certificates, node, config).boxed()
+        });
+    }
+
+    /// Spawns the other background tasks.
     fn start_tasks(
         self,
-        tasks: &mut JoinSet<()>,
+        tasks: &mut Tasks,
         services: &Arc<Services>,
         transmitter: Arc<Transmitter>,
         disk: Arc<dyn Disk>,
     ) {
         let node = &services.node;
-        tasks.spawn(Arc::clone(&self.events.lock_waiters).run(node.clone()));
-        tasks.spawn(PushDelivery::run(transmitter));
-        tasks.spawn(LoginCounts::run(node.clone(), Arc::clone(&self.metrics.logins)));
-        tasks.spawn(TrafficHistory::run(Arc::clone(&self.metrics), Arc::clone(&self.clock)));
+        let state = (Arc::clone(&self.events.lock_waiters), node.clone());
+        tasks.spawn("lock waiters", state, |(waiters, node)| {
+            Arc::clone(waiters).run(node.clone()).boxed()
+        });
+        tasks.spawn("event delivery", transmitter, |sender| PushDelivery::run(Arc::clone(sender)));
+        tasks.spawn("login counts", Arc::clone(services), |services| {
+            LoginCounts::run(services.node.clone(), Arc::clone(&services.metrics.logins)).boxed()
+        });
+        tasks.spawn("traffic history", (self.metrics, self.clock), |(metrics, clock)| {
+            TrafficHistory::run(Arc::clone(metrics), Arc::clone(clock)).boxed()
+        });
 
         if let Some(spans) = self.span_exporter {
-            tasks.spawn(spans.run(node.clone()));
+            tasks.spawn("traces", (spans, node.clone()), |(spans, node)| {
+                Arc::clone(spans).run(node.clone()).boxed()
+            });
         }
         if let Some(history) = &services.history {
             history.start(disk, node);
         }
         if let Some(backups) = self.backups {
-            tasks.spawn(backups.run(Arc::clone(services)));
+            tasks.spawn("backups", (backups, node.clone()), |(backups, node)| {
+                backups.run(node).boxed()
+            });
         }
     }
 }

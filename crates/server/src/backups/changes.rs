@@ -19,12 +19,12 @@ use std::time::Duration;
 
 use jeton_raft::Node;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::warn;
 
 use super::access::BackupAccess;
 use super::catch_panic;
+use crate::process::tasks::Tasks;
 use uploader::Uploader;
 
 pub(super) use check::check_chain;
@@ -40,48 +40,51 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The task that stores change files whenever this node leads. It ends when this is dropped.
 pub(crate) struct ChangesTask {
     is_stopping: watch::Sender<bool>,
-    task: JoinSet<()>,
+    task: Tasks,
 }
 
 impl ChangesTask {
     pub(super) fn start(node: Node, access: BackupAccess, coverage: Arc<Coverage>) -> Self {
         let (is_stopping, receiver) = watch::channel(false);
-        let mut task = JoinSet::new();
-        task.spawn(run(node, access, coverage, receiver));
+        let mut task = Tasks::new(node.supervisor());
+        let state = (node, access, coverage, receiver);
+        task.spawn("change files", state, |(node, access, coverage, is_stopping)| {
+            Box::pin(run(node, access, coverage, is_stopping))
+        });
         Self { is_stopping, task }
     }
 
     /// Tries one last upload, if this node leads.
     pub(crate) async fn finish(mut self, deadline: Instant) {
         self.is_stopping.send_replace(true);
-        if timeout_at(deadline, self.task.join_next()).await.is_err() {
+        if timeout_at(deadline, self.task.join()).await.is_err() {
             warn!("the last changes were not backed up within drain_ms: the next leader does that");
         }
     }
 }
 
 async fn run(
-    node: Node,
-    access: BackupAccess,
-    coverage: Arc<Coverage>,
-    mut is_stopping: watch::Receiver<bool>,
+    node: &Node,
+    access: &BackupAccess,
+    coverage: &Arc<Coverage>,
+    is_stopping: &mut watch::Receiver<bool>,
 ) {
     let interval = Duration::from_secs(access.settings.changes_every_s);
     loop {
-        let term = node.leader_term();
         coverage.begin_term();
-        let work = async {
-            if term.is_none() {
-                return wait_for_stop(&mut is_stopping).await;
-            }
-            let uploader = Uploader::new(node.clone(), access.clone(), Arc::clone(&coverage));
-            upload_until_stop(uploader, interval, &coverage, &mut is_stopping).await;
+        let term = tokio::select! {
+            biased;
+            term = node.wait_until_leader() => term,
+            () = wait_for_stop(is_stopping) => return,
         };
+
+        coverage.begin_term();
+        let uploader = Uploader::new(node.clone(), access.clone(), Arc::clone(coverage));
         tokio::select! {
             biased;
-            () = node.wait_for_leader_term_change(term) => {}
-            () = work => return,
-            never = coverage.report_delays(interval), if term.is_some() => match never {},
+            () = node.wait_for_end_of_term(term) => {}
+            () = upload_until_stop(uploader, interval, coverage, is_stopping) => return,
+            never = coverage.report_delays(interval) => match never {},
         }
     }
 }

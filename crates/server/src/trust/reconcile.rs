@@ -28,9 +28,8 @@ const LEARNERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Reconciles while this node is the leader. Never returns.
 pub(super) async fn run(node: Node, own_key: [u8; 32]) {
     loop {
-        if node.leader_term().is_some()
-            && let Err(failure) = run_round(&node, own_key).await
-        {
+        node.wait_until_leader().await;
+        if let Err(failure) = run_round(&node, own_key).await {
             debug!(why = %failure.message, "the members' keys are not reconciled yet");
         }
         sleep(ROW_POLL_INTERVAL).await;

@@ -50,6 +50,7 @@ mod signals;
 mod signed;
 mod stopping;
 mod stream_owners;
+mod tasks;
 mod tenant_names;
 mod tenants;
 mod test_server;

@@ -33,7 +33,7 @@ impl Redis {
     }
 
     /// Connects and authenticates as [`TENANT`].
-    async fn log_in(server: &TestServer) -> Self {
+    pub async fn log_in(server: &TestServer) -> Self {
         let mut redis = Self::connect(server).await;
         assert_eq!(redis.execute(&["AUTH", TENANT, "any"]).await, "OK");
         redis

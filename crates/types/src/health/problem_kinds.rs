@@ -505,6 +505,14 @@ problem_kinds! {
         manual: "For 9 s, writes to the node's log have taken longer than a third of \
                  `election_min_ms`, so writes and elections are slow. [Check its disk](PAGE).",
     }
+    TaskPanicked = "task_panicked" {
+        severity: Warning, ready: true, tolerance: Unaffected, scope: Node,
+        blocks_restart: false, anonymous_text: None,
+        advice: "this is a bug: report it with the node's log (jeton cluster bundle)",
+        page: "docs/reference/health.md#collect-files-for-a-report",
+        manual: "Within the last hour, a background task has panicked, and the node has restarted \
+                 it. This is a bug: [report it](PAGE).",
+    }
     ClocksApart = "clocks_apart" {
         severity: Warning, ready: true, tolerance: Unaffected, scope: Cluster,
         blocks_restart: false, anonymous_text: None,

@@ -35,6 +35,7 @@ const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const ERASE_BACKOFF: DurationMs = DurationMs::from_secs(60);
 
 /// The configuration and shared state of the history thread.
+#[derive(Clone)]
 pub(super) struct HistoryThread {
     /// The time from which this process has been recording events.
     pub(super) recording_since: UnixMs,

@@ -38,7 +38,7 @@ pub(super) fn start() -> io::Result<()> {
         return Ok(());
     }
 
-    background::thread("jeton-stderr", || QUEUE.wait().run_writer())?;
+    background::worker("jeton-stderr", background::OnPanic::Restart, || QUEUE.wait().run_writer())?;
     let queue = QUEUE.get_or_init(LogQueue::default);
 
     // The default panic hook prints to standard error. If the reader has stalled, that would block
