@@ -44,8 +44,8 @@
 //! sends one of them an init request with the list of members (`cluster init`). That node becomes
 //! the initiator, whatever its index in the list. The others accept an offer from any node in the
 //! offered list, if they are in it themselves. The steps and the safety argument are unchanged.
-//! Before step 2 the initiator writes its plan ([`jeton_storage::init_plan`]), so that it can
-//! resume after a crash:
+//! Before step 2 the initiator writes its plan ([`jeton_storage::data_dir::init_plan`]), so that
+//! it can resume after a crash:
 //!
 //! | crash after | on disk | at the next start |
 //! |---|---|---|
@@ -104,7 +104,7 @@ use std::time::Duration;
 
 use jeton_core::ids::ClusterId;
 use jeton_storage::data_dir::DataDirError;
-use jeton_storage::init_plan::InitPlan;
+use jeton_storage::data_dir::init_plan::InitPlan;
 use tokio::time::{sleep, timeout};
 
 use crate::host::random::random;

@@ -40,6 +40,7 @@ use jeton_core::backup::{
 use jeton_core::codec::DecodeError;
 use jeton_core::ids::{ClusterId, DurationMs, LogIndex, Position, TenantId, UnixMs};
 use jeton_core::level::{self, Level};
+use jeton_storage::data_dir::files::{LOG, STATE};
 use jeton_storage::data_dir::{DataDir, DataDirError, ExpectedOwner, Incarnation};
 use jeton_storage::disk::{Disk, RealDisk};
 use jeton_storage::encrypted_backup::EncryptedFileError;
@@ -500,8 +501,8 @@ fn restore_to_target(
     let disk = encryption::open(&dir, &restore.encryption_keys, &random::random)?;
     let target = &RestoreTarget { disk, log: target.log.clone() };
 
-    let log_dir = restore.data_dir.join("log");
-    let state_dir = restore.data_dir.join("state");
+    let log_dir = restore.data_dir.join(LOG);
+    let state_dir = restore.data_dir.join(STATE);
     for subdir in [&log_dir, &state_dir] {
         target.disk.create_dir_all(subdir).map_err(io_error("create", subdir))?;
     }

@@ -4,6 +4,7 @@ pub(crate) mod applied_file;
 pub(crate) mod applier;
 pub(crate) mod apply_watch;
 pub(crate) mod awaited_replies;
+pub(crate) mod examination;
 pub(crate) mod follower_waiters;
 pub(crate) mod levels;
 pub(crate) mod local_check_state;

@@ -30,6 +30,7 @@ use std::time::Duration;
 use jeton_core::audit::{NoteAudit, chain};
 use jeton_core::command::{Command, KeyMaterial, Operation};
 use jeton_raft::{Alarm, Clock, Node, ProblemKind};
+use jeton_storage::data_dir::files::AUDIT;
 use jeton_storage::disk::{Disk, RealDisk};
 use jeton_wire::Failure;
 use jeton_wire::failure::reason;
@@ -119,7 +120,7 @@ impl AuditLog {
         counters: Arc<AuditCounters>,
         clock: Arc<dyn Clock>,
     ) -> std::io::Result<Arc<Self>> {
-        let key_path = data_dir.join("AUDIT");
+        let key_path = data_dir.join(AUDIT);
         let log = AuditFiles::open(Arc::new(RealDisk), file, data_disk, &key_path, settings)?;
 
         let writer_clock = Arc::clone(&clock);

@@ -16,11 +16,9 @@ use jeton_raft::{StartError as NodeError, SystemClock};
 use jeton_server_base::audit;
 use jeton_server_base::connections::accept;
 use jeton_server_oauth::jwt::verify::TokenVerifier;
-use jeton_storage::boot_history;
-use jeton_storage::data_dir::{DataDir, DataDirError, ENTRIES_OPENED_AT_START};
+use jeton_storage::data_dir::{DataDir, DataDirError, files};
 use jeton_storage::disk::{Disk as _, RealDisk};
 use jeton_storage::encryption::{self, OperatorKeys};
-use jeton_storage::ownership::NodeDirs;
 use jeton_tls::TlsMode;
 use jeton_tls::waiting::run_detached;
 use rustix::fs::{Access, access};
@@ -218,7 +216,7 @@ fn check_data_dir(config: &Config, keys: Option<&OperatorKeys>) -> Result<(), No
         return jeton_raft::check_start(&node_config, None);
     }
 
-    for name in ENTRIES_OPENED_AT_START {
+    for name in files::opened_at_start() {
         check_permissions(&path.join(name)).map_err(|error| NodeError::DataDir(error.into()))?;
     }
     let dir = DataDir::open_to_read(Arc::new(RealDisk), path)
@@ -232,9 +230,6 @@ fn check_data_dir(config: &Config, keys: Option<&OperatorKeys>) -> Result<(), No
         }
     }
 
-    boot_history::read(&dir).map_err(|error| NodeError::DataDir(error.into()))?;
-    let node_dirs = NodeDirs { dir: &dir, log: &path.join("log"), state: &path.join("state") };
-    node_dirs.check_unopened().map_err(|error| NodeError::Ownership(error.into()))?;
     jeton_raft::check_start(&node_config, Some(&dir))
 }
 

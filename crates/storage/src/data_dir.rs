@@ -1,26 +1,7 @@
 //! A node's data directory. One process uses it at a time, and it belongs to one node of one
 //! cluster forever.
 //!
-//! ```text
-//! <data>/LOCK    locked while a process uses the directory
-//! <data>/STAMP   {magic, format version, cluster id, node id, incarnation, checksum}
-//! <data>/RESTORE only during a restore from a backup: written first, removed last
-//! <data>/INIT    only where `cluster init` was called: see [`crate::init_plan`]
-//! <data>/PROMOTE only for a learner that becomes a voter once it has caught up
-//! <data>/TLS     while the node refuses peers without TLS: not set before all members use TLS
-//! <data>/AUDIT   the key of the node's audit log, if it has one
-//! <data>/logins/ the history of logins: see [`crate::history`]
-//! <data>/KEYS    only if files are encrypted: see [`crate::encryption`]
-//! <data>/LIVES   distinguishes this directory, and those of other members, from old copies:
-//!                see [`crate::boot_history`]
-//! <data>/SKIPPED only after an operator has skipped commands: their ids
-//! <data>/YIELDED while the node refuses all calls because of an older cluster: that cluster's id
-//! <data>/DOUBLES once the node has met older clusters of its deployment: their ids
-//! <data>/OUTDATED only if the directory lacks entries that the node has acknowledged
-//! <data>/APPLIED the node's progress in applying its log, also beyond the last checkpoint
-//! <data>/APPLYING only while the node replays its log at startup: the current command
-//! <data>/…       the log and the state, created after the stamp
-//! ```
+//! [`files`] has the table of its entries.
 //!
 //! The *stamp* is the file `STAMP`, which names the cluster and the node that own the directory. A
 //! directory without a stamp must be empty, so that a wrong path is noticed before anything is
@@ -39,8 +20,10 @@
 //!   syncs the directory before it returns the stamp.
 //!
 //! Incarnation and stamp share one file, so that neither can be lost without the other.
-//!
-//! This module never reads what other modules keep in the directory.
+
+pub mod boot_history;
+pub mod files;
+pub mod init_plan;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -51,80 +34,10 @@ use jeton_core::ids::ClusterId;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::disk::{self, Disk, Lock};
-
-const LOCK: &str = "LOCK";
-const STAMP: &str = "STAMP";
-/// Marker file that exists during a restore from a backup.
-const RESTORE: &str = "RESTORE";
-/// Marker file that exists while the node is a learner that should become a voter once it has
-/// caught up.
-const PROMOTE: &str = "PROMOTE";
-/// Marker file that exists while the node refuses peers without TLS.
-const TLS: &str = "TLS";
-/// Marker file that exists if the directory lacks log entries that its node has acknowledged.
-const OUTDATED: &str = "OUTDATED";
-/// Marker file that exists if the directory has committed log entries that its cluster lacks.
-const DIVERGED: &str = "DIVERGED";
-/// File that exists while the node refuses all calls because it has discovered an older cluster,
-/// which takes precedence over its own. The file contains that cluster's id.
-pub const YIELDED: &str = "YIELDED";
-/// File with the ids of older clusters, one per line, for a deployment that has formed more than
-/// one cluster.
-pub const DOUBLES: &str = "DOUBLES";
-/// File with the data keys of an encrypted directory.
-pub(crate) const KEYS: &str = "KEYS";
-/// File with the plan of a `cluster init`.
-pub(crate) const INIT: &str = "INIT";
-/// The file with the boot ids of this node and its peers: random ids, one for each start, which
-/// reveal if a node runs on an old copy of its directory.
-pub(crate) const LIVES: &str = "LIVES";
-/// File with the key of the node's audit log.
-pub(crate) const AUDIT: &str = "AUDIT";
-/// Subdirectory with the history of logins.
-pub const LOGINS: &str = "logins";
-/// File in [`LOGINS`] with the keys that encrypt the history of logins.
-pub const LOGINS_KEY: &str = "KEY";
-/// Marker file in [`LOGINS`] that exists during a key rotation, while parts of the history of
-/// logins may still be encrypted with an earlier key.
-pub const LOGINS_REKEYING: &str = "REKEYING";
-/// The files and subdirectories that a starting node must be allowed to open, if they exist.
-pub const ENTRIES_OPENED_AT_START: [&str; 14] = [
-    LOCK,
-    STAMP,
-    AUDIT,
-    KEYS,
-    LIVES,
-    "LIVES.tmp",
-    "logins/KEY",
-    INIT,
-    YIELDED,
-    DOUBLES,
-    "SKIPPED",
-    "APPLIED",
-    "log",
-    "state",
-];
-
-/// The names of the files and subdirectories that a data directory may contain before any node has
-/// used it.
-const ALLOWED_WITHOUT_STAMP: [&str; 16] = [
-    AUDIT,
-    "AUDIT.tmp",
-    KEYS,
-    "KEYS.tmp",
-    LOCK,
-    "STAMP.tmp",
-    "RESTORE.tmp",
-    INIT,
-    "INIT.tmp",
-    PROMOTE,
-    "PROMOTE.tmp",
-    TLS,
-    "TLS.tmp",
-    LIVES,
-    "LIVES.tmp",
-    "lost+found",
-];
+use files::{
+    DIVERGED, DOUBLES, LOCK, OUTDATED, PROMOTE, RESTORE, STAMP, TLS, YIELDED,
+    is_allowed_before_stamp,
+};
 
 const MAGIC: [u8; 8] = *b"JETONDIR";
 /// The format of everything in a data directory. Raise it when older binaries can't read the new
@@ -503,30 +416,12 @@ impl DataDir {
         self.set_marker(PROMOTE, b"when it has caught up", wanted)
     }
 
-    /// Whether the directory is known to lack log entries that its node has acknowledged.
-    ///
-    /// # Errors
-    /// [`DataDirError::Io`].
-    pub fn is_outdated(&self) -> Result<bool, DataDirError> {
-        let file = self.path.join(OUTDATED);
-        self.disk.exists(&file).map_err(io_error("look for", &file))
-    }
-
     /// Durably records that the directory lacks log entries that its node has acknowledged.
     ///
     /// # Errors
     /// [`DataDirError::Io`].
     pub fn mark_outdated(&self) -> Result<(), DataDirError> {
         self.set_marker(OUTDATED, b"acknowledged entries are missing", true)
-    }
-
-    /// Whether the directory is known to have committed log entries that its cluster lacks.
-    ///
-    /// # Errors
-    /// [`DataDirError::Io`].
-    pub fn has_diverged(&self) -> Result<bool, DataDirError> {
-        let file = self.path.join(DIVERGED);
-        self.disk.exists(&file).map_err(io_error("look for", &file))
     }
 
     /// Durably records that the directory has committed log entries that its cluster lacks.
@@ -690,7 +585,7 @@ fn reject_foreign_files(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError>
         return Ok(());
     }
 
-    match names.into_iter().find(|name| !ALLOWED_WITHOUT_STAMP.contains(&name.as_str())) {
+    match names.into_iter().find(|name| !is_allowed_before_stamp(name)) {
         Some(example) => Err(DataDirError::NotJeton { dir: dir.to_owned(), example }),
         None => Ok(()),
     }

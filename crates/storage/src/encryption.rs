@@ -53,7 +53,8 @@ use std::sync::Arc;
 
 use zeroize::Zeroizing;
 
-use crate::data_dir::{AUDIT, DataDir};
+use crate::data_dir::DataDir;
+use crate::data_dir::files::AUDIT;
 use crate::disk::{self, Disk};
 use crate::encrypted_backup::{Passphrase, ScryptCost};
 pub use change::EncryptionMigration;

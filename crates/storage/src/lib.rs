@@ -12,9 +12,7 @@ pub mod disk;
 pub mod disk_readers;
 
 // The data directory and its small files.
-pub mod boot_history;
 pub mod data_dir;
-pub mod init_plan;
 
 pub mod encrypted_backup;
 pub mod encryption;

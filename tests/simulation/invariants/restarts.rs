@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use jeton_client::{Access, Claims, Consistency};
 use jeton_harness::uphold;
-use jeton_storage::boot_history::BootHistory;
+use jeton_storage::data_dir::boot_history::BootHistory;
 use jeton_storage::data_dir::{DataDir, ExpectedOwner};
 use rand::RngCore as _;
 use tokio::time::sleep;

@@ -78,9 +78,14 @@ pub fn run(args: &RecoverArgs, format: OutputFormat) -> anyhow::Result<Exit> {
 
     progress(&format!("reading all of {}", args.dir.display()));
     let recovery_report = offline::recover(&args.dir, scratch.path(), &restore_options, args.cut)?;
-    for warning in recovery_report.plaintext_warning.iter().chain(&recovery_report.outdated_warning)
-    {
-        jeton_cli_base::output::errors::warn(warning, format);
+    let obstacles = recovery_report.start_obstacles.iter().map(|obstacle| {
+        format!(
+            "no node would start in the source directory, so compare it with those of other \
+             members, if any are left: {obstacle}"
+        )
+    });
+    for warning in recovery_report.plaintext_warning.iter().cloned().chain(obstacles) {
+        jeton_cli_base::output::errors::warn(&warning, format);
     }
 
     DataOwner::from_dir(&args.dir).apply_to(&args.data_dir)?;

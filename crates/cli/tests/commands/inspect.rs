@@ -123,3 +123,41 @@ async fn inspect_reports_an_invalid_data_directory_or_invalid_flags() {
         stderr_text(&unfinished_dir_output)
     );
 }
+
+#[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the test damages the node's files")]
+async fn inspect_finds_whatever_keeps_a_node_from_starting() {
+    let mut cluster = cluster(1).await;
+    cluster.stop(0, TEST_TIMEOUT).await.unwrap();
+    let data_dir = cluster.data_dir(0);
+    let dir = data_dir.display();
+
+    for name in ["DIVERGED", "OUTDATED", "LIVES", "INIT", "YIELDED", "DOUBLES", "SKIPPED"] {
+        let file = data_dir.join(name);
+        let original = std::fs::read(&file).ok();
+        std::fs::write(&file, "garbage").unwrap();
+
+        let (summary, exit) = json(&format!("inspect {dir}"), "").await;
+        assert!(exit == 1 && summary["problems"].to_string().contains(name), "{summary}");
+        let check = jeton(&format!("config check --strict --data-dir {dir}"), "").await;
+        let names_file = String::from_utf8_lossy(&check.stdout).contains(name);
+        assert!(exit_code(&check) == 74 && names_file, "{check:?}");
+        cluster.restart(0).unwrap();
+        let start = cluster.process(0).wait_for_exit(TEST_TIMEOUT).await.unwrap();
+        assert_eq!(start.code(), Some(74), "{name}");
+        assert!(cluster.process(0).log_tail(1).contains(name), "{name}");
+
+        // Only the skipped commands are needed to apply the log.
+        let target = tempfile::tempdir().unwrap();
+        let recover = format!("recover {dir} --data-dir {}/new", target.path().display());
+        let recovery = jeton(&recover, "").await;
+        assert_eq!(recovery.status.success(), name != "SKIPPED", "{recovery:?}");
+        assert!(stderr_text(&recovery).contains(name), "{recovery:?}");
+
+        match original {
+            Some(content) => std::fs::write(&file, content).unwrap(),
+            None => std::fs::remove_file(&file).unwrap(),
+        }
+    }
+    assert_eq!(json(&format!("inspect {dir}"), "").await.1, 0);
+}

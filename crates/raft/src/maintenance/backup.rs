@@ -15,6 +15,7 @@ use bytes::Bytes;
 use jeton_core::backup::{self, BackupHeader};
 use jeton_core::ids::UnixMs;
 use jeton_storage::background;
+use jeton_storage::data_dir::files::STATE;
 use jeton_storage::disk::{Disk, DiskFile, check_free_space};
 use jeton_storage::encrypted_backup::Passphrase;
 use jeton_storage::state::{StateMarker, write_backup};
@@ -116,7 +117,7 @@ pub(crate) async fn create(replica: &Replica, encrypt: bool) -> io::Result<Backu
     let identity = replica.identity();
     let backup_id = NEXT_BACKUP_ID.fetch_add(1, Ordering::Relaxed);
     let name = format!("outgoing-{backup_id}.tmp");
-    let path = replica.config().data_dir.join("state").join(name);
+    let path = replica.config().data_dir.join(STATE).join(name);
     let disk = Arc::clone(replica.disk());
     let dir = replica.config().data_dir.clone();
     // The backup must leave this much space free, or the log would report a full disk.

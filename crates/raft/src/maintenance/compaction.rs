@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use jeton_core::text::error_chain;
+use jeton_storage::data_dir::files::STATE;
 use jeton_storage::state::{OVERDUE_PERCENT, StateError, UnrepairedDamage};
 use jeton_storage::{background, disk};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -459,7 +460,7 @@ fn is_damage(error: &io::Error) -> bool {
 /// snapshot transfers.
 fn remove_older_files(replica: &Replica) -> io::Result<()> {
     let Some(base) = replica.state().base() else { return Ok(()) };
-    let dir = replica.config().data_dir.join("state");
+    let dir = replica.config().data_dir.join(STATE);
     for name in replica.disk().list(&dir)? {
         // Keep a partial snapshot that is newer than the base file: it may be about to be
         // installed.

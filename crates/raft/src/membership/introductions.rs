@@ -32,7 +32,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jeton_core::planted::PlantedFault;
-use jeton_storage::boot_history::{self, PeerBoot};
+use jeton_storage::data_dir::boot_history::{self, PeerBoot};
+use jeton_storage::data_dir::files::old_copy_message;
 use jeton_storage::data_dir::{DataDir, Incarnation};
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
@@ -519,15 +520,5 @@ fn refused_copy_message(node: NodeId, address: &str) -> String {
         "this is a copy of the data directory of node {node}, which ran at {address} when the copy \
          was started. Don't start the copy again, and don't replace node {node}. If this is the \
          original, keep its directory, which may have the only current data"
-    )
-}
-
-/// Returns the error message for a node that runs on an old copy of its data directory.
-pub(crate) fn old_copy_message(node: NodeId) -> String {
-    format!(
-        "this is an old copy of the data directory of node {node}, which has run since: votes and \
-         acknowledged entries are missing here. Replace the node: remove it (jeton cluster \
-         remove {node}), and add one with an empty directory. The cluster may now refuse the \
-         node's newer directory, too, but keep that directory until the new node serves"
     )
 }

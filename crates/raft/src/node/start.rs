@@ -6,11 +6,13 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use futures::StreamExt as _;
-use jeton_storage::boot_history::BootHistory;
+use jeton_storage::data_dir::boot_history::BootHistory;
+use jeton_storage::data_dir::files::{LOG, STAMP, STATE};
 use jeton_storage::data_dir::{DataDir, DataDirError, ExpectedOwner};
 use jeton_storage::disk::Disk;
 use jeton_storage::encryption;
 use jeton_storage::log::RaftLog;
+use jeton_storage::ownership::NodeDirs;
 use openraft::errors::{InitializeError, RaftError};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -25,7 +27,7 @@ use crate::host::worker;
 use crate::leader::transfer::LeaderTransfer;
 use crate::maintenance::compaction::Compaction;
 use crate::maintenance::lost_state;
-use crate::membership::introductions::{Introductions, old_copy_message};
+use crate::membership::introductions::Introductions;
 use crate::membership::{Membership, certificate_names};
 use crate::peer::boot_ids::BootIds;
 use crate::peer::join_handler::JoinHandler;
@@ -34,9 +36,9 @@ use crate::peer::{PeerServer, RunningNode};
 use crate::read::ReadCoordinator;
 use crate::replica::Replica;
 use crate::replica::dependencies::{IncomingPeerConnections, NodeDependencies};
-use crate::replica::leader_check::{DIVERGED_MESSAGE, LeaderCheck};
+use crate::replica::leader_check::LeaderCheck;
 use crate::store::Raft;
-use crate::store::older_cluster::OlderClusterState;
+use crate::store::examination::require_startable;
 use crate::store::skipped_commands::SkippedCommands;
 use crate::types::errors::{StartError, boxed};
 use crate::types::{Member, NodeId};
@@ -187,7 +189,7 @@ impl OpenedNode {
 /// file. The file's content is not validated until the node starts.
 #[must_use]
 pub fn is_member_dir(data_dir: &Path) -> bool {
-    data_dir.join("STAMP").exists()
+    data_dir.join(STAMP).exists()
 }
 
 /// Checks `config` and the small files in the data directory `dir` as a start does, but changes
@@ -200,11 +202,14 @@ pub fn check_start(config: &NodeConfig, dir: Option<&DataDir>) -> Result<(), Sta
     bootstrap_flags(config, dir)?;
 
     let Some(dir) = dir else { return Ok(()) };
-    check_markers(dir)?;
+    require_startable(dir)?;
     SkippedCommands::check(dir, &config.skip_commands)?;
-    OlderClusterState::check(dir).map_err(boxed(StartError::DataDir))?;
-    RaftLog::check_segment_numbers(dir.disk().as_ref(), &dir.path().join("log"))
-        .map_err(boxed(StartError::Log))
+
+    // A running node may have the log and the state open, so only their names are checked.
+    let log = dir.path().join(LOG);
+    let node_dirs = NodeDirs { dir, log: &log, state: &dir.path().join(STATE) };
+    node_dirs.check_unopened().map_err(boxed(StartError::Ownership))?;
+    RaftLog::check_segment_numbers(dir.disk().as_ref(), &log).map_err(boxed(StartError::Log))
 }
 
 /// Returns the settings for forming a cluster. Fails if a new node couldn't use them.
@@ -219,19 +224,6 @@ fn bootstrap_flags(
         bootstrap::check_flags(&flags, &config.peer_addr).map_err(boxed(StartError::Bootstrap))?;
     }
     Ok(flags)
-}
-
-/// Fails if an earlier run has found that the directory must not take part in consensus again.
-fn check_markers(dir: &DataDir) -> Result<(), StartError> {
-    let Some(stamp) = dir.current_stamp() else { return Ok(()) };
-    if dir.has_diverged().map_err(boxed(StartError::DataDir))? {
-        let message = format!("{DIVERGED_MESSAGE} (see docs/operate/members.md#replace-a-node)");
-        return Err(StartError::DataDir(message.into()));
-    }
-    if dir.is_outdated().map_err(boxed(StartError::DataDir))? {
-        return Err(StartError::DataDir(old_copy_message(stamp.node).into()));
-    }
-    Ok(())
 }
 
 fn validate_config(config: &NodeConfig) -> Result<(), StartError> {
@@ -268,7 +260,7 @@ async fn open_dir(
                 DataDirError::InUse { .. } => StartError::InUse(error.into()),
                 _ => StartError::DataDir(error.into()),
             })?;
-        check_markers(&dir)?;
+        require_startable(&dir)?;
         let dir = Arc::new(dir);
 
         let disk = encryption::open(&dir, &keys, &random).map_err(|error| match error {
@@ -281,7 +273,7 @@ async fn open_dir(
     worker::run("jeton-open", open).await.map_err(StartError::Thread)?
 }
 
-/// Durably records this boot in the directory: see [`jeton_storage::boot_history`].
+/// Durably records this boot in the directory: see [`jeton_storage::data_dir::boot_history`].
 async fn record_boot(dir: &Arc<DataDir>, boot_id: u64) -> Result<BootHistory, StartError> {
     let dir = Arc::clone(dir);
     let record =

@@ -19,6 +19,7 @@ use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{ReadTables as _, TablesError};
 use jeton_core::text::error_chain;
 use jeton_core::{codec, inspect};
+use jeton_storage::data_dir::files::{LOG, RESTORE, STAMP, STATE};
 use jeton_storage::data_dir::{DataDir, DataDirError, ExpectedOwner, Stamp};
 use jeton_storage::disk::{Disk, RealDisk};
 use jeton_storage::encryption::{self, EncryptionError, OperatorKeys};
@@ -29,6 +30,7 @@ use jeton_storage::state::{
 };
 
 use crate::host::random::random;
+use crate::store::examination::{Finding, examine};
 use crate::store::skipped_commands::{SkippedCommands, is_placeholder};
 use crate::store::state_machine::MarkerMetadata;
 use crate::store::{applier, stores};
@@ -42,10 +44,6 @@ const PAGE_ROWS: usize = 1_000;
 const LOG_READ_BYTES_MAX: usize = 4 << 20;
 /// An upper bound for scans that sorts after the key of every row.
 const KEY_UPPER_BOUND: [u8; 1] = [0xff];
-/// The problem of a directory that a leader has found to be an old copy.
-const OUTDATED_PROBLEM: &str = "the directory is marked OUTDATED: it is an old copy that lacks \
-                                acknowledged writes, so no node starts in it. Use the directory \
-                                of another member if one is left";
 
 /// Why a directory can't be inspected.
 #[derive(Debug, thiserror::Error)]
@@ -235,6 +233,8 @@ pub struct Inspection {
     problems: Vec<String>,
     /// The number of problems that were repaired in the copies. The next start repairs them, too.
     repaired_count: usize,
+    /// The problems that keep a node from starting, although the log can be applied.
+    start_obstacles: Vec<String>,
     notes: Vec<String>,
 }
 
@@ -245,13 +245,13 @@ impl Inspection {
     /// # Errors
     /// [`InspectError`]. A damaged log or state is not an error: see [`Self::problems`].
     pub fn open(dir: &Path, scratch: &Path, keys: &OperatorKeys) -> Result<Self, InspectError> {
-        if !["STAMP", "RESTORE", "log"].iter().any(|name| dir.join(name).exists()) {
+        if ![STAMP, RESTORE, LOG].iter().any(|name| dir.join(name).exists()) {
             return Err(InspectError::NoNode(dir.to_owned()));
         }
 
         let locked_dir = DataDir::open(Arc::new(RealDisk), dir, ExpectedOwner::default())?;
         let disk = encryption::open_copies(&locked_dir, keys, &random)?;
-        for subdir in ["log", "state"] {
+        for subdir in [LOG, STATE] {
             copy_dir(&dir.join(subdir), &scratch.join(subdir))?;
         }
 
@@ -273,31 +273,33 @@ impl Inspection {
             skipped: SkippedCommands::default(),
             problems: Vec::new(),
             repaired_count: 0,
+            start_obstacles: Vec::new(),
             notes: plaintext_warning.iter().cloned().collect(),
             plaintext_warning,
         };
 
-        let log = dir.join("log");
-        let state = dir.join("state");
+        let log = dir.join(LOG);
+        let state = dir.join(STATE);
         let node_dirs = NodeDirs { dir: &locked_dir, log: &log, state: &state };
         match node_dirs.check_log_exists() {
-            Ok(()) => inspection.open_log(&disk, &scratch.join("log"))?,
+            Ok(()) => inspection.open_log(&disk, &scratch.join(LOG))?,
             Err(error) => inspection.problems.push(describe_ownership_error(error)?),
         }
-        inspection.open_state(&disk, &scratch.join("state"))?;
+        inspection.open_state(&disk, &scratch.join(STATE))?;
         inspection.check_consistency(&node_dirs)?;
 
-        match SkippedCommands::read(&locked_dir) {
-            Ok(skipped) => inspection.skipped = skipped,
-            Err(error) => inspection.problems.push(error.to_string()),
-        }
-
-        if locked_dir.is_outdated()? {
-            inspection.problems.push(OUTDATED_PROBLEM.to_owned());
+        // The examination reports a list that can't be read.
+        inspection.skipped = SkippedCommands::read(&locked_dir).unwrap_or_default();
+        for Finding { error, is_recoverable } in examine(&locked_dir) {
+            inspection.problems.push(error_chain(&error));
+            if is_recoverable {
+                inspection.start_obstacles.push(error_chain(&error));
+            }
         }
 
         // The messages must name the original files, not their copies.
-        for text in inspection.problems.iter_mut().chain(&mut inspection.notes) {
+        let Self { problems, start_obstacles, notes, .. } = &mut inspection;
+        for text in problems.iter_mut().chain(start_obstacles).chain(notes) {
             *text = text.replace(&*scratch.to_string_lossy(), &dir.to_string_lossy());
         }
         Ok(inspection)
@@ -435,17 +437,15 @@ impl Inspection {
         &self.problems
     }
 
-    /// Removes and returns the problem that the directory is marked as outdated.
-    pub(super) fn take_outdated_problem(&mut self) -> Option<String> {
-        let index = self.problems.iter().position(|problem| problem == OUTDATED_PROBLEM)?;
-        Some(self.problems.remove(index))
+    /// Removes and returns the problems that keep a node from starting, but have cost no data.
+    pub(super) fn take_start_obstacles(&mut self) -> Vec<String> {
+        self.problems.retain(|problem| !self.start_obstacles.contains(problem));
+        std::mem::take(&mut self.start_obstacles)
     }
 
-    /// Returns whether no data was lost: either no problem was detected, or all were repaired.
+    /// Returns whether no data was lost: each problem was repaired, or only prevents a start.
     pub(crate) fn is_complete(&self) -> bool {
-        // The files of an outdated directory are intact, and its log can be applied.
-        let damage = self.problems.iter().filter(|problem| problem.as_str() != OUTDATED_PROBLEM);
-        damage.count() == self.repaired_count
+        self.problems.len() == self.repaired_count + self.start_obstacles.len()
     }
 
     /// Returns findings that are not damage, such as leftovers of a crash that the next start

@@ -62,8 +62,8 @@ pub struct RecoveryReport {
     pub repaired: Vec<String>,
     /// A warning, if a key was given but the directory contains unencrypted files.
     pub plaintext_warning: Option<String>,
-    /// A warning, if a leader has found that the directory lacks acknowledged writes.
-    pub outdated_warning: Option<String>,
+    /// Why no node would start in the surviving directory. It may be an old copy, for example.
+    pub start_obstacles: Vec<String>,
 }
 
 /// Creates the data directory of a new cluster's first node from a stopped node's directory.
@@ -81,8 +81,8 @@ pub fn recover(
 ) -> Result<RecoveryReport, OfflineError> {
     let mut survivor = Inspection::open(from, scratch, &restore.encryption_keys)?;
     let plaintext_warning = survivor.plaintext_warning.take();
-    // An outdated directory may be the last copy, so it doesn't prevent the recovery.
-    let outdated_warning = survivor.take_outdated_problem();
+    // The directory may be the last copy, so these don't prevent the recovery.
+    let start_obstacles = survivor.take_start_obstacles();
     let detected_problems = survivor.problems().to_vec();
     if !survivor.is_complete() {
         return Err(OfflineError::NotWhole {
@@ -135,7 +135,7 @@ pub fn recover(
         clock: meta.clock,
         repaired: detected_problems,
         plaintext_warning,
-        outdated_warning,
+        start_obstacles,
         restored: restore_report,
     })
 }

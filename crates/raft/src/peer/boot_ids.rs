@@ -8,8 +8,8 @@
 use std::io;
 
 use jeton_core::planted::PlantedFault;
-use jeton_storage::boot_history::BootHistory;
 use jeton_storage::data_dir::DataDir;
+use jeton_storage::data_dir::boot_history::BootHistory;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::types::NodeId;

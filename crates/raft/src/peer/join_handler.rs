@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use jeton_core::ids::ClusterId;
 use jeton_core::level::Level;
+use jeton_storage::data_dir::init_plan::InitPlan;
 use jeton_storage::data_dir::{DataDir, DataDirError};
-use jeton_storage::init_plan::InitPlan;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

@@ -8,15 +8,11 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use jeton_storage::data_dir::DataDir;
+use jeton_storage::data_dir::files::DIVERGED_MESSAGE;
 
 use super::Replica;
 use crate::host::worker;
 use crate::types::{LogId, Vote};
-
-/// What the operator needs to know about a node whose log a leader has contradicted.
-pub(crate) const DIVERGED_MESSAGE: &str = "this node has acknowledged writes that the cluster \
-    lacks, because another member has lost data, as by a restored disk snapshot. Keep this data \
-    directory, and repeat the logouts since that loss";
 
 /// Compares the leaders' logs with this node's committed entries.
 pub(crate) struct LeaderCheck {

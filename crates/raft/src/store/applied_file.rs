@@ -31,10 +31,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use jeton_core::tables::digest::row_digest;
 use jeton_storage::data_dir::DataDir;
+use jeton_storage::data_dir::files::APPLIED;
 use jeton_storage::disk::DiskFile;
 use parking_lot::Mutex;
 
-const APPLIED_FILE_NAME: &str = "APPLIED";
 const FORMAT_VERSION: u8 = 1;
 /// The value of `stopped_at` if no entry is suspected. The entry at index 0 has no commands.
 const NO_SUSPECT: u64 = 0;
@@ -60,7 +60,7 @@ impl AppliedIndex {
 
     /// Reads the file. A missing or empty file yields an inexact index of 0.
     pub(crate) fn read_intact(dir: &DataDir) -> io::Result<Self> {
-        let file = dir.disk().open_to_read(&dir.path().join(APPLIED_FILE_NAME));
+        let file = dir.disk().open_to_read(&dir.path().join(APPLIED));
         match file.and_then(|file| file.read_all()) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
             Err(error) => Err(error),
@@ -119,7 +119,7 @@ impl AppliedFile {
     /// applying the entries that were in its log at startup.
     pub(crate) fn open(dir: &DataDir, is_replaying: bool) -> Self {
         let stored = AppliedIndex::read(dir);
-        let path = dir.path().join(APPLIED_FILE_NAME);
+        let path = dir.path().join(APPLIED);
         let existed = dir.disk().exists(&path).unwrap_or(true);
         // A missing file doesn't count here: an older release may have used the directory.
         let was_inexact = !stored.is_exact && existed;
@@ -284,7 +284,7 @@ mod tests {
         AppliedFile::open(&dir, true).advance(9, true);
         assert_eq!(AppliedIndex::read_intact(&dir).unwrap().index, 9);
 
-        let file = dir.disk().open(&dir.path().join(APPLIED_FILE_NAME)).unwrap();
+        let file = dir.disk().open(&dir.path().join(APPLIED)).unwrap();
         file.write_at(b"garbage", 0).unwrap();
         let error = AppliedIndex::read_intact(&dir).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);
@@ -306,7 +306,7 @@ mod tests {
         let disk = MemDisk::new();
         let dir = open(&disk);
         let applied_file = AppliedFile::open(&dir, true);
-        dir.disk().open(&dir.path().join(APPLIED_FILE_NAME)).unwrap().sync().unwrap();
+        dir.disk().open(&dir.path().join(APPLIED)).unwrap().sync().unwrap();
         dir.disk().sync_dir(dir.path()).unwrap();
 
         // Entry 5 causes an fsync, because the file must record that its index may be too low from

@@ -29,6 +29,7 @@ use jeton_core::command::Entry as CoreEntry;
 use jeton_core::ids::ClusterId;
 use jeton_storage::background;
 use jeton_storage::data_dir::DataDir;
+use jeton_storage::data_dir::files::APPLYING;
 use jeton_storage::disk::{Disk, DiskFile};
 use parking_lot::Mutex;
 
@@ -36,8 +37,6 @@ use super::applied_file::AppliedFile;
 use super::skipped_commands::is_placeholder;
 use crate::types::LogId;
 use crate::types::command_id::{CommandId, CommandSummary};
-
-const APPLYING_FILE_NAME: &str = "APPLYING";
 
 /// Interval at which the watchdog polls the current command.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -256,7 +255,7 @@ struct ApplyingFile {
 impl ApplyingFile {
     fn open(dir: &DataDir, last_index: Option<u64>) -> Option<Self> {
         let disk = Arc::clone(dir.disk());
-        let path = dir.path().join(APPLYING_FILE_NAME);
+        let path = dir.path().join(APPLYING);
         let Some(last_index) = last_index else {
             // There is nothing to replay. Ignore errors, because the file usually doesn't exist.
             let _ = disk.remove(&path);
@@ -425,7 +424,7 @@ mod tests {
         assert_eq!(replay(&dir, Some((7, 1))), []);
         assert_eq!(replay(&dir, Some((7, 1))), [(7, 1)]);
         assert_eq!(replay(&dir, None), [(7, 1)]);
-        assert!(!dir.disk().exists(&dir.path().join(APPLYING_FILE_NAME)).unwrap());
+        assert!(!dir.disk().exists(&dir.path().join(APPLYING)).unwrap());
         assert_eq!(replay(&dir, None), []);
     }
 

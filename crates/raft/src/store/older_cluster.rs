@@ -21,8 +21,8 @@ use std::sync::{Arc, OnceLock};
 
 use jeton_core::health::ProblemKind;
 use jeton_core::ids::ClusterId;
-use jeton_core::text::hex;
-use jeton_storage::data_dir::{DOUBLES, DataDir, YIELDED};
+use jeton_storage::data_dir::DataDir;
+use jeton_storage::data_dir::files::{read_doubles, read_yielded};
 use parking_lot::Mutex;
 
 use crate::host::worker;
@@ -40,16 +40,10 @@ pub(crate) struct OlderClusterState {
 }
 
 impl OlderClusterState {
-    /// Checks that [`Self::open`] could read its files.
-    pub(crate) fn check(dir: &DataDir) -> io::Result<()> {
-        read_older_cluster(dir)?;
-        read_doubles(dir).map(drop)
-    }
-
     /// Reads the older cluster's id from the `YIELDED` file. Removes the file if that id is in
     /// `accepted`, the clusters that the operator allows to coexist with this one.
     pub(crate) fn open(dir: &Arc<DataDir>, accepted: &[ClusterId]) -> io::Result<Self> {
-        let older_cluster = match read_older_cluster(dir)? {
+        let older_cluster = match read_yielded(dir)? {
             Some(older) if accepted.contains(&older) => {
                 // Passing `None` removes the file.
                 dir.yield_to(None).map_err(io::Error::other)?;
@@ -129,38 +123,6 @@ impl OlderClusterState {
         );
         Some(Alarm::new(ProblemKind::OlderCluster, description).with_advice(&advice))
     }
-}
-
-fn read_older_cluster(dir: &DataDir) -> io::Result<Option<ClusterId>> {
-    let file = dir.path().join(YIELDED);
-    if !dir.disk().exists(&file)? {
-        return Ok(None);
-    }
-    let bytes = dir.disk().open_to_read(&file)?.read_all()?;
-    let Some(id) = hex::decode_array(String::from_utf8_lossy(&bytes).trim()) else {
-        let message = format!(
-            "{} is damaged. It named an older cluster that this one had met: remove the file only \
-             if this is the cluster to keep",
-            file.display()
-        );
-        return Err(io::Error::new(io::ErrorKind::InvalidData, message));
-    };
-    Ok(Some(ClusterId(id)))
-}
-
-fn read_doubles(dir: &DataDir) -> io::Result<Vec<ClusterId>> {
-    let file = dir.path().join(DOUBLES);
-    if !dir.disk().exists(&file)? {
-        return Ok(Vec::new());
-    }
-    let bytes = dir.disk().open_to_read(&file)?.read_all()?;
-    let text = String::from_utf8_lossy(&bytes);
-    let doubles: Option<Vec<ClusterId>> =
-        text.lines().map(|line| hex::decode_array(line).map(ClusterId)).collect();
-    doubles.ok_or_else(|| {
-        let message = format!("{} is damaged: remove it if no older cluster runs", file.display());
-        io::Error::new(io::ErrorKind::InvalidData, message)
-    })
 }
 
 #[cfg(test)]

@@ -29,6 +29,7 @@ use jeton_core::command::{Command, Operation};
 use jeton_core::ids::ClusterId;
 use jeton_core::level::Level;
 use jeton_storage::data_dir::DataDir;
+use jeton_storage::data_dir::files::SKIPPED;
 use jeton_storage::disk;
 use jeton_storage::log::RaftLog;
 
@@ -37,8 +38,6 @@ use crate::types::command_id::{CommandId, CommandSummary, CommandToSkip};
 use crate::types::encoding::decode_record;
 use crate::types::errors::{StartError, boxed};
 use crate::types::{Entry, Payload, Proposal};
-
-const SKIPPED_FILE_NAME: &str = "SKIPPED";
 
 /// The no-op that replaces a skipped command. Raising the feature level to the lowest level changes
 /// nothing. No leader ever proposes this command, so it can be recognized as a placeholder.
@@ -71,7 +70,7 @@ pub(crate) struct SkippedCommands(BTreeSet<CommandId>);
 impl SkippedCommands {
     /// Reads the skipped commands from a data directory.
     pub(crate) fn read(dir: &DataDir) -> io::Result<Self> {
-        let file = dir.path().join(SKIPPED_FILE_NAME);
+        let file = dir.path().join(SKIPPED);
         // The stamp holds the directory's cluster id. Without it, the node has joined no cluster.
         let Some(stamp) = dir.current_stamp() else { return Ok(Self::default()) };
         if !dir.disk().exists(&file)? {
@@ -91,9 +90,8 @@ impl SkippedCommands {
         })
     }
 
-    /// Checks that the file is intact, and that the `requested` ids belong to the node's cluster.
+    /// Checks that the `requested` ids belong to the node's cluster.
     pub(crate) fn check(dir: &DataDir, requested: &[CommandToSkip]) -> Result<(), StartError> {
-        Self::read(dir).map_err(boxed(StartError::DataDir))?;
         let Some(stamp) = dir.current_stamp() else { return Ok(()) };
         requested.iter().try_for_each(|command| check_cluster(&command.id, stamp.cluster))
     }
@@ -137,12 +135,8 @@ impl SkippedCommands {
 
         if !added_commands.is_empty() {
             let lines: String = skipped.0.iter().map(|id| format!("{id}\n")).collect();
-            disk::replace(
-                dir.disk().as_ref(),
-                &dir.path().join(SKIPPED_FILE_NAME),
-                lines.as_bytes(),
-            )
-            .map_err(boxed(StartError::DataDir))?;
+            disk::replace(dir.disk().as_ref(), &dir.path().join(SKIPPED), lines.as_bytes())
+                .map_err(boxed(StartError::DataDir))?;
         }
 
         for (id, command) in added_commands {

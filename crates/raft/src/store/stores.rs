@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use jeton_core::ids::ClusterId;
 use jeton_storage::background;
+use jeton_storage::data_dir::files::{LOG, STATE};
 use jeton_storage::data_dir::{DataDir, Incarnation};
 use jeton_storage::disk::Disk;
 use jeton_storage::log::{LogOptions, LogState, RaftLog};
@@ -251,12 +252,12 @@ fn warn_of_lost_entries(log: &RaftLog, state_index: Option<u64>, applied_index: 
 }
 
 fn log_dir(config: &NodeConfig) -> PathBuf {
-    config.data_dir.join("log")
+    config.data_dir.join(LOG)
 }
 
 /// The directory of the state, and of base files that are being received.
 pub(crate) fn state_dir(config: &NodeConfig) -> PathBuf {
-    config.data_dir.join("state")
+    config.data_dir.join(STATE)
 }
 
 /// Checks that neither the log nor the state has lost data.

@@ -98,7 +98,7 @@ async fn recovery_creates_new_cluster_without_modifying_source() {
 
     let (_slot, recovery, node) = recover_and_start(&source, false).await;
     assert!(read_tree(&source.data_dir) == files_before, "the source directory was modified");
-    assert!(recovery.outdated_warning.is_some());
+    assert!(recovery.start_obstacles[0].contains("OUTDATED"));
     assert_ne!(recovery.restored.cluster, recovery.cluster);
     assert_eq!(node.cluster(), recovery.restored.cluster);
     assert!(

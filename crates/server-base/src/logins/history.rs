@@ -39,7 +39,7 @@ use jeton_core::personal_data::{self, Erasure};
 use jeton_core::reply::LoginEvent;
 use jeton_raft::{Clock, Node};
 use jeton_storage::background::{self, OnPanic};
-use jeton_storage::data_dir::LOGINS;
+use jeton_storage::data_dir::files::LOGINS;
 use jeton_storage::disk::{Disk, RealDisk};
 use jeton_wire::pb::v1;
 use parking_lot::Mutex;

@@ -17,7 +17,8 @@ use super::error::{EncryptionError, io_error};
 use super::files::{data_subdirs, is_outdated, outdated_files};
 use super::keyring::Keyring;
 use super::keys_file::KeysFile;
-use crate::data_dir::{DataDir, KEYS, LOGINS, LOGINS_KEY, LOGINS_REKEYING};
+use crate::data_dir::DataDir;
+use crate::data_dir::files::{KEYS, LOGINS, LOGINS_KEY, LOGINS_REKEYING};
 use crate::encrypted_backup::Passphrase;
 
 /// The progress of migrating a directory's files to the configured encryption.

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 use super::error::{EncryptionError, io_error};
 use super::keyring::{FILE_HEADER_BYTES, Keyring, finish_header, parse_file_id};
-use crate::data_dir::{AUDIT, DataDir};
+use crate::data_dir::DataDir;
+use crate::data_dir::files::{AUDIT, LOG, STATE};
 use crate::disk::{Disk, is_device_error};
 
 /// The magic bytes of unencrypted snapshot (`base-…`) and incremental (`redo-…`) files.
@@ -15,7 +16,7 @@ const PLAINTEXT_STATE_MAGICS: [&[u8]; 2] = [b"jetonbas", b"jetonred"];
 /// Returns the log and state directories that exist.
 pub(super) fn data_subdirs(dir: &DataDir) -> Result<Vec<PathBuf>, EncryptionError> {
     let mut subdirs = Vec::new();
-    for subdir in ["log", "state"].map(|subdir| dir.path().join(subdir)) {
+    for subdir in [LOG, STATE].map(|subdir| dir.path().join(subdir)) {
         if dir.disk().exists(&subdir).map_err(io_error("look for", &subdir))? {
             subdirs.push(subdir);
         }
@@ -83,7 +84,7 @@ fn is_plaintext(raw_disk: &dyn Disk, path: &Path, name: &str) -> io::Result<bool
 /// Returns a segment of the log whose data key is not in `keyring`.
 pub(super) fn find_segment_without_key(dir: &DataDir, keyring: &Keyring) -> Option<PathBuf> {
     let disk = dir.disk().as_ref();
-    let log_dir = dir.path().join("log");
+    let log_dir = dir.path().join(LOG);
     let lacks_key = |path: &PathBuf| {
         let file_id = read_header(disk, path).ok().flatten().and_then(|head| parse_file_id(&head));
         file_id.is_some_and(|id| keyring.cipher(&id).is_err())

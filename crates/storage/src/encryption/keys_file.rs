@@ -14,7 +14,8 @@ use zeroize::Zeroizing;
 use super::OperatorKeys;
 use super::error::{EncryptionError, io_error};
 use super::keyring::DataKey;
-use crate::data_dir::{DataDir, KEYS};
+use crate::data_dir::DataDir;
+use crate::data_dir::files::KEYS;
 use crate::disk::{DiskFile as _, tmp_path};
 use crate::encrypted_backup::{
     DecryptingReader, EncryptedFileError, EncryptingWriter, Passphrase, ScryptCost,

@@ -39,7 +39,7 @@ use std::sync::Arc;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::hmac;
 use jeton_core::ids::{SubjectId, TenantId};
-use jeton_storage::data_dir::{LOGINS_KEY, LOGINS_REKEYING};
+use jeton_storage::data_dir::files::{LOGINS_KEY, LOGINS_REKEYING};
 use jeton_storage::disk::{self, Disk};
 use jeton_storage::history::Entry;
 use zeroize::Zeroizing;

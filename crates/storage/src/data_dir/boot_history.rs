@@ -21,7 +21,8 @@ use std::io;
 
 use jeton_core::planted::PlantedFault;
 
-use crate::data_dir::{DataDir, Incarnation, LIVES};
+use crate::data_dir::files::LIVES;
+use crate::data_dir::{DataDir, Incarnation};
 use crate::disk;
 
 const MAGIC: [u8; 8] = *b"JETONLIV";

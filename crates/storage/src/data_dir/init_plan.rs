@@ -11,7 +11,8 @@ use std::io;
 
 use jeton_core::ids::ClusterId;
 
-use crate::data_dir::{DataDir, INIT};
+use crate::data_dir::DataDir;
+use crate::data_dir::files::INIT;
 use crate::disk;
 
 const MAGIC: [u8; 8] = *b"JETONINI";
