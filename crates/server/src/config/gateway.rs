@@ -110,6 +110,10 @@ impl Entry for GatewayClient {
     fn to_toml(&self) -> String {
         format_client(self, &|hash| hex::encode(&hash.0))
     }
+
+    fn without_path(&self) -> Option<Self> {
+        self.keys.is_some().then(|| Self { keys: Some(PathBuf::new()), ..self.clone() })
+    }
 }
 
 /// Formats a client as an inline TOML table. `hash` formats or redacts the hash of its secret.

@@ -1,15 +1,6 @@
 //! Chooses the settings that outlast the loss of all disks, and applies them at a restore.
 
-use super::Config;
-use super::setup::JOIN_SETTINGS;
-
-/// The way to the backups. A restore has found its own, and the old one may be gone.
-const PLACE_SETTINGS: [&str; 4] =
-    ["backup_to", "backup_s3_endpoint", "backup_s3_region", "backup_machine_role"];
-/// The settings that nobody should repeat in a new cluster.
-const OUTDATED_SETTINGS: [&str; 4] = ["client_listen", "peer_listen", "join", "skip_commands"];
-/// Stored even if it has its default, because `jeton init` has another one.
-const CHANGES_SETTING: &str = "backup_changes_every_s";
+use super::{Config, Copied, SHARING, Sharing};
 
 /// The names of the old cluster's settings, without those that the new host has set itself.
 #[derive(Debug, Default)]
@@ -24,11 +15,14 @@ impl Config {
     /// Returns a TOML line for each setting that differs from its default. One that a restore
     /// doesn't apply has an empty table in place of its value, which may be secret.
     pub(crate) fn settings_for_restore(&self) -> String {
-        let mut lines = format!("{CHANGES_SETTING} = {}\n", self.backup_changes_every_s);
-        for (key, value) in self.differences_from(&Self::default()) {
-            if key != CHANGES_SETTING && !OUTDATED_SETTINGS.contains(&key) {
-                let value = if is_restored(key) { value.as_str() } else { "{}" };
-                lines.push_str(&format!("{key} = {value}\n"));
+        let defaults = Self::default();
+        let mut lines = String::new();
+        for &Sharing { name, copied, .. } in SHARING {
+            let Some(value) = self.shown(name) else { continue };
+            let is_default = defaults.shown(name).as_ref() == Some(&value);
+            if copied == Copied::EvenDefault || (!is_default && copied != Copied::Outdated) {
+                let value = if copied.is_at_restore() { value.as_str() } else { "{}" };
+                lines.push_str(&format!("{name} = {value}\n"));
             }
         }
         lines
@@ -45,7 +39,7 @@ impl Config {
             text.parse().map_err(|_| format!("the stored settings are not TOML: {advice}"))?;
         let mut restored = RestoredSettings::default();
         for (key, value) in table.into_iter().filter(|(key, _)| !own.contains(&key.as_str())) {
-            if !is_restored(&key) || value.is_table() {
+            if !Copied::of(&key).is_at_restore() || value.is_table() {
                 restored.missing.push(key);
             } else if let Some(Err(error)) = self.set_toml(&key, &value) {
                 return Err(format!("the stored {key} {error}: give it as a flag, or {advice}"));
@@ -55,10 +49,6 @@ impl Config {
         }
         Ok(restored)
     }
-}
-
-fn is_restored(key: &str) -> bool {
-    JOIN_SETTINGS.contains(&key) && !PLACE_SETTINGS.contains(&key)
 }
 
 #[cfg(test)]

@@ -26,6 +26,9 @@ pub struct SettingError {
 
 /// A type that a setting can have.
 pub trait Setting: Sized {
+    /// Whether the value is a path, which means nothing on another host.
+    const IS_PATH: bool = false;
+
     /// Parses a value from the configuration file.
     ///
     /// # Errors
@@ -40,6 +43,16 @@ pub trait Setting: Sized {
 
     /// Formats the value as TOML.
     fn to_toml(&self) -> String;
+
+    /// Formats the value for another host, without the entries that name a local file.
+    fn to_portable_toml(&self) -> String {
+        self.to_toml()
+    }
+
+    /// Returns a text for each entry of a list, without local paths.
+    fn comparable_entries(&self) -> Vec<String> {
+        vec![self.to_toml()]
+    }
 }
 
 /// Implements `FromStr` and `Display` for an enum from a list of keywords.
@@ -105,6 +118,8 @@ scalar_settings! {
 
 /// A setting that may be left unset, in which case its value is derived from another setting.
 impl<T: Setting> Setting for Option<T> {
+    const IS_PATH: bool = T::IS_PATH;
+
     fn from_toml(value: &toml::Value) -> Result<Self, SettingError> {
         T::from_toml(value).map(Some)
     }
@@ -131,8 +146,10 @@ fn quote_input(text: &str) -> String {
 /// Implements [`Setting`] for types that are written as TOML strings. Each row has the type, its
 /// description for error messages, and a function that formats it.
 macro_rules! string_settings {
-    ($($type:ty, $want:literal, $show:expr;)*) => {$(
+    ($($type:ty, $want:literal, $show:expr $(, is_path: $is_path:literal)?;)*) => {$(
         impl Setting for $type {
+            $( const IS_PATH: bool = $is_path; )?
+
             fn from_toml(value: &toml::Value) -> Result<Self, SettingError> {
                 let text = value.as_str();
                 let text =
@@ -153,7 +170,7 @@ macro_rules! string_settings {
 }
 string_settings! {
     String, "a string", String::clone;
-    PathBuf, "a path as a string", |path| path.display().to_string();
+    PathBuf, "a path as a string", |path| path.display().to_string(), is_path: true;
     SocketAddr, "an IP address and a port, as in \"127.0.0.1:7401\"", SocketAddr::to_string;
     LogFormat, "\"text\" or \"json\"", LogFormat::to_string;
     Timing, "\"local\" or \"regions\"", Timing::to_string;
@@ -179,6 +196,11 @@ pub trait Entry: Sized {
 
     /// Formats the entry as an inline TOML table.
     fn to_toml(&self) -> String;
+
+    /// If the entry names a local file, returns a copy with an empty path in its place.
+    fn without_path(&self) -> Option<Self> {
+        None
+    }
 }
 
 /// A string field whose parse error doesn't reveal the value.
@@ -230,6 +252,15 @@ impl<T: Entry> Setting for Vec<T> {
         let entries: Vec<String> = self.iter().map(Entry::to_toml).collect();
         format!("[{}]", entries.join(", "))
     }
+
+    fn to_portable_toml(&self) -> String {
+        let portable = self.iter().filter(|entry| entry.without_path().is_none());
+        format!("[{}]", portable.map(Entry::to_toml).collect::<Vec<_>>().join(", "))
+    }
+
+    fn comparable_entries(&self) -> Vec<String> {
+        self.iter().map(|entry| entry.without_path().as_ref().unwrap_or(entry).to_toml()).collect()
+    }
 }
 
 impl Setting for Vec<String> {
@@ -251,5 +282,9 @@ impl Setting for Vec<String> {
     fn to_toml(&self) -> String {
         let items: Vec<String> = self.iter().map(|item| quoted(item)).collect();
         format!("[{}]", items.join(", "))
+    }
+
+    fn comparable_entries(&self) -> Vec<String> {
+        self.clone()
     }
 }

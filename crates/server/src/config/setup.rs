@@ -4,38 +4,18 @@ use std::ops::Range;
 
 use toml::de::DeTable;
 
-use super::{Config, KEYS, KeySource};
-
-/// The settings that a joining node takes from its cluster. None of them may run a command.
-pub(super) const JOIN_SETTINGS: &[&str] = &[
-    "access_token_keys",
-    "backup_to",
-    "backup_every_s",
-    "backup_keep",
-    "backup_changes_every_s",
-    "backup_s3_endpoint",
-    "backup_s3_region",
-    "backup_machine_role",
-    "client_tls_names",
-    "timing",
-    "heartbeat_ms",
-    "election_min_ms",
-    "election_max_ms",
-    "receiver_hosts",
-    "redis_subjects",
-];
+use super::{Config, Copied, KEYS, SHARING};
 
 impl Config {
-    /// Returns a TOML line for each setting for joining nodes that differs from its default.
+    /// Returns a TOML line for each setting for joining nodes that differs from its default. The
+    /// joining node has none of this node's files, so entries that name one are left out.
     pub(crate) fn settings_for_joiners(&self) -> String {
-        // The joining node has none of this node's files.
-        let mut config = self.clone();
-        config.access_token_keys.retain(|keys| matches!(keys.source, KeySource::Url(_)));
-
+        let defaults = Self::default();
         let mut lines = String::new();
-        for (key, value) in config.differences_from(&Self::default()) {
-            if JOIN_SETTINGS.contains(&key) {
-                lines.push_str(&format!("{key} = {value}\n"));
+        for sharing in SHARING.iter().filter(|sharing| sharing.copied.is_at_join()) {
+            let value = (sharing.portable_value)(self);
+            if value != (sharing.portable_value)(&defaults) {
+                lines.push_str(&format!("{} = {value}\n", sharing.name));
             }
         }
         lines
@@ -61,7 +41,7 @@ pub fn apply_join_settings(config: &mut Config, settings: &str) -> Result<(), St
         settings.parse().map_err(|_| format!("the cluster's settings are not TOML: {advice}"))?;
     let defaults = Config::default();
     for (key, value) in &table {
-        if JOIN_SETTINGS.contains(&key.as_str())
+        if Copied::of(key).is_at_join()
             && config.shown(key) == defaults.shown(key)
             && let Some(Err(error)) = config.set_toml(key, value)
         {
@@ -110,7 +90,7 @@ fn find_value(text: &str, key: &str) -> Option<Range<usize>> {
 }
 
 /// Parses a settings file, without checking the constraints between its settings.
-fn parse(text: &str) -> Option<Config> {
+pub(super) fn parse(text: &str) -> Option<Config> {
     let table: toml::Table = text.parse().ok()?;
     let mut config = Config::default();
     for (key, value) in &table {
@@ -147,12 +127,26 @@ mod tests {
 
     #[test]
     fn joiner_takes_only_shared_settings_and_keeps_its_own() {
-        let cluster = parse("backup_keep = 3\nheartbeat_ms = 50\nconsole = true").unwrap();
+        let cluster = parse("backup_keep = 3\nheartbeat_ms = 50\ndrain_ms = 1").unwrap();
         let settings = cluster.settings_for_joiners();
         assert_eq!(settings, "backup_keep = 3\nheartbeat_ms = 50\n");
 
         let mut joiner = parse("backup_keep = 9").unwrap();
         apply_join_settings(&mut joiner, &format!("{settings}data_dir = \"other\"")).unwrap();
         assert_eq!(Some(joiner), parse("backup_keep = 9\nheartbeat_ms = 50"));
+    }
+
+    #[test]
+    fn joiner_gets_the_oauth_settings_except_entries_with_a_local_file() {
+        let portable = "subject_issuers = [{ tenant = 'a', issuer = 'https://idp' }]\n\
+                        gateway_clients = [{ tenant = 'a', id = 'app', kind = 'public' }";
+        let cluster = format!(
+            "{portable}, {{ tenant = 'a', id = 'web', keys = '/web.json' }}]\n\
+             access_token_keys = [{{ tenant = 'a', file = '/jwks.json' }}]\n\
+             audit_log = '/audit.jsonl'"
+        );
+        let mut joiner = Config::default();
+        apply_join_settings(&mut joiner, &parse(&cluster).unwrap().settings_for_joiners()).unwrap();
+        assert_eq!(Some(joiner), parse(&format!("{portable}]")));
     }
 }

@@ -50,6 +50,11 @@ impl Entry for TokenKeys {
         let issuer = self.issuer.as_deref().map(|issuer| format!(", issuer = {}", quoted(issuer)));
         format!("{{ tenant = {tenant}, {source}{} }}", issuer.unwrap_or_default())
     }
+
+    fn without_path(&self) -> Option<Self> {
+        matches!(self.source, KeySource::File(_))
+            .then(|| Self { source: KeySource::File(PathBuf::new()), ..self.clone() })
+    }
 }
 
 /// Refuses plain HTTP beyond loopback, over which an attacker could substitute other keys.
