@@ -12,14 +12,13 @@
 
 mod access;
 mod archive;
-mod bucket;
 mod changes;
-mod destination;
 mod inventory;
 mod keys;
 mod name;
 pub mod offline;
 pub mod passphrase;
+mod place;
 mod settings;
 mod steps;
 
@@ -41,16 +40,16 @@ use tracing::{debug, warn};
 use crate::keys::KeyStore;
 use access::BackupAccess;
 use changes::{ChangesTask, Coverage, RepairBackoff, Upkeep, check_chain};
-use destination::Destination;
 use inventory::{BackupCheckResult, Inventory};
 use keys::BackupKeys;
 use name::BackupName;
 use offline::OperatorKeys;
 use passphrase::TypedPassphrase;
+use place::PlaceError;
 use steps::StepRunner;
 
 pub(crate) use archive::BackupStorage;
-pub use bucket::{bucket_options, bucket_variables, merge_bucket_variables};
+pub use place::bucket::{bucket_options, bucket_variables, merge_bucket_variables};
 pub(crate) use settings::BackupSettings;
 
 /// The pause before each further round of backups, and before a new leader's first one.
@@ -119,10 +118,10 @@ impl Backups {
     ) -> Result<Option<Self>, (&'static str, String)> {
         let step_runner = StepRunner::new(Arc::clone(metrics));
         let coverage = Arc::new(Coverage::new(Arc::clone(metrics)));
-        Ok(Destination::from_settings(&settings)?.map(|destination| Self {
+        Ok(place::open(&settings)?.map(|place| Self {
             interval: DurationMs::from_secs(settings.every_s),
             access: BackupAccess {
-                storage: BackupStorage::new(destination, data_dir, step_runner.clone()),
+                storage: BackupStorage::new(place, data_dir, step_runner.clone()),
                 keys: BackupKeys { passphrase: TypedPassphrase::default(), node_keys: keys },
                 settings,
                 key_store,
@@ -233,7 +232,7 @@ impl Backups {
         let previous = self.inventory.newest_verified(Duration::MAX);
         let list_result = self.access.storage.list(node.cluster()).await;
         // If the bucket no longer exists, the backups that were known are gone, too.
-        if list_result.as_ref().is_err_and(|error| bucket::is_missing_bucket_error(error)) {
+        if matches!(list_result, Err(PlaceError::MissingBucket(_))) {
             self.inventory = Inventory::default();
         }
         let result = list_result.map(|listing| self.inventory.update(listing));
@@ -242,7 +241,7 @@ impl Backups {
         if newest != previous {
             self.coverage.lose_backup(newest.map(|name| name.started_at));
         }
-        result
+        Ok(result?)
     }
 
     /// Returns a backup that is younger than `backup_every_s`, can be decrypted with the current

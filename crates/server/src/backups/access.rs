@@ -6,10 +6,9 @@ use jeton_raft::Node;
 use jeton_server_base::files::text;
 
 use super::archive::BackupStorage;
-use super::destination::Destination;
 use super::keys::BackupKeys;
 use super::passphrase::TypedPassphrase;
-use super::{BackupError, BackupSettings, to_backup_error};
+use super::{BackupError, BackupSettings, place, to_backup_error};
 use crate::keys::KeyStore;
 
 /// The storage and the keys for backups. Each task has its own copy, and reloads it by itself.
@@ -32,10 +31,9 @@ impl BackupAccess {
         }
 
         let settings = BackupSettings { stored_variables, ..self.settings.clone() };
-        let destination = Destination::from_settings(&settings)
-            .map_err(|(key, problem)| format!("{key} {problem}"))?;
-        if let Some(destination) = destination {
-            self.storage.set_destination(destination);
+        let place = place::open(&settings).map_err(|(key, problem)| format!("{key} {problem}"))?;
+        if let Some(place) = place {
+            self.storage.set_place(place);
         }
         self.settings = settings;
         Ok(())

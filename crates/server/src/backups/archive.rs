@@ -1,4 +1,4 @@
-//! Writes, reads and deletes the backups at a [`Destination`]. Each step has a deadline, and leaves
+//! Writes, reads and deletes the backups at a [`Place`]. Each step has a deadline, and leaves
 //! enough disk space for the node's log and base files (the snapshots of its state).
 //!
 //! What a crash leaves behind depends on when it happens:
@@ -22,6 +22,7 @@ use std::fmt::Display;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,7 +32,7 @@ use jeton_core::ids::{ClusterId, DurationMs};
 use jeton_raft::Node;
 use jeton_server_base::calls::local_state::catch_up;
 use jeton_storage::background;
-use jeton_storage::disk::{Disk as _, RealDisk, check_free_space, remove_if_exists};
+use jeton_storage::disk::{Disk as _, RealDisk, check_free_space};
 use jeton_storage::encrypted_backup::HEADER_BYTES;
 use jeton_storage::log::LogOptions;
 use jeton_tls::waiting::run_detached;
@@ -39,18 +40,17 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tracing::info;
 
-use super::destination::Destination;
 use super::inventory::{BackupCheckResult, BackupVersions};
 use super::keys::BackupKeys;
 use super::name::BackupName;
 use super::offline::{self, BackupDownload, OfflineError, RestoreOptions, VerifiedBackup};
-use super::steps::{BACKUP_THREAD_NAME, StepRunner};
+use super::place::folder::{PARTIAL_SUFFIX, create_private_dir};
+use super::place::{Download, Place, PlaceError, StoredFile};
+use super::steps::{BACKUP_THREAD_NAME, NO_TRANSFER, StepRunner};
 use super::{BackupError, to_backup_error};
 
 pub(super) use changes::PendingChanges;
 
-/// The end of a file's name until the file is complete.
-pub(super) const PARTIAL_SUFFIX: &str = ".partial";
 /// Timeout for the read barrier before a backup.
 const READ_BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The directory reserved for uploads, downloads and trial restores.
@@ -58,8 +58,6 @@ const SCRATCH_DIR: &str = "backup-scratch.tmp";
 /// Disk space for a trial restore, as a multiple of the backup size. It covers a base file and a
 /// checkpoint.
 const TRIAL_SPACE_FACTOR: u64 = 3;
-/// The byte count for a step that transfers almost no data, and so gets the shortest timeout.
-const NO_TRANSFER: u64 = 0;
 
 /// The chunks of a file, in order. An error ends the stream.
 type ChunkReceiver = mpsc::Receiver<io::Result<Bytes>>;
@@ -67,72 +65,38 @@ type ChunkReceiver = mpsc::Receiver<io::Result<Bytes>>;
 /// Provides access to the backups that are stored in a folder or a bucket.
 #[derive(Clone)]
 pub(crate) struct BackupStorage {
-    destination: Destination,
+    place: Arc<dyn Place>,
     data_dir: PathBuf,
     scratch_dir: PathBuf,
     pub(super) step_runner: StepRunner,
 }
 
 impl BackupStorage {
-    pub(super) fn new(destination: Destination, data_dir: &Path, step_runner: StepRunner) -> Self {
+    pub(super) fn new(place: Arc<dyn Place>, data_dir: &Path, step_runner: StepRunner) -> Self {
         Self {
-            destination,
+            place,
             data_dir: data_dir.to_owned(),
             scratch_dir: data_dir.join(SCRATCH_DIR),
             step_runner,
         }
     }
 
-    pub(super) fn set_destination(&mut self, destination: Destination) {
-        self.destination = destination;
+    pub(super) fn set_place(&mut self, place: Arc<dyn Place>) {
+        self.place = place;
     }
 
-    /// Lists at least the files whose names start with `prefix`, each with its version.
-    async fn list_files(&self, prefix: &str) -> Result<Vec<(String, String)>, BackupError> {
-        match &self.destination {
-            Destination::Bucket(bucket) => {
-                self.step_runner.run_bucket_io(NO_TRANSFER, bucket.list(prefix)).await
-            }
-            Destination::Folder(folder) => self.run_on_path(folder, list_folder).await,
-        }
+    /// Lists the files whose names start with `prefix`, which may begin with a folder.
+    async fn list_files(&self, prefix: &str) -> Result<Vec<StoredFile>, PlaceError> {
+        self.place.list(&self.step_runner, prefix, None).await
     }
 
-    /// Lists at least the files whose names start with `prefix` and sort after `after`, each with
-    /// its size. `prefix` may begin with a folder.
-    async fn list_sizes(
-        &self,
-        prefix: &str,
-        after: Option<String>,
-    ) -> Result<Vec<(String, u64)>, BackupError> {
-        let root = match &self.destination {
-            Destination::Folder(root) => root,
-            Destination::Bucket(bucket) => {
-                let list = bucket.list_sizes(prefix, after.as_deref());
-                return self.step_runner.run_bucket_io(NO_TRANSFER, list).await;
-            }
-        };
-
-        let prefix = prefix.to_owned();
-        self.run_on_path(root, move |root| {
-            let folder = prefix.trim_end_matches(|character: char| character != '/');
-            list_names(&root.join(folder))?
-                .into_iter()
-                .map(|name| format!("{folder}{name}"))
-                .filter(|name| name.starts_with(&prefix) && Some(name) > after.as_ref())
-                .map(|name| listed_size(&root.join(&name)).map(|bytes| (name, bytes)))
-                .collect()
-        })
-        .await
-    }
-
-    pub(super) async fn list(&self, cluster: ClusterId) -> Result<BackupVersions, BackupError> {
-        let files = self.list_files(&BackupName::prefix(cluster)).await?;
+    pub(super) async fn list(&self, cluster: ClusterId) -> Result<BackupVersions, PlaceError> {
         let mut backups = BackupVersions::new();
-        for (file_name, version) in files {
-            if let Some(name) = BackupName::parse(&file_name)
+        for file in self.list_files(&BackupName::prefix(cluster)).await? {
+            if let Some(name) = BackupName::parse(&file.name)
                 && name.cluster == cluster
             {
-                backups.insert(name, version);
+                backups.insert(name, file.version);
             }
         }
         Ok(backups)
@@ -140,14 +104,7 @@ impl BackupStorage {
 
     pub(super) async fn remove(&self, name: impl Display) -> Result<(), BackupError> {
         let name = name.to_string();
-        match &self.destination {
-            Destination::Bucket(bucket) => {
-                self.step_runner.run_bucket_io(NO_TRANSFER, bucket.remove(&name)).await
-            }
-            Destination::Folder(folder) => {
-                self.run_on_path(&folder.join(name), |file| remove_if_exists(&RealDisk, file)).await
-            }
-        }
+        Ok(self.place.remove(&self.step_runner, &name).await?)
     }
 
     /// Makes a backup, stores it, and reads it back.
@@ -157,8 +114,8 @@ impl BackupStorage {
         name: BackupName,
         keys: &BackupKeys,
     ) -> Result<BackupCheckResult, BackupError> {
-        let (created, check_result) = match &self.destination {
-            Destination::Folder(folder) => {
+        let (created, check_result) = match self.place.local_dir() {
+            Some(folder) => {
                 // `create_backup` verifies the file in its final location, so no second read is
                 // needed.
                 let created_backup = self.create_backup(node, folder, name, keys).await?;
@@ -169,16 +126,14 @@ impl BackupStorage {
                 };
                 (created_backup, check_result)
             }
-            Destination::Bucket(bucket) => {
+            None => {
                 let upload = async {
                     let created_backup =
                         self.create_backup(node, &self.scratch_dir, name, keys).await?;
                     let name = name.to_string();
                     let path = self.scratch_dir.join(&name);
                     let file = self.run_on_path(&path, |path| RealDisk.open_to_read(path)).await?;
-                    self.step_runner
-                        .run_bucket_io(created_backup.bytes, bucket.put(&name, file))
-                        .await?;
+                    self.place.put(&self.step_runner, &name, file).await?;
                     Ok(created_backup)
                 };
                 let created_backup = self.with_scratch(upload).await?;
@@ -228,14 +183,17 @@ impl BackupStorage {
 
     /// Reads enough of a stored file to find its key.
     async fn fetch_header(&self, name: &str) -> Result<Vec<u8>, BackupError> {
-        match &self.destination {
-            Destination::Bucket(bucket) => {
-                self.step_runner
-                    .run_bucket_io(NO_TRANSFER, bucket.read_prefix(name, HEADER_BYTES))
-                    .await
+        let mut chunks = self.place.get(&self.step_runner, name).await?.chunks;
+        let read = async {
+            let mut header = Vec::new();
+            while header.len() < HEADER_BYTES
+                && let Some(chunk) = chunks.next().await
+            {
+                header.extend_from_slice(&chunk?);
             }
-            Destination::Folder(folder) => self.run_on_path(&folder.join(name), read_header).await,
-        }
+            Ok(header)
+        };
+        self.step_runner.run(name, NO_TRANSFER, read).await
     }
 
     /// Restores a backup into the scratch directory as an operator would, then deletes the restored
@@ -344,18 +302,14 @@ impl BackupStorage {
         name: impl Display,
     ) -> Result<(PathBuf, u64), BackupError> {
         let name = name.to_string();
-        let bucket = match &self.destination {
-            Destination::Bucket(bucket) => bucket,
-            Destination::Folder(folder) => {
-                let file = folder.join(name);
-                let bytes =
-                    self.run_on_path(&file, |file| RealDisk.open_to_read(file)?.len()).await?;
-                return Ok((file, bytes));
-            }
-        };
+        if let Some(folder) = self.place.local_dir() {
+            let file = folder.join(name);
+            let bytes = self.run_on_path(&file, |file| RealDisk.open_to_read(file)?.len()).await?;
+            return Ok((file, bytes));
+        }
 
-        let (bytes, mut download) =
-            self.step_runner.run_bucket_io(NO_TRANSFER, bucket.get(&name)).await?;
+        let Download { bytes, chunks: mut download } =
+            self.place.get(&self.step_runner, &name).await?;
         self.check_free_space(node_reserve_bytes, &self.scratch_dir, bytes).await?;
 
         // This task receives the chunks, and a separate thread writes them to the file.
@@ -444,44 +398,6 @@ fn check_space_with_reserve(
     let reserved_bytes = if is_same_device { node_reserve_bytes } else { 0 };
     check_free_space(&RealDisk, dir, bytes.saturating_add(reserved_bytes))
         .map_err(|error| io::Error::other(format!("no space for a backup{location_hint}: {error}")))
-}
-
-/// Lists the files in a folder, each with an opaque version string made of its size and
-/// modification time.
-fn list_folder(folder: &Path) -> io::Result<Vec<(String, String)>> {
-    let with_version = |name: String| {
-        let version = folder
-            .join(&name)
-            .metadata()
-            .map(|metadata| (metadata.len(), metadata.mtime(), metadata.mtime_nsec()));
-        (name, format!("{version:?}"))
-    };
-    Ok(list_names(folder)?.into_iter().map(with_version).collect())
-}
-
-/// Returns the size of a listed file, or 0 if it has vanished since.
-fn listed_size(file: &Path) -> io::Result<u64> {
-    match file.metadata() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-        result => Ok(result?.len()),
-    }
-}
-
-/// Lists the names in a folder, which may be missing.
-fn list_names(folder: &Path) -> io::Result<Vec<String>> {
-    match RealDisk.list(folder) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        listed => listed,
-    }
-}
-
-/// Creates a directory that only this user may open. An existing one keeps its permissions.
-fn create_private_dir(dir: &Path) -> io::Result<()> {
-    if !RealDisk.exists(dir)? {
-        RealDisk.create_dir_all(dir)?;
-        RealDisk.make_private(dir)?;
-    }
-    Ok(())
 }
 
 /// Creates the directory for a new backup, and removes old partial files of earlier attempts.

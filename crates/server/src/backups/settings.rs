@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use super::destination::Destination;
+use super::place;
 
 /// The node's `backup_*` settings.
 #[derive(Clone, Default)]
@@ -33,6 +33,6 @@ pub(crate) struct BackupSettings {
 impl BackupSettings {
     /// Validates the settings. Returns the name of an invalid setting, and the error message.
     pub(crate) fn validation_error(&self) -> Option<(&'static str, String)> {
-        Destination::from_settings(self).err()
+        place::open(self).err()
     }
 }

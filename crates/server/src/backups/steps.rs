@@ -13,12 +13,15 @@ use jeton_tls::waiting::run_detached;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
-use super::bucket::BYTES_PER_SECOND_MIN;
 use super::{BackupError, to_backup_error};
 
 /// The name of the threads that do backup I/O. `run_detached` limits how many threads with one name
 /// may be blocked at a time.
 pub(super) const BACKUP_THREAD_NAME: &str = "backups";
+/// The byte count for a step that transfers almost no data, and so gets the shortest timeout.
+pub(super) const NO_TRANSFER: u64 = 0;
+/// Minimum throughput. Slower transfers time out.
+pub(super) const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
 /// How often a backup operation that is still running is logged. The same duration, plus the time
 /// to transfer the operation's bytes, is how long the operation is expected to take.
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(30);
@@ -78,7 +81,8 @@ impl StepRunner {
         self.run("the bucket in backup_to", bytes, step).await
     }
 
-    async fn run<T>(
+    /// Runs a step that waits for `storage`. The timeout grows with the estimated `bytes`.
+    pub(super) async fn run<T>(
         &self,
         storage: &str,
         bytes: u64,

@@ -13,13 +13,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use jeton_core::ids::{ClusterId, UnixMs};
-use jeton_raft::{Node, stream_file};
+use jeton_raft::Node;
 use jeton_storage::disk::{Disk as _, DiskFile, RealDisk, remove_if_exists};
 
-use super::{
-    BackupStorage, NO_TRANSFER, PARTIAL_SUFFIX, create_private_dir, list_names, save_download,
-};
-use crate::backups::destination::Destination;
+use super::{BackupStorage, NO_TRANSFER, create_private_dir};
 use crate::backups::keys::BackupKeys;
 use crate::backups::offline::{ChangeKey, ChangeSpan, WrittenChanges};
 use crate::backups::{BackupError, to_backup_error};
@@ -51,8 +48,10 @@ impl BackupStorage {
     ) -> Result<Vec<(ChangeSpan, u64)>, BackupError> {
         let folder = ChangeSpan::folder(cluster);
         let after = index_min.map(|index| format!("{folder}{index:020}"));
-        let files = self.list_sizes(&folder, after).await?.into_iter();
-        Ok(files.filter_map(|(name, bytes)| Some((ChangeSpan::parse(&name)?, bytes))).collect())
+        let files = self.place.list(&self.step_runner, &folder, after.as_deref()).await?;
+        let spans =
+            files.iter().filter_map(|file| Some((ChangeSpan::parse(&file.name)?, file.bytes)));
+        Ok(spans.collect())
     }
 
     /// Lists all files in a cluster's folder of change files. The names begin with that folder.
@@ -60,12 +59,8 @@ impl BackupStorage {
         &self,
         cluster: ClusterId,
     ) -> Result<Vec<String>, BackupError> {
-        let prefix = ChangeSpan::folder(cluster);
-        let Destination::Folder(folder) = &self.destination else {
-            return Ok(self.list_files(&prefix).await?.into_iter().map(|(name, _)| name).collect());
-        };
-        let names = self.run_on_path(&folder.join(&prefix), list_names).await?;
-        Ok(names.iter().map(|name| format!("{prefix}{name}")).collect())
+        let files = self.list_files(&ChangeSpan::folder(cluster)).await?;
+        Ok(files.into_iter().map(|file| file.name).collect())
     }
 
     /// Returns whether a stored change file is encrypted as new ones are.
@@ -116,24 +111,12 @@ impl BackupStorage {
         node: &Node,
         pending: &PendingChanges,
     ) -> Result<(), BackupError> {
-        let span = pending.written.span;
-        let name = span.to_string();
-        let file = Arc::clone(&pending.file);
-        let bytes = pending.bytes;
-        let root = match &self.destination {
-            Destination::Folder(root) => root,
-            Destination::Bucket(bucket) => {
-                return self.step_runner.run_bucket_io(bytes, bucket.put(&name, file)).await;
-            }
-        };
-
-        let folder = root.join(ChangeSpan::folder(span.cluster));
-        self.run_on_path(root, create_private_dir).await?;
-        self.check_free_space(node.needed_space(), root, bytes).await?;
-        let target = root.join(&name);
-        let copy = move || copy_into_folder(file, &folder, &target);
-        let result = self.step_runner.run_file_io(root, bytes, copy).await?;
-        result.map_err(|error| format!("{}: {error}", root.join(name).display()))
+        if let Some(folder) = self.place.local_dir() {
+            self.run_on_path(folder, create_private_dir).await?;
+            self.check_free_space(node.needed_space(), folder, pending.bytes).await?;
+        }
+        let name = pending.written.span.to_string();
+        Ok(self.place.put(&self.step_runner, &name, Arc::clone(&pending.file)).await?)
     }
 }
 
@@ -142,18 +125,4 @@ fn create_unlinked(path: &Path) -> io::Result<Arc<dyn DiskFile>> {
     let file = RealDisk.create_new(path)?;
     RealDisk.remove(path)?;
     Ok(file)
-}
-
-/// Copies `source` to the file `target` in `folder`, which appears whole or not at all.
-fn copy_into_folder(source: Arc<dyn DiskFile>, folder: &Path, target: &Path) -> io::Result<()> {
-    create_private_dir(folder)?;
-    let mut partial = target.to_owned();
-    partial.as_mut_os_string().push(PARTIAL_SUFFIX);
-    remove_if_exists(&RealDisk, &partial)?;
-
-    let bytes = source.len()?;
-    save_download(stream_file(source, bytes)?, &partial, bytes)?;
-    RealDisk.open(&partial)?.sync()?;
-    RealDisk.rename(&partial, target)?;
-    RealDisk.sync_dir(folder)
 }

@@ -7,9 +7,8 @@ use chrono::DateTime;
 use jeton_core::ids::{ClusterId, UnixMs};
 use jeton_core::text::hex;
 
-use super::{BackupStorage, NO_TRANSFER, list_names};
+use super::{BackupStorage, StoredFile};
 use crate::backups::BackupError;
-use crate::backups::destination::Destination;
 use crate::backups::name::{BackupName, NAME_PREFIX};
 use crate::backups::offline::ChangeSpan;
 
@@ -58,7 +57,7 @@ impl BackupStorage {
                 ids.into_iter().map(|id| (id, BTreeMap::new())).collect()
             }
         };
-        for (name, bytes) in self.list_sizes(NAME_PREFIX, None).await? {
+        for StoredFile { name, bytes, .. } in self.list_files(NAME_PREFIX).await? {
             if let Some(name) = BackupName::parse(&name)
                 && wanted.is_none_or(|id| id == name.cluster)
             {
@@ -79,12 +78,7 @@ impl BackupStorage {
 
     async fn list_clusters_with_changes(&self) -> Result<Vec<ClusterId>, BackupError> {
         let prefix = ChangeSpan::FOLDER_PREFIX;
-        let names = match &self.destination {
-            Destination::Bucket(bucket) => {
-                self.step_runner.run_bucket_io(NO_TRANSFER, bucket.list_folders(prefix)).await?
-            }
-            Destination::Folder(folder) => self.run_on_path(folder, list_names).await?,
-        };
+        let names = self.place.list_folders(&self.step_runner, prefix).await?;
         let ids = names.iter().filter_map(|name| hex::decode_array(name.strip_prefix(prefix)?));
         Ok(ids.map(ClusterId).collect())
     }

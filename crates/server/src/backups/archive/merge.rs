@@ -13,7 +13,6 @@ use tokio::sync::watch;
 
 use super::clusters::StoredCluster;
 use super::{BackupStorage, create_private_dir};
-use crate::backups::destination::Destination;
 use crate::backups::keys::BackupKeys;
 use crate::backups::name::BackupName;
 use crate::backups::offline::{
@@ -277,7 +276,7 @@ impl BackupStorage {
         keys: &BackupKeys,
     ) -> Result<Result<OpenedBackup, SkipReason>, BackupError> {
         // The header shows a wrong passphrase, which saves the download.
-        if matches!(self.destination, Destination::Bucket(_)) {
+        if self.place.local_dir().is_none() {
             let check_result = self.check_key(name, keys).await?;
             if !check_result.may_be_restorable() {
                 return Ok(Err(SkipReason::Unusable(format!("{name} {check_result}"))));

@@ -12,13 +12,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use jeton_core::ids::ClusterId;
-use jeton_storage::disk::{self, Disk as _, DiskFile, RealDisk};
+use jeton_storage::disk::{Disk as _, DiskFile, RealDisk};
 use jeton_storage::encrypted_backup::{
     DecryptingReader, EncryptedFileError, EncryptingWriter, Passphrase, ScryptCost,
 };
 
-use super::{BackupStorage, NO_TRANSFER, create_private_dir};
-use crate::backups::destination::Destination;
+use super::{BackupStorage, StoredFile};
 use crate::backups::name::BackupName;
 use crate::backups::{BackupError, to_backup_error};
 
@@ -77,7 +76,7 @@ impl BackupStorage {
     ) -> Result<BTreeMap<u64, String>, BackupError> {
         let prefix = name_prefix(cluster);
         let files = self.list_files(&prefix).await?;
-        let numbered = files.into_iter().filter_map(|(name, _)| {
+        let numbered = files.into_iter().filter_map(|StoredFile { name, .. }| {
             let number = name.strip_prefix(prefix.as_str())?.parse::<u64>().ok()?;
             Some((number, name))
         });
@@ -112,16 +111,7 @@ impl BackupStorage {
         let salt = jeton_pki::random_secret().map_err(to_backup_error)?;
         let write = move |path: &Path| encrypt(path, &content, &passphrase, salt);
         let file = self.run_on_path(&self.scratch_dir.join(name), write).await?;
-        match &self.destination {
-            Destination::Bucket(bucket) => {
-                self.step_runner.run_bucket_io(NO_TRANSFER, bucket.put(name, file)).await
-            }
-            Destination::Folder(folder) => {
-                self.run_on_path(folder, create_private_dir).await?;
-                let copy = move |path: &Path| disk::replace(&RealDisk, path, &file.read_all()?);
-                self.run_on_path(&folder.join(name), copy).await
-            }
-        }
+        Ok(self.place.put(&self.step_runner, name, file).await?)
     }
 }
 
@@ -153,15 +143,17 @@ fn decrypt(path: &Path, passphrase: &Passphrase) -> io::Result<Option<String>> {
 #[cfg(test)]
 mod tests {
     use jeton_core::ids::UnixMs;
+    use jeton_storage::disk;
 
     use super::*;
+    use crate::backups::place::folder::Folder;
     use crate::backups::steps::StepRunner;
 
     #[tokio::test]
     async fn newest_settings_of_each_passphrase_return_and_a_bad_file_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let destination = Destination::Folder(dir.path().to_owned());
-        let storage = BackupStorage::new(destination, dir.path(), StepRunner::new(Arc::default()));
+        let place = Arc::new(Folder(dir.path().to_owned()));
+        let storage = BackupStorage::new(place, dir.path(), StepRunner::new(Arc::default()));
         let cluster = ClusterId([7; 16]);
         let backup = BackupName::new(cluster, UnixMs(0)).to_string();
         let old = Passphrase::new(b"old".to_vec()).unwrap();

@@ -1,21 +1,16 @@
 //! Access to stored backups from `jeton init`, which has no node. It never changes a backup.
 
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use jeton_core::ids::ClusterId;
-use jeton_storage::disk::{Disk as _, RealDisk};
-use rustix::fs::{Access, access};
 
-use super::{BackupStorage, create_private_dir};
-use crate::backups::destination::Destination;
+use super::BackupStorage;
 use crate::backups::keys::BackupKeys;
-use crate::backups::name::NAME_PREFIX;
 use crate::backups::offline::OperatorKeys;
 use crate::backups::passphrase::TypedPassphrase;
 use crate::backups::steps::StepRunner;
-use crate::backups::{BackupError, BackupSettings};
+use crate::backups::{BackupError, BackupSettings, place};
 
 impl BackupStorage {
     /// Returns `None` if no destination is configured. Downloads go below `work_dir`.
@@ -23,23 +18,14 @@ impl BackupStorage {
         settings: &BackupSettings,
         work_dir: &Path,
     ) -> Result<Option<Self>, BackupError> {
-        let destination = Destination::from_settings(settings)
-            .map_err(|(key, problem)| format!("{key} {problem}"))?;
+        let place = place::open(settings).map_err(|(key, problem)| format!("{key} {problem}"))?;
         let step_runner = StepRunner::new(Arc::default());
-        Ok(destination.map(|destination| Self::new(destination, work_dir, step_runner)))
+        Ok(place.map(|place| Self::new(place, work_dir, step_runner)))
     }
 
     /// Lists the bucket, or creates the folder and checks that this user may write to it.
     pub(crate) async fn test_access(&self) -> Result<(), BackupError> {
-        let Destination::Folder(folder) = &self.destination else {
-            return self.list_files(NAME_PREFIX).await.map(drop);
-        };
-        self.run_on_path(folder, |folder| {
-            create_private_dir(folder)?;
-            RealDisk.list(folder)?;
-            access(folder, Access::WRITE_OK).map_err(io::Error::from)
-        })
-        .await
+        Ok(self.place.test_access(&self.step_runner).await?)
     }
 
     /// Returns whether `cluster` has an intact backup that is encrypted with `passphrase`.

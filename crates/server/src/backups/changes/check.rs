@@ -36,8 +36,8 @@ mod tests {
     use jeton_storage::disk::{Disk as _, RealDisk};
 
     use super::*;
-    use crate::backups::destination::Destination;
     use crate::backups::offline::ChangeSpan;
+    use crate::backups::place::folder::Folder;
     use crate::backups::steps::StepRunner;
 
     const WHOLE: Option<&str> = Some("rows");
@@ -64,7 +64,7 @@ mod tests {
         coverage.record_size(spans[2], 4);
         coverage.extend(0, 12, UnixMs(1));
         coverage.set_backup(Some(5));
-        let folder = Destination::Folder(dir.path().to_owned());
+        let folder = Arc::new(Folder(dir.path().to_owned()));
         let storage = BackupStorage::new(folder, dir.path(), StepRunner::for_changes());
         check_chain(&storage, cluster, &coverage).await.unwrap();
         coverage.has_gap_after(5)

@@ -12,10 +12,10 @@ use tracing::{debug, info};
 use super::RETENTION;
 use super::coverage::Coverage;
 use crate::backups::access::BackupAccess;
-use crate::backups::archive::PARTIAL_SUFFIX;
 use crate::backups::inventory::Inventory;
 use crate::backups::name::BackupName;
 use crate::backups::offline::ChangeSpan;
+use crate::backups::place::folder::PARTIAL_SUFFIX;
 use crate::backups::{BackupError, FAILURE_BACKOFF_MAX, TRIAL_RESTORE_INTERVAL};
 
 /// The number of files that one round deletes, so that a backlog can't delay a full backup.

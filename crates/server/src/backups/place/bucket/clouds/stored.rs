@@ -90,7 +90,7 @@ pub fn merge_bucket_variables(
 
 impl Environment {
     /// Completes the variables as [`merge_bucket_variables`] describes.
-    pub(in crate::backups::bucket) fn with_stored(
+    pub(in crate::backups::place::bucket) fn with_stored(
         mut self,
         stored: &BTreeMap<String, String>,
     ) -> Self {
