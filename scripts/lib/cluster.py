@@ -18,17 +18,19 @@ from .ports import free_ports
 NODE_TIMEOUT_S = 60
 
 
+def server_command(program: str | Path, data_dir: str | Path, client: str, peer: str) -> list[str]:
+    """Returns the command line of one node."""
+    addresses = [f"--client-listen={client}", f"--peer-listen={peer}"]
+    return [str(program), "server", f"--data-dir={data_dir}", *addresses]
+
+
 def server_commands(
     program: str | Path, directory: Path, clients: Sequence[str], peers: Sequence[str]
 ) -> list[list[str]]:
     """Returns the command lines of nodes that form a new cluster at these addresses."""
     return [
         [
-            str(program),
-            "server",
-            f"--data-dir={directory / f'node-{number}'}",
-            f"--client-listen={client}",
-            f"--peer-listen={peer}",
+            *server_command(program, directory / f"node-{number}", client, peer),
             f"--bootstrap-expect={len(peers)}",
             f"--join={','.join(peers)}",
         ]

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from .cluster import call, server_commands
+from .cluster import call, server_command, server_commands
 from .ports import free_ports
 from .sandbox import Failed, Process, Sandbox
 
@@ -151,8 +151,7 @@ class Disaster:
         restore = ["backup", "restore", "latest.backup", f"--keep-logins-as-of={until_ms}"]
         restore += ["--data-dir=restored", f"--client-address={client}", f"--peer-address={peer}"]
         self._jeton(*restore, *self._key_flags)
-        node = ["--data-dir=restored", f"--client-listen={client}", f"--peer-listen={peer}"]
-        self._sandbox.start(self._program, "server", *node, *self._flags)
+        self._sandbox.start(*server_command(self._program, "restored", client, peer), *self._flags)
         wait_for("the restored node serves", lambda: call(client, "readyz"))
         return until_ms / 1000
 

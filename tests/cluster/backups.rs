@@ -12,12 +12,12 @@ use jeton_client::{
     Acquisition, Check, Consumed, Consumption, Fence, Issued, NewFamily, NewLease, NewRecord,
     Refusal, Rotation, Seen, Tenant, UnixMs, Validation, digest,
 };
+use jeton_nodes::node::NodePlace;
 use tokio::time::Instant;
 
 use crate::load::RotationLoad;
 use crate::restored_node::{
-    KEEP_CONFIRMATION, back_up, connect_when_ready, free_port, jeton, json, path_str, restore,
-    start_node,
+    KEEP_CONFIRMATION, back_up, connect_when_ready, jeton, json, path_str, restore, start_node,
 };
 use crate::world::{CALL_TIMEOUT, CLIENT, STARTUP_TIMEOUT, TENANT, TestWorld, rotate_context};
 
@@ -194,11 +194,12 @@ async fn restore_does_not_revive_tokens_that_were_revoked_after_the_backup() -> 
     ensure!(matches!(validate(&restored_tenant, &new_family).await?, Validation::Active(_)));
 
     // Empty nodes can join, but a node of the old cluster can't.
-    let endpoint = free_port()?;
-    let peer = free_port()?;
     let home = folder.path().join("second");
     std::fs::create_dir_all(&home)?;
-    let mut second_node = start_node(&home.join("data"), &endpoint, &peer, &home.join("log"))?;
+    let place = NodePlace::new(home.join("data"))?;
+    let endpoint = place.endpoint();
+    let peer = place.peer.to_string();
+    let mut second_node = start_node(&place, &home.join("log"))?;
 
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     while let Err(error) = client.admin().add_member(&peer, true, CALL_TIMEOUT).await {
@@ -258,18 +259,9 @@ async fn corrupt_backup_and_unfinished_restore_are_refused() -> Result<()> {
     std::fs::create_dir_all(&data)?;
     std::fs::write(data.join("RESTORE"), b"unfinished")?;
     let stderr = |output: Output| String::from_utf8_lossy(&output.stderr).into_owned();
-    let endpoint = free_port()?;
-    let peer = free_port()?;
-    let server = [
-        "server",
-        "--data-dir",
-        path_str(&data),
-        "--client-listen",
-        &endpoint,
-        "--peer-listen",
-        &peer,
-    ];
-    let server_output = jeton(&server).await?;
+    let args = NodePlace::new(&data)?.args(&[]);
+    let server_output =
+        tokio::process::Command::new(crate::world::binary()?).args(args).output().await?;
     ensure!(!server_output.status.success(), "the node started on an unfinished restore");
     let message = stderr(server_output);
     ensure!(message.contains("unfinished restore"), "{message}");

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use jeton_client::admin::ClusterStatus;
 use jeton_client::{Check, Validation};
 use jeton_core::level::Level;
-use jeton_harness::cluster::{Cluster, ClusterSpec};
+use jeton_nodes::cluster::{Cluster, ClusterSpec};
 use tokio::time::{Instant, sleep};
 
 use crate::released;

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use jeton_harness::cluster::{Cluster, ClusterSpec};
 use jeton_harness::recorder::Recorder;
 use jeton_harness::workload::{Drill, Kill, Plan};
+use jeton_nodes::cluster::{Cluster, ClusterSpec};
 
 use crate::world::{CALL_TIMEOUT, STARTUP_TIMEOUT, binary};
 

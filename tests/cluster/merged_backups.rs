@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use jeton_client::{Cut, Issued, NewFamily, Refusal, Rotation, Tenant};
-use jeton_harness::cluster::ClusterSpec;
+use jeton_nodes::cluster::ClusterSpec;
 use tokio::time::{Instant, sleep};
 
 use crate::restored_node::{RestoredNode, jeton, json, path_str, restore};

@@ -7,7 +7,7 @@ use jeton_client::{Consistency, NewRecord, OauthReach, OauthSecret, OsEntropy, R
 use jeton_core::ids::{KeyDigest, TenantId};
 use jeton_core::reply::{RedisReply, Refusal};
 use jeton_core::token::opaque_digest;
-use jeton_harness::cluster::ClusterSpec;
+use jeton_nodes::cluster::ClusterSpec;
 use tokio::process::Command;
 use tokio::time::{Duration, Instant, sleep};
 

@@ -1,14 +1,14 @@
 //! Creates backups with the command line, and restores single nodes from them.
 
-use std::ffi::OsString;
 use std::path::Path;
 use std::process::Output;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use jeton_client::{Client, Config, Reach};
-use jeton_harness::ports::free_address;
-use jeton_harness::process::{Process, ProcessSpec};
+use jeton_nodes::node::NodePlace;
+use jeton_nodes::ports::free_address;
+use jeton_nodes::process::Process;
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::Instant;
@@ -48,24 +48,9 @@ pub struct RestoredNode {
     pub client: Client,
 }
 
-pub fn free_port() -> Result<String> {
-    Ok(free_address()?.to_string())
-}
-
-pub fn start_node(data: &Path, endpoint: &str, peer: &str, log: &Path) -> Result<Process> {
-    let flags = [
-        "server",
-        "--data-dir",
-        path_str(data),
-        "--client-listen",
-        endpoint,
-        "--peer-listen",
-        peer,
-        "--bootstrap-expect",
-        "0",
-    ];
-    let args = flags.into_iter().map(OsString::from).collect();
-    Process::start(ProcessSpec { binary: binary()?, args, log: log.to_owned(), network: None })
+/// Starts a node that forms no cluster by itself.
+pub fn start_node(place: &NodePlace, log: &Path) -> Result<Process> {
+    place.start(&binary()?, &["--bootstrap-expect", "0"], log)
 }
 
 /// Waits until the node at `endpoint` is ready and has a leader. Returns a client that calls only
@@ -91,7 +76,7 @@ pub async fn connect_when_ready(endpoint: &str) -> Result<Client> {
 
 /// Restores a backup and starts the node on a free port.
 pub async fn restore(backup: &Path, home: &Path, extra_flags: &[&str]) -> Result<RestoredNode> {
-    restore_at(&free_port()?, backup, home, extra_flags).await
+    restore_at(&free_address()?.to_string(), backup, home, extra_flags).await
 }
 
 /// Restores a backup and starts the node at this endpoint.
@@ -103,8 +88,9 @@ pub async fn restore_at(
 ) -> Result<RestoredNode> {
     std::fs::create_dir_all(home)?;
     let endpoint = endpoint.to_owned();
-    let peer = free_port()?;
     let data = home.join("data");
+    let place = NodePlace { client: endpoint.parse()?, ..NodePlace::new(&data)? };
+    let peer = place.peer.to_string();
 
     let args = [
         "backup",
@@ -121,7 +107,7 @@ pub async fn restore_at(
     ensure!(restore_report["result"] == "RESTORED", "{restore_report}");
     ensure!(restore_report["new_cluster"] != restore_report["cluster"], "{restore_report}");
 
-    let process = start_node(&data, &endpoint, &peer, &home.join("log"))?;
+    let process = start_node(&place, &home.join("log"))?;
     let client = connect_when_ready(&endpoint).await?;
     Ok(RestoredNode { process, endpoint, client })
 }

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use jeton_client::{Check, Cut, RedisConnection, Validation};
 use jeton_core::ids::TenantId;
 use jeton_core::reply::RedisReply;
-use jeton_harness::cluster::{Cluster, ClusterSpec};
+use jeton_nodes::cluster::{Cluster, ClusterSpec};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::released;

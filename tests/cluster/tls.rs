@@ -9,9 +9,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use jeton_client::admin::Identity;
 use jeton_client::{ApiKey, Client, Config, NewFamily, OsEntropy, Role, Rotation, Tls};
-use jeton_harness::cluster::ClusterSpec;
-use jeton_harness::ports::free_address;
-use jeton_harness::process::{Process, ProcessSpec};
+use jeton_nodes::cluster::ClusterSpec;
+use jeton_nodes::node::NodePlace;
+use jeton_nodes::ports::free_address;
 use jeton_pki::{Authority, CertificatePurpose};
 use tokio::process::Command;
 use tokio::task::JoinHandle;
@@ -77,20 +77,13 @@ async fn documented_tls_setup_admits_only_authorized_callers() -> Result<()> {
         let config = home.join("jeton.toml");
         let node_settings = settings.replace("/etc/jeton/tls", &home.display().to_string());
         std::fs::write(&config, node_settings)?;
-        let pairs = [
-            ("--config", config.display().to_string()),
-            ("--data-dir", home.join("data").display().to_string()),
-            ("--client-listen", client.to_string()),
-            ("--peer-listen", peer.to_string()),
-            ("--bootstrap-expect", "3".to_owned()),
-            ("--join", join.join(",")),
-            // Log everything, so that any leaked secret shows up.
-            ("--log-filter", "trace".to_owned()),
-        ];
-        let flags = pairs.into_iter().flat_map(|(flag, value)| [flag.into(), value.into()]);
-        let args = std::iter::once("server".into()).chain(flags).collect();
-        let spec = ProcessSpec { binary: binary()?, args, log: home.join("log"), network: None };
-        nodes.push(Process::start(spec)?);
+        let config = config.display().to_string();
+        let join = join.join(",");
+        // Log everything, so that any leaked secret shows up.
+        let flags =
+            ["--config", &config, "--bootstrap-expect=3", "--join", &join, "--log-filter=trace"];
+        let place = NodePlace { data_dir: home.join("data"), client: *client, peer: *peer };
+        nodes.push(place.start(&binary()?, &flags, &home.join("log"))?);
     }
 
     // Wait until the operator can reach the cluster, then run the manual's remaining commands.

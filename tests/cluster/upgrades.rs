@@ -11,9 +11,9 @@ use jeton_client::{
     Check, Issued, NewFamily, NewRecord, NewSession, RequestId, Rotation, Validation, digest,
 };
 use jeton_core::level::Level;
-use jeton_harness::cluster::{Cluster, ClusterSpec};
 use jeton_harness::recorder::Recorder;
 use jeton_harness::workload::{Drill, Plan};
+use jeton_nodes::cluster::{Cluster, ClusterSpec};
 use tokio::time::Instant;
 
 use crate::load::RotationLoad;
@@ -274,7 +274,7 @@ pub async fn expect_active(world: &TestWorld, node: usize, family: &Issued) -> R
 #[ignore = "needs the released binaries in JETON_RELEASES"]
 #[allow(clippy::disallowed_methods, reason = "the test writes a configuration file")]
 async fn data_directory_of_every_release_opens_with_both_storage_engines() -> Result<()> {
-    let scratch = jeton_harness::scratch::ScratchDir::new()?;
+    let scratch = jeton_nodes::scratch::ScratchDir::new()?;
     let config = scratch.path().join("jeton.toml");
     for version in released::ALL {
         std::fs::write(&config, "")?;

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use jeton_client::admin::SettingsChange;
 use jeton_client::{Client, Issued, NewFamily, RotateContext, Tenant};
 use jeton_core::level::Level;
-use jeton_harness::cluster::{Cluster, ClusterSpec};
+use jeton_nodes::cluster::{Cluster, ClusterSpec};
 use tokio::time::Instant;
 
 /// The OAuth client that the tests' families belong to.

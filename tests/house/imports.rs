@@ -56,10 +56,11 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("jeton-client", &["jeton-types", "jeton-wire", "jeton-seal", "jeton-tls"]),
-    ("jeton-harness", &["jeton-core", "jeton-wire", "jeton-client", "jeton-pki"]),
+    ("jeton-nodes", &["jeton-client", "jeton-pki"]),
+    ("jeton-harness", &["jeton-core", "jeton-wire", "jeton-client", "jeton-nodes"]),
     (
         "jeton-cli-base",
-        &["jeton-core", "jeton-wire", "jeton-client", "jeton-harness", "jeton-server"],
+        &["jeton-core", "jeton-wire", "jeton-client", "jeton-nodes", "jeton-server"],
     ),
     (
         "jeton-cli-import",
@@ -67,7 +68,14 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ),
     (
         "jeton-cli-lab",
-        &["jeton-core", "jeton-wire", "jeton-client", "jeton-harness", "jeton-cli-base"],
+        &[
+            "jeton-core",
+            "jeton-wire",
+            "jeton-client",
+            "jeton-nodes",
+            "jeton-harness",
+            "jeton-cli-base",
+        ],
     ),
     (
         "jeton",
@@ -76,7 +84,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "jeton-wire",
             "jeton-core",
             "jeton-server",
-            "jeton-harness",
+            "jeton-nodes",
             "jeton-pki",
             "jeton-cli-base",
             "jeton-cli-import",

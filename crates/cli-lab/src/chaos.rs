@@ -13,7 +13,7 @@ use anyhow::Context as _;
 use clap::Args;
 use jeton_core::ids::millis;
 use jeton_harness::chaos::{self, Fault, FaultCount, Plan, Report};
-use jeton_harness::distances::RoundTrips;
+use jeton_nodes::distances::RoundTrips;
 use parking_lot::Mutex;
 
 use crate::demo::random_seed;

@@ -13,9 +13,9 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use jeton_client::Client;
-use jeton_harness::cluster::{Cluster, ClusterSpec, fetch_status};
 use jeton_harness::recorder::Recorder;
 use jeton_harness::workload::{Drill, DrillProgress, Plan};
+use jeton_nodes::cluster::{Cluster, ClusterSpec, fetch_status};
 use parking_lot::Mutex;
 
 use jeton_cli_base::input::parse::{combine_lists, setting};

@@ -1,12 +1,12 @@
-//! Black-box tests for Jeton: real node processes, workloads that record a history of their calls,
-//! and checkers for that history.
+//! Black-box tests for Jeton: workloads that record a history of their calls to real nodes, and
+//! checkers for that history.
 //!
 //! The harness drives nodes as any program would, through `jeton-client` and signals. It never
 //! links the server, so its results apply to the real binary. [`chaos`] combines all parts with
 //! fault injection.
 //!
 //! ```text
-//!   process ── cluster ──┐
+//!   jeton-nodes ─────────┐
 //!                        ├── workload ── recorder ── history ─┐
 //!   client  ─────────────┘                                    ├── verdict
 //!                                    survey (every node) ─────┘
@@ -14,14 +14,8 @@
 
 #![forbid(unsafe_code)]
 
-// Processes, networking and other infrastructure.
+// Infrastructure.
 pub mod caller;
-pub mod distances;
-pub mod footprint;
-pub mod pki;
-pub mod ports;
-pub mod process;
-pub mod scratch;
 pub mod tick;
 
 // Recording and checking histories.
@@ -31,7 +25,6 @@ pub mod invariant;
 pub mod linear;
 pub mod recorder;
 
-pub mod cluster;
 pub mod survey;
 
 // Workloads.

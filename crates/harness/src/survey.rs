@@ -10,10 +10,10 @@ use anyhow::{Context, Result};
 use futures::{StreamExt, TryStreamExt};
 use jeton_client::{Check, Client, Consistency, Error, RefreshToken, Refusal, Validation};
 use jeton_core::ids::Position;
+use jeton_nodes::cluster::Cluster;
 use tokio::time::{Instant, sleep};
 
 use crate::check::common_position;
-use crate::cluster::Cluster;
 use crate::history::{EndReason, FamilyKey, History, NodeView, ObservedFamily};
 
 /// Number of concurrent queries to one node.

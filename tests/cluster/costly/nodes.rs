@@ -8,8 +8,8 @@ use anyhow::{Context as _, Result, bail, ensure};
 use jeton_client::Cut;
 use jeton_client::admin::{ClusterStatus, SettingsChange};
 use jeton_core::ids::Position;
-use jeton_harness::cluster::{Cluster, ClusterSpec};
-use jeton_harness::scratch::ScratchDir;
+use jeton_nodes::cluster::{Cluster, ClusterSpec};
+use jeton_nodes::scratch::ScratchDir;
 use tokio::time::{Instant, sleep};
 
 use super::kinds::web;

@@ -1,7 +1,6 @@
 //! A real node with access control that can be restarted with another data directory, clock or
 //! binary.
 
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,8 +8,9 @@ use anyhow::{Context, Result, ensure};
 use jeton_client::admin::Identity;
 use jeton_client::{ApiKey, Client, Config, OsEntropy, Reach, Role, UnixMs};
 use jeton_core::level::Level;
-use jeton_harness::process::{Process, ProcessSpec};
-use jeton_harness::scratch::ScratchDir;
+use jeton_nodes::node::NodePlace;
+use jeton_nodes::process::Process;
+use jeton_nodes::scratch::ScratchDir;
 use jeton_raft::{Clock as _, SystemClock};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::restored_node::{free_port, path_str};
+use crate::restored_node::path_str;
 use crate::world::{CALL_TIMEOUT, STARTUP_TIMEOUT, binary};
 
 pub struct Node {
@@ -48,13 +48,14 @@ pub async fn wait_until(description: &str, done: impl AsyncFn() -> Result<bool>)
 impl Node {
     pub async fn new(binary: PathBuf) -> Result<Self> {
         let home = ScratchDir::new()?;
+        let place = NodePlace::new(home.path().join("data"))?;
         let mut node = Self {
             process: None,
             client: None,
             binary,
-            data: home.path().join("data"),
-            endpoint: free_port()?,
-            peer: free_port()?,
+            endpoint: place.endpoint(),
+            peer: place.peer.to_string(),
+            data: place.data_dir,
             clock_offset: Duration::ZERO,
             key: ApiKey::random(&OsEntropy)?,
             home,
@@ -116,19 +117,16 @@ impl Node {
         let redis_subjects =
             if self.binary == binary()? { "prefix=sess: userId" } else { "userId" };
         let flags = [
-            ["--data-dir", path_str(&self.data)],
-            ["--client-listen", &self.endpoint],
-            ["--peer-listen", &self.peer],
             ["--log-segment-bytes", "4194304"],
             ["--chaos-clock-offset-file", path_str(&clock)],
             ["--redis-subjects", redis_subjects],
             ["--access-control", if has_access_control { "true" } else { "false" }],
         ];
 
-        let args = ["server"].iter().chain(flags.as_flattened()).map(OsString::from).collect();
-        let binary = self.binary.clone();
-        let log = self.file("log");
-        let process = Process::start(ProcessSpec { binary, args, log, network: None })?;
+        let data_dir = self.data.clone();
+        let place =
+            NodePlace { data_dir, client: self.endpoint.parse()?, peer: self.peer.parse()? };
+        let process = place.start(&self.binary, flags.as_flattened(), &self.file("log"))?;
 
         let is_ready = async || Ok(matches!(self.http("GET /readyz", "", "").await, Ok(200)));
         wait_until("the node is ready", is_ready).await.with_context(|| process.log_tail(20))?;
@@ -142,21 +140,10 @@ impl Node {
 
     /// Adds a learner, and kills it.
     pub async fn add_unreachable_learner(&self) -> Result<()> {
-        let data = self.file("learner");
-        let client = free_port()?;
-        let peer = free_port()?;
-        let flags = [
-            ["--data-dir", path_str(&data)],
-            ["--client-listen", &client],
-            ["--peer-listen", &peer],
-            ["--log-segment-bytes", "4194304"],
-            ["--bootstrap-expect", "0"],
-        ];
-
-        let args = ["server"].iter().chain(flags.as_flattened()).map(OsString::from).collect();
-        let binary = self.binary.clone();
-        let log = self.file("learner.log");
-        let mut learner = Process::start(ProcessSpec { binary, args, log, network: None })?;
+        let place = NodePlace::new(self.file("learner"))?;
+        let peer = place.peer.to_string();
+        let flags = ["--log-segment-bytes", "4194304", "--bootstrap-expect", "0"];
+        let mut learner = place.start(&self.binary, &flags, &self.file("learner.log"))?;
 
         let admin = self.client().admin();
         let is_added = async || Ok(admin.add_member(&peer, false, CALL_TIMEOUT).await.is_ok());

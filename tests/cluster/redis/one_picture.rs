@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use jeton_client::RedisConnection;
 use jeton_core::reply::RedisReply;
-use jeton_harness::cluster::{Cluster, ClusterSpec};
+use jeton_nodes::cluster::{Cluster, ClusterSpec};
 use tokio::time::{Instant, sleep};
 
 use crate::released;

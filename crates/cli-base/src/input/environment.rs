@@ -1,7 +1,7 @@
 //! Validates environment variables. Reports leftover env-file syntax in values, and misspelled
 //! variable names.
 
-use jeton_harness::process::ENDS_WITH_STDIN;
+use jeton_nodes::process::ENDS_WITH_STDIN;
 use jeton_server::config::environment::{misspelled_variable_errors, variable_problem};
 
 use crate::input::argv::{Arguments, all_variables};

@@ -4,7 +4,7 @@
 //! delete the files on drop. A fatal signal skips destructors, so this module catches signals and
 //! drops the command's future instead. SIGKILL can't be caught: the nodes then exit because their
 //! standard input closes, and the next command that starts nodes deletes the files
-//! ([`jeton_harness::scratch`]).
+//! ([`jeton_nodes::scratch`]).
 
 use std::future::Future;
 

@@ -16,7 +16,7 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use futures::{StreamExt, TryStreamExt};
 use jeton_client::{Claims, Cut, FamilyId, Position, RevocationView, Tenant, Verdict, ViewOptions};
-use jeton_harness::footprint::Memory;
+use jeton_nodes::footprint::Memory;
 use tokio::time::Instant;
 
 use super::nodes::{self, CLIENT, STEP_TIMEOUT, TENANT};

@@ -18,7 +18,7 @@ use clap::Args;
 use futures::channel::mpsc;
 use futures::{SinkExt as _, future};
 use hdrhistogram::Histogram;
-use jeton_harness::cluster::Cluster;
+use jeton_nodes::cluster::Cluster;
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::pb::v1::operation_result::Response;

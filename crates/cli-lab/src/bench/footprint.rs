@@ -1,7 +1,7 @@
 //! Measures the memory and disk space of the nodes, and how much each family needs.
 
 use anyhow::Result;
-use jeton_harness::cluster::Cluster;
+use jeton_nodes::cluster::Cluster;
 
 use super::report::{as_f64, rounded_ratio};
 use jeton_cli_base::output::{CliOutput, or_dash};

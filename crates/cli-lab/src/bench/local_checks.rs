@@ -12,8 +12,8 @@ use clap::Args;
 use futures::future::try_join;
 use jeton_client::Tenant;
 use jeton_harness::chaos::wait_for_level;
-use jeton_harness::cluster::Cluster;
-use jeton_harness::distances::RoundTrips;
+use jeton_nodes::cluster::Cluster;
+use jeton_nodes::distances::RoundTrips;
 use tokio::time::{Instant, sleep};
 
 use super::nodes::{self, NodesArgs, STEP_TIMEOUT, TENANT};

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use jeton_client::Client;
 use jeton_client::admin::ClusterStatus;
-use jeton_harness::cluster::{Cluster, fetch_status};
+use jeton_nodes::cluster::{Cluster, fetch_status};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};

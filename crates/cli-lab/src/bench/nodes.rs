@@ -7,8 +7,8 @@ use anyhow::{Context, Result};
 use clap::Args;
 use jeton_client::admin::SettingsChange;
 use jeton_client::{Client, Config, Tenant};
-use jeton_harness::cluster::{Cluster, ClusterSpec};
-use jeton_harness::distances::RoundTrips;
+use jeton_nodes::cluster::{Cluster, ClusterSpec};
+use jeton_nodes::distances::RoundTrips;
 
 use jeton_cli_base::input::parse::setting;
 use jeton_cli_base::output::print_stderr;
@@ -77,7 +77,7 @@ impl NodesArgs {
     pub fn durability(&self, cluster: &Cluster) -> String {
         let nodes = self.nodes;
         let majority = self.nodes / 2 + 1;
-        match jeton_harness::process::is_in_memory(cluster.dir()) {
+        match jeton_nodes::process::is_in_memory(cluster.dir()) {
             Ok(false) => format!("fdatasync on {majority} of {nodes} nodes before each answer"),
             Ok(true) => "none: the data directory is in memory (tmpfs), give --dir".to_owned(),
             Err(error) => format!("unknown: {error:#}"),

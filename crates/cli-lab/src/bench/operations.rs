@@ -20,7 +20,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 use jeton_client::Tenant;
-use jeton_harness::cluster::Cluster;
+use jeton_nodes::cluster::Cluster;
 
 use super::fill;
 use super::footprint::Footprint;

@@ -13,8 +13,8 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use futures::future::try_join_all;
 use jeton_client::Client;
-use jeton_harness::cluster::Cluster;
-use jeton_harness::distances::RoundTrips;
+use jeton_nodes::cluster::Cluster;
+use jeton_nodes::distances::RoundTrips;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::nodes::{self, NodesArgs, STEP_TIMEOUT, TENANT};

@@ -19,7 +19,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::Args;
 use jeton_client::Tenant;
-use jeton_harness::cluster::Cluster;
+use jeton_nodes::cluster::Cluster;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::fill;

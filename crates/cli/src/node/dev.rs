@@ -13,9 +13,9 @@ use clap::Args;
 use jeton_client::admin::{IssuerChange, SettingsChange};
 use jeton_client::{Client, Config as ClientConfig, Error};
 use jeton_core::text::hex;
-use jeton_harness::cluster::{Cluster, ClusterSpec};
-use jeton_harness::pki::Pki;
-use jeton_harness::scratch::ScratchDir;
+use jeton_nodes::cluster::{Cluster, ClusterSpec};
+use jeton_nodes::pki::Pki;
+use jeton_nodes::scratch::ScratchDir;
 use jeton_server::StartError;
 use jeton_server::config::{ConfigError, ConfigLayers, KeySource, Origin, Setting, TokenKeys};
 use sha2::{Digest as _, Sha256};
@@ -96,7 +96,7 @@ pub async fn run(args: DevArgs, format: OutputFormat) -> anyhow::Result<Exit> {
     check_set_flags(&args.settings).map_err(StartError::from)?;
 
     let listen_address = if args.listen.ends_with(":0") {
-        jeton_harness::ports::free_address()?.to_string()
+        jeton_nodes::ports::free_address()?.to_string()
     } else {
         args.listen.clone()
     };
@@ -245,7 +245,7 @@ async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<
     let node_flags = [
         ("data-dir", data_dir.clone()),
         ("client-listen", listen_address.clone()),
-        ("peer-listen", jeton_harness::ports::free_address()?.to_string()),
+        ("peer-listen", jeton_nodes::ports::free_address()?.to_string()),
         ("bootstrap-expect", "1".to_owned()),
     ];
     let mut flags = Vec::from(node_flags.map(|(key, value)| (key.to_owned(), value)));

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use clap::Args;
 use jeton_core::ids::TenantId;
 use jeton_core::inspect;
-use jeton_harness::scratch::ScratchDir;
+use jeton_nodes::scratch::ScratchDir;
 use jeton_server::offline::inspect::{
     CommandInfo, CommandSummary, EntryContent, EntryInfo, Inspection, LogInfo, RowStats, StateInfo,
 };

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use clap::Args;
-use jeton_harness::process::ENDS_WITH_STDIN;
+use jeton_nodes::process::ENDS_WITH_STDIN;
 use jeton_server::config::{ConfigError, ConfigLayers, KEYS};
 use jeton_server::logging::FilterHandle;
 use jeton_server::waiting::run_detached;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
-use jeton_harness::process::ENDS_WITH_STDIN;
+use jeton_nodes::process::ENDS_WITH_STDIN;
 use jeton_server::Config;
 use jeton_server::config::KEYS;
 use jeton_server::keys::NodeKeys;

@@ -5,8 +5,8 @@
 use std::path::Path;
 
 use jeton_cli_base::output::file;
-use jeton_harness::cluster::{Cluster, ClusterSpec};
-use jeton_harness::pki::OPERATOR_NAME;
+use jeton_nodes::cluster::{Cluster, ClusterSpec};
+use jeton_nodes::pki::OPERATOR_NAME;
 use tokio::time::Instant;
 
 use super::{TEST_TIMEOUT, jeton, stderr_text};

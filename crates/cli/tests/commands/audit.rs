@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use jeton_harness::cluster::{Cluster, ClusterSpec};
+use jeton_nodes::cluster::{Cluster, ClusterSpec};
 use serde_json::Value;
 
 use super::{TEST_TIMEOUT, exit_code, jeton, json, stderr_text};

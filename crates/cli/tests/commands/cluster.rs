@@ -2,7 +2,8 @@
 
 use std::io::Write as _;
 
-use jeton_harness::cluster::{Cluster, ClusterSpec};
+use jeton_nodes::cluster::{Cluster, ClusterSpec};
+use jeton_nodes::node::NodePlace;
 
 use super::{TEST_TIMEOUT, cluster, exit_code, jeton, json};
 
@@ -61,30 +62,17 @@ async fn restarted_node_keeps_its_data() {
 #[tokio::test]
 async fn server_rejects_directory_or_port_in_use() {
     let cluster = cluster(1).await;
-    let free_address = || jeton_harness::ports::free_address().unwrap();
-
-    // The data directory is in use.
-    let args = format!(
-        "server --data-dir {} --listen {} --peer-listen {}",
-        cluster.data_dir(0).display(),
-        free_address(),
-        free_address()
-    );
-    let output = jeton(&args, "").await;
-    assert_eq!(exit_code(&output), 75, "{}", super::stderr_text(&output));
-    assert!(super::stderr_text(&output).contains("in use"), "{}", super::stderr_text(&output));
-
-    // The client port is in use.
-    let used_address = &cluster.endpoints()[0];
     let dir = tempfile::tempdir().unwrap();
-    let args = format!(
-        "server --data-dir {} --listen {used_address} --peer-listen {}",
-        dir.path().display(),
-        free_address()
-    );
-    let output = jeton(&args, "").await;
-    assert_eq!(exit_code(&output), 75, "{}", super::stderr_text(&output));
-    assert!(super::stderr_text(&output).contains("in use"), "{}", super::stderr_text(&output));
+    let used_dir = NodePlace::new(cluster.data_dir(0)).unwrap();
+    let client = cluster.endpoints()[0].parse().unwrap();
+    let used_port = NodePlace { client, ..NodePlace::new(dir.path()).unwrap() };
+
+    for place in [used_dir, used_port] {
+        let output =
+            crate::user_input::command(&[], &[]).args(place.args(&[])).output().await.unwrap();
+        assert_eq!(exit_code(&output), 75, "{}", super::stderr_text(&output));
+        assert!(super::stderr_text(&output).contains("in use"), "{}", super::stderr_text(&output));
+    }
 }
 
 #[tokio::test]

@@ -161,7 +161,7 @@ async fn jeton_dev_applies_the_settings_given_with_the_set_flag() {
         stderr_text(&error_output)
     );
 
-    let listen_address = jeton_harness::ports::free_address().unwrap().to_string();
+    let listen_address = jeton_nodes::ports::free_address().unwrap().to_string();
     // A list may be written as in the file, and a second `--set` adds to it.
     let lists = [r#"--set=redis_subjects=["userId"]"#, "--set=redis-subjects=prefix=other: uid"];
     let args = ["dev", "--listen", &listen_address, lists[0], lists[1]];

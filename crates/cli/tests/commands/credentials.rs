@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use jeton_client::{Begin, Client, Config, Notice};
-use jeton_harness::cluster::{Cluster, ClusterSpec};
+use jeton_nodes::cluster::{Cluster, ClusterSpec};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::process::Command;

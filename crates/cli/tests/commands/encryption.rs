@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use jeton_harness::cluster::{Cluster, ClusterSpec};
+use jeton_nodes::cluster::{Cluster, ClusterSpec};
 use serde_json::{Value, json as value};
 use tokio::time::Instant;
 

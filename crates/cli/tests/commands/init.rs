@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use jeton_harness::cluster::{Cluster, ClusterSpec};
+use jeton_nodes::cluster::{Cluster, ClusterSpec};
 use tokio::time::Instant;
 
 use super::{TEST_TIMEOUT, exit_code, jeton, json, stderr_text};
@@ -126,7 +126,7 @@ async fn init_with_unreachable_member_fails_and_can_be_retried() {
     let mut cluster = start_waiting_nodes(1).await;
     let endpoints = cluster.endpoints();
     let peer_address = cluster.peer_address(0);
-    let unreachable_address = jeton_harness::ports::free_address().unwrap();
+    let unreachable_address = jeton_nodes::ports::free_address().unwrap();
     let args = format!("cluster init --timeout 5s --members {peer_address},{unreachable_address}");
     let output = jeton(&args, &endpoints[0]).await;
     assert_ne!(exit_code(&output), 0);

@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use jeton_harness::cluster::Cluster;
+use jeton_nodes::cluster::Cluster;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};

@@ -7,7 +7,8 @@ use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 use std::time::Duration;
 
-use jeton_harness::cluster::{Cluster, ClusterSpec};
+use jeton_nodes::cluster::{Cluster, ClusterSpec};
+use jeton_nodes::node::NodePlace;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::user_input::command;
@@ -23,25 +24,12 @@ async fn cluster(nodes: usize) -> Cluster {
 #[tokio::test]
 async fn node_waiting_for_its_cluster_logs_which_members_are_missing() {
     let dir = tempfile::tempdir().unwrap();
-    let data_dir = dir.path().display().to_string();
-    let addresses = [(); 3].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
-    let [client, peer, missing_peer] = &addresses;
-    let join_addresses = format!("{peer},{missing_peer}");
-    let args = [
-        "server",
-        "--data-dir",
-        &data_dir,
-        "--client-listen",
-        client,
-        "--peer-listen",
-        peer,
-        "--bootstrap-expect",
-        "2",
-        "--join",
-        &join_addresses,
-    ];
+    let place = NodePlace::new(dir.path()).unwrap();
+    let missing_peer = jeton_nodes::ports::free_address().unwrap().to_string();
+    let join = format!("{},{missing_peer}", place.peer);
+    let args = place.args(&["--bootstrap-expect", "2", "--join", &join]);
 
-    let mut node = command(&args, &[]).stderr(Stdio::piped()).spawn().unwrap();
+    let mut node = command(&[], &[]).args(args).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(node.stderr.take().unwrap()).lines();
     let wait_for_message = async {
         while let Some(line) = lines.next_line().await.expect("text") {
@@ -140,12 +128,10 @@ async fn node_serves_and_stops_while_nothing_reads_its_log() {
     log.set_nonblocking(false).unwrap();
 
     let dir = tempfile::tempdir().unwrap();
-    let [client, peer] =
-        [(); 2].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
-    let data_dir = dir.path().to_str().unwrap();
-    let args =
-        ["server", "--data-dir", data_dir, "--client-listen", &client, "--peer-listen", &peer];
-    let mut node = command(&args, &[]).stderr(OwnedFd::from(log)).spawn().unwrap();
+    let place = NodePlace::new(dir.path()).unwrap();
+    let client = place.endpoint();
+    let mut node =
+        command(&[], &[]).args(place.args(&[])).stderr(OwnedFd::from(log)).spawn().unwrap();
 
     let scenario = async {
         while !jeton("health", &client).await.status.success() {

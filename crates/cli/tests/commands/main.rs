@@ -38,7 +38,7 @@ mod why;
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
-use jeton_harness::cluster::{Cluster, ClusterSpec};
+use jeton_nodes::cluster::{Cluster, ClusterSpec};
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;

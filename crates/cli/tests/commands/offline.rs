@@ -63,7 +63,7 @@ async fn invalid_arguments_exit_with_usage_code() {
 
 #[tokio::test]
 async fn unreachable_node_is_reported_as_text_or_json() {
-    let unused_address = jeton_harness::ports::free_address().unwrap().to_string();
+    let unused_address = jeton_nodes::ports::free_address().unwrap().to_string();
     let output = jeton("cluster status --timeout 2s", &unused_address).await;
     assert_eq!(exit_code(&output), 3);
     assert!(stderr_text(&output).contains(&unused_address), "{}", stderr_text(&output));

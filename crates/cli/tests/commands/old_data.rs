@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use jeton_nodes::node::NodePlace;
 use tokio::process::Command;
 use tokio::time::Instant;
 
@@ -19,12 +20,10 @@ async fn write_ahead_log_of_an_earlier_build_replays_to_the_same_state() {
     let unpack = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()).status();
     assert!(unpack.await.unwrap().success());
 
-    let data_dir = dir.path().join("data").display().to_string();
-    let addresses = [(); 2].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
-    let [client, peer] = &addresses;
+    let place = NodePlace::new(dir.path().join("data")).unwrap();
+    let client = &place.endpoint();
     let mut server = Command::new(env!("CARGO_BIN_EXE_jeton"))
-        .args(["server", "--data-dir", &data_dir, "--client-listen", client, "--peer-listen", peer])
-        .args(["--log-filter", "warn"])
+        .args(place.args(&["--log-filter", "warn"]))
         .kill_on_drop(true)
         .spawn()
         .unwrap();
@@ -58,11 +57,10 @@ async fn an_encrypted_directory_of_the_first_format_opens_with_its_key() {
     let unpack = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()).status();
     assert!(unpack.await.unwrap().success());
 
-    let addresses = [(); 2].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
-    let [client, peer] = &addresses;
+    let place = NodePlace::new("data").unwrap();
+    let client = &place.endpoint();
     let mut server = Command::new(env!("CARGO_BIN_EXE_jeton"))
-        .args(["server", "--data-dir", "data", "--client-listen", client, "--peer-listen", peer])
-        .args(["--log-filter", "warn", "--encryption-keys", "file:disk.key"])
+        .args(place.args(&["--log-filter", "warn", "--encryption-keys", "file:disk.key"]))
         .current_dir(dir.path())
         .kill_on_drop(true)
         .spawn()

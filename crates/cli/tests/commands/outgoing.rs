@@ -14,7 +14,7 @@ mod traces;
 use std::path::Path;
 use std::time::Duration;
 
-use jeton_harness::ports::free_address;
+use jeton_nodes::node::NodePlace;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -33,10 +33,10 @@ struct Node {
 impl Node {
     /// Starts a node in `dir` that logs to the file `log`. `variables` has the form `A=1 B=2`.
     async fn start(dir: &Path, flags: &str, variables: &str) -> Self {
-        let [address, peer] = [(); 2].map(|()| free_address().unwrap().to_string());
-        let args = format!("server --data-dir data --client-listen {address} --peer-listen {peer}");
+        let place = NodePlace::new("data").unwrap();
         let process = Command::new(env!("CARGO_BIN_EXE_jeton"))
-            .args(args.split(' ').chain(flags.split_whitespace()))
+            .args(place.args(&[]))
+            .args(flags.split_whitespace())
             .current_dir(dir)
             .env_clear()
             .envs(variables.split_whitespace().map(|variable| variable.split_once('=').unwrap()))
@@ -53,7 +53,7 @@ impl Node {
                 .any(|message| read_log(dir).contains(message))
         })
         .await;
-        Self { process, address, peer }
+        Self { process, address: place.endpoint(), peer: place.peer.to_string() }
     }
 
     async fn kill(mut self) {

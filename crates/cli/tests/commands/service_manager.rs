@@ -4,6 +4,7 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::process::Stdio;
 
+use jeton_nodes::node::NodePlace;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
@@ -41,13 +42,9 @@ impl ServiceManager {
 
 /// Starts a server that sends its notifications to `socket`.
 fn spawn_server(socket: &str, dir: &tempfile::TempDir, extra_args: &[&str]) -> Child {
-    let data_dir = dir.path().join("data").display().to_string();
-    let addresses =
-        [(); 2].map(|()| jeton_harness::ports::free_address().expect("a port").to_string());
-    let [client, peer] = &addresses;
-    let args =
-        ["server", "--data-dir", &data_dir, "--client-listen", client, "--peer-listen", peer];
-    let mut server = command(&[&args, extra_args].concat(), &[("NOTIFY_SOCKET", socket)]);
+    let place = NodePlace::new(dir.path().join("data")).expect("free ports");
+    let mut server = command(&[], &[("NOTIFY_SOCKET", socket)]);
+    server.args(place.args(extra_args));
     server.stderr(Stdio::piped()).spawn().expect("jeton starts")
 }
 

@@ -8,10 +8,11 @@ mod learner;
 mod site;
 
 use jeton_cli_base::output::time;
+use jeton_nodes::setup::{SETUP_TIMEOUT, SetupHost};
 use tokio::time::{Instant, sleep};
 
 use super::TEST_TIMEOUT;
-use site::{Host, POLL_INTERVAL, SETUP_TIMEOUT, Site};
+use site::{POLL_INTERVAL, Site};
 
 const INIT: &str = "init --recovery-file first.secret --backup-to backups \
     --redis-subjects userId --backup-keep 100";
@@ -43,15 +44,15 @@ async fn cluster_is_set_up_repaired_rekeyed_and_restored() {
 
     wait_until_backed_up(&site, rekeyed_at_ms).await;
     for host in &mut hosts {
-        host.kill().await;
+        host.process().unwrap().kill().await.unwrap();
     }
     leaks::assert_no_key_is_stored(&site, &hosts, &backup).await;
 
     for host in &hosts {
-        host.erase();
+        host.erase().unwrap();
     }
     site.erase_profiles();
-    hosts[0].set_up(RESTORE, "RESTORED").await;
+    hosts[0].set_up(RESTORE, "RESTORED").await.unwrap();
     let settings = std::fs::read_to_string(hosts[0].dir.join("jeton.toml")).unwrap();
     assert!(settings.contains(r#"redis_subjects = ["userId"]"#), "{settings}");
     assert!(!settings.contains("backup_keep"), "{settings}");
@@ -59,45 +60,48 @@ async fn cluster_is_set_up_repaired_rekeyed_and_restored() {
         site.run(&format!("{LOG_IN} --url {url}")).await;
     }
 
-    hosts[0].kill().await;
-    hosts[0].assert_refused(&format!("{RESTORE} --end-credentials"), "with other flags").await;
+    hosts[0].process().unwrap().kill().await.unwrap();
+    hosts[0]
+        .ensure_refused(&format!("{RESTORE} --end-credentials"), "with other flags")
+        .await
+        .unwrap();
 }
 
-async fn form_despite_crashes(site: &Site, [first, second, third]: &mut [Host; 3]) {
-    first.crash_after("keys", INIT).await;
-    first.set_up(INIT, "INITIALIZED").await;
+async fn form_despite_crashes(site: &Site, [first, second, third]: &mut [SetupHost; 3]) {
+    first.crash_after("keys", INIT).await.unwrap();
+    first.set_up(INIT, "INITIALIZED").await.unwrap();
 
     let join = site.invite("").await;
     // The first attempt has a wrong address, and the same invitation works with the right one.
     let address = std::mem::replace(&mut second.peer_address, third.peer_address.clone());
-    second.crash_after("enrolled", &join).await;
+    second.crash_after("enrolled", &join).await.unwrap();
     second.peer_address = address;
-    second.set_up(&join, "JOINED").await;
-    third.assert_refused(&join, &format!("was used by {}", second.peer_address)).await;
+    second.set_up(&join, "JOINED").await.unwrap();
+    third.ensure_refused(&join, &format!("was used by {}", second.peer_address)).await.unwrap();
     // Two voters would be less available than one.
     wait_for_voters(site, 1).await;
 
     let cancelled_join = site.invite("").await;
     site.run("invite --cancel").await;
-    third.assert_refused(&cancelled_join, "unknown, expired or cancelled").await;
+    third.ensure_refused(&cancelled_join, "unknown, expired or cancelled").await.unwrap();
 
-    third.set_up(&site.invite("").await, "JOINED").await;
+    third.set_up(&site.invite("").await, "JOINED").await.unwrap();
     wait_for_voters(site, 3).await;
 }
 
-async fn assert_anonymous_caller_is_refused(site: &Site, host: &Host) {
+async fn assert_anonymous_caller_is_refused(site: &Site, host: &SetupHost) {
     let connection = format!("--endpoint {} --tls-ca first/keys/ca.pem", host.address);
     site.run(&format!("profile set anonymous {connection}")).await;
     site.assert_fails(&format!("{LOG_IN} --tenant acme --profile anonymous"), "API key").await;
 }
 
 /// Replaces the node on `host` with a new one at the same address.
-async fn replace(site: &Site, host: &mut Host) {
+async fn replace(site: &Site, host: &mut SetupHost) {
     let old_node = node_id(site, host).await;
-    host.kill().await;
-    host.erase();
+    host.process().unwrap().kill().await.unwrap();
+    host.erase().unwrap();
 
-    host.set_up(&site.invite(&format!("--replace {old_node}")).await, "JOINED").await;
+    host.set_up(&site.invite(&format!("--replace {old_node}")).await, "JOINED").await.unwrap();
     assert_ne!(node_id(site, host).await, old_node);
     wait_for_voters(site, 3).await;
 }
@@ -131,7 +135,7 @@ async fn wait_until_backed_up(site: &Site, unix_ms: u64) {
     }
 }
 
-async fn node_id(site: &Site, host: &Host) -> u64 {
+async fn node_id(site: &Site, host: &SetupHost) -> u64 {
     let status = format!("cluster status --profile operator --endpoint {}", host.address);
     site.json(&status).await["node_id"].as_u64().unwrap()
 }

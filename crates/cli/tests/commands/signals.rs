@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use jeton_nodes::node::NodePlace;
 use jeton_pki::{Authority, CertificatePurpose};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
@@ -65,12 +66,10 @@ async fn sighup_reloads_certificates() {
     let data_dir = file("data");
     let certificate = file("cert.pem");
     let key = file("key.pem");
-    let addresses = [(); 2].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
-    let args = ["server", "--data-dir", &data_dir, "--client-tls", "require"];
     let tls_flags = ["--client-tls-certificate", &certificate, "--client-tls-key", &key];
-    let listen_flags = ["--client-listen", &addresses[0], "--peer-listen", &addresses[1]];
-    let mut server = command(&[&args[..], &tls_flags, &listen_flags].concat(), &[]);
-    let mut server = server.stderr(Stdio::piped()).spawn().unwrap();
+    let args = NodePlace::new(data_dir).unwrap().args(&["--client-tls", "require"]);
+    let mut server =
+        command(&[], &[]).args(args).args(tls_flags).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(server.stderr.take().unwrap()).lines();
     wait_for_line(&mut lines, "started").await;
 
@@ -96,13 +95,10 @@ async fn sighup_reloads_the_log_filter_and_limits() {
     let configure = |text: &str| std::fs::write(&file, text).unwrap();
     configure("log_filter = \"warn\"");
 
-    let data_dir = dir.path().join("data").display().to_string();
-    let addresses = [(); 2].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
-    let [client, peer] = &addresses;
-    let args = ["server", "--config", file.to_str().unwrap(), "--data-dir", &data_dir];
-    let listen_flags = ["--client-listen", client, "--peer-listen", peer];
-    let mut server =
-        command(&[&args[..], &listen_flags].concat(), &[]).stderr(Stdio::piped()).spawn().unwrap();
+    let place = NodePlace::new(dir.path().join("data")).unwrap();
+    let client = &place.endpoint();
+    let args = place.args(&["--config", file.to_str().unwrap()]);
+    let mut server = command(&[], &[]).args(args).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(server.stderr.take().unwrap()).lines();
 
     // Retry until the server is ready.
@@ -224,7 +220,7 @@ async fn killed_benchmarks_nodes_and_files_are_cleaned_up() {
 
     // `jeton dev` removes the temporary directory that the killed benchmark left behind, and
     // creates a directory of its own.
-    let listen_address = jeton_harness::ports::free_address().unwrap().to_string();
+    let listen_address = jeton_nodes::ports::free_address().unwrap().to_string();
     let mut dev = command(&["dev", "--listen", &listen_address], &variables)
         .stderr(Stdio::piped())
         .spawn()

@@ -1,6 +1,6 @@
 //! Tests `jeton why` with each way in which a login can end.
 
-use jeton_harness::cluster::{Cluster, ClusterSpec};
+use jeton_nodes::cluster::{Cluster, ClusterSpec};
 use serde_json::Value;
 use tokio::time::Instant;
 

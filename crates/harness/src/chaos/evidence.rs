@@ -12,9 +12,9 @@ use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use jeton_nodes::scratch::ScratchDir;
 
 use crate::history::History;
-use crate::scratch::ScratchDir;
 
 /// The violations, fault timeline and operation history of a run.
 pub(super) struct Evidence<'e> {

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use jeton_nodes::cluster::Cluster;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Kill, Plan, Workload};
 use crate::check::{CheckReport, check_history};
-use crate::cluster::Cluster;
 use crate::recorder::{Recorder, Totals};
 use crate::survey;
 

@@ -1,7 +1,7 @@
 //! Tests that any node of a three-node cluster serves any call.
 
 use futures::future::join_all;
-use jeton_harness::ports::free_address;
+use jeton_nodes::ports::free_address;
 use jeton_server::Config;
 use jeton_wire::pb::v1;
 

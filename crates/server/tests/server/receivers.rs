@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use jeton_client::{ApiKey, SeededEntropy};
 use jeton_harness::caller::Call;
-use jeton_harness::pki::Pki;
+use jeton_nodes::pki::Pki;
 use jeton_pki::{Authority, CertificatePurpose};
 use jeton_server::config::{ClientKind, Config, GatewayClient, Reach};
 use jeton_server::offline::{self, RestoreOptions};

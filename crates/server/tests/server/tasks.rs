@@ -27,7 +27,7 @@ use crate::test_server::{TEST_TIMEOUT, TestServer, config};
 
 /// Returns the settings of a server that runs the tasks of all features.
 fn config_with_all_features(dir: &TempDir, files: &TempDir) -> Config {
-    let closed_port = jeton_harness::ports::free_address().unwrap();
+    let closed_port = jeton_nodes::ports::free_address().unwrap();
     let mut config = config(dir.path());
     config.digest_every_ms = 1_000;
     config.sweep_every_ms = 1_000;
@@ -57,7 +57,7 @@ async fn build_protected(dir: &TempDir) -> (App, Supervisor, impl Sized) {
     let key_file = dir.path().join("disk.key");
     disk::replace(&RealDisk, &key_file, b"0123456789abcdef0123456789abcdef").unwrap();
     let mut config = config(&dir.path().join("data"));
-    config.peer_listen = jeton_harness::ports::free_address().unwrap();
+    config.peer_listen = jeton_nodes::ports::free_address().unwrap();
     config.keys_dir = dir.path().join("keys");
     config.encryption_keys = vec![format!("file:{}", key_file.display())];
     config.client_tls = TlsMode::Require;

@@ -32,7 +32,7 @@ struct WaitingNode {
 
 /// Adds a learner to the server's cluster, then stops the learner.
 pub async fn add_stopped_learner(server: &TestServer) {
-    let peer = jeton_harness::ports::free_address().expect("a free port");
+    let peer = jeton_nodes::ports::free_address().expect("a free port");
     let WaitingNode { stop, server_task, _dir, .. } =
         WaitingNode::start_with(|config| config.peer_listen = peer).await;
 

@@ -8,8 +8,8 @@ use anyhow::Result;
 use futures::future::{BoxFuture, FutureExt as _, join_all};
 use jeton_client::NewFamily;
 use jeton_core::reply::RedisReply;
-use jeton_harness::cluster::Cluster;
-use jeton_harness::distances::RoundTrips;
+use jeton_nodes::cluster::Cluster;
+use jeton_nodes::distances::RoundTrips;
 use tokio::time::{Instant, sleep};
 
 use super::visit::RegionClients;

@@ -10,7 +10,7 @@ use jeton_client::{
 };
 use jeton_core::ids::TenantId;
 use jeton_core::reply::RedisReply;
-use jeton_harness::cluster::Cluster;
+use jeton_nodes::cluster::Cluster;
 use tokio::time::Instant;
 
 use crate::bench::nodes::{CLIENT, STEP_TIMEOUT, TENANT};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use jeton_client::Client;
-use jeton_harness::cluster::Cluster;
+use jeton_nodes::cluster::Cluster;
 use tokio::time::{Instant, sleep};
 
 use crate::bench::nodes::STEP_TIMEOUT;

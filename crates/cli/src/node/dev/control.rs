@@ -6,8 +6,8 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{CliOutput, Json, OutputFormat};
-use jeton_harness::cluster::Cluster;
-use jeton_harness::pki::Pki;
+use jeton_nodes::cluster::Cluster;
+use jeton_nodes::pki::Pki;
 use jeton_server::waiting::run_detached;
 
 use super::NODE_READY_TIMEOUT;

@@ -2,7 +2,7 @@
 
 use jeton_cli_base::input::flags::default_endpoint;
 use jeton_cli_base::output::print_stderr;
-use jeton_harness::pki::Pki;
+use jeton_nodes::pki::Pki;
 
 use super::OAUTH_CLIENT;
 use super::operator::IDENTITY;

@@ -6,7 +6,7 @@
 
 use jeton_client::admin::Identity;
 use jeton_client::{Client, Role};
-use jeton_harness::pki::OPERATOR_NAME;
+use jeton_nodes::pki::OPERATOR_NAME;
 use jeton_server::config::{Setting, list};
 use tokio::time::Instant;
 

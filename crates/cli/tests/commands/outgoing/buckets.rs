@@ -257,7 +257,7 @@ async fn a_large_backup_is_uploaded_in_parts_through_the_proxy() {
 
     // Nothing listens at this S3 endpoint. So an upload succeeds only if the node sends it to the
     // configured proxy, which is the mock S3 server.
-    let s3_endpoint = format!("http://{}", jeton_harness::ports::free_address().unwrap());
+    let s3_endpoint = format!("http://{}", jeton_nodes::ports::free_address().unwrap());
     start_with_backups(dir.path(), &s3_endpoint, 1, &format!("{AWS_CREDENTIALS} HTTP_PROXY={url}"))
         .await
         .kill()

@@ -1,7 +1,7 @@
 //! Tests the export of traces to a hosted collector through a proxy.
 
 use jeton_harness::caller::Call;
-use jeton_harness::ports::free_address;
+use jeton_nodes::ports::free_address;
 use jeton_tls::{CallerKind, MinTlsVersion, PemFiles, TlsMode, TlsPort};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};

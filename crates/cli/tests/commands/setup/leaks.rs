@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use jeton_nodes::setup::{SETUP_TIMEOUT, SetupHost};
 use jeton_pki::RecoverySecret;
 use jeton_server::config::encryption_keys;
 use jeton_server::keys::NodeKeys;
@@ -18,7 +19,7 @@ use jeton_storage::state::BackupReader;
 use memchr::memmem;
 use tokio::time::{Instant, sleep};
 
-use super::site::{Host, POLL_INTERVAL, SETUP_TIMEOUT, Site};
+use super::site::{POLL_INTERVAL, Site};
 
 /// The DER that precedes the 32 secret bytes of a P-256 key (RFC 5915).
 const SCALAR_PREFIX: [u8; 5] = [2, 1, 1, 4, 32];
@@ -51,7 +52,7 @@ pub async fn wait_for_backup(site: &Site, secret_file: &str) -> Backup {
 }
 
 /// Asserts that no key is in `backup`, or in the Raft log or the output of a stopped host.
-pub async fn assert_no_key_is_stored(site: &Site, hosts: &[Host], backup: &Backup) {
+pub async fn assert_no_key_is_stored(site: &Site, hosts: &[SetupHost], backup: &Backup) {
     let mut keys = Vec::new();
     for file in ["first.secret", "second.secret"] {
         // The operators' CA has no stored key, so only this secret could reveal it.
@@ -73,7 +74,7 @@ pub async fn assert_no_key_is_stored(site: &Site, hosts: &[Host], backup: &Backu
     }
     assert!(contains(&logs, b"alice") && contains(&backup.rows, b"acme"), "decryption failed");
 
-    let output = hosts.iter().map(Host::output).collect::<String>().into_bytes();
+    let output = hosts.iter().map(|host| host.output().unwrap()).collect::<String>().into_bytes();
     for (place, bytes) in [("a log", &logs), ("the backup", &backup.rows), ("the output", &output)]
     {
         for (name, forms) in &keys {

@@ -2,6 +2,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "the test moves a data directory")]
 
+use jeton_nodes::setup::SETUP_TIMEOUT;
+
 use super::site::Site;
 use super::{LOG_IN, NEW_URL};
 
@@ -12,10 +14,10 @@ const RECOVER: &str =
 async fn invited_learner_never_votes_and_its_recovery_keeps_logins_and_logouts() {
     let site = Site::new();
     let [mut voter, mut second, mut far] = ["voter", "second", "far"].map(|name| site.host(name));
-    voter.set_up("init --recovery-file secret", "INITIALIZED").await;
-    far.set_up(&site.invite("--learner").await, "is a learner").await;
+    voter.set_up("init --recovery-file secret", "INITIALIZED").await.unwrap();
+    far.set_up(&site.invite("--learner").await, "is a learner").await.unwrap();
     // If the learner counted, this third member would make voters of all.
-    second.set_up(&site.invite("").await, "votes once").await;
+    second.set_up(&site.invite("").await, "votes once").await.unwrap();
 
     let url = site.run_until_success(NEW_URL).await;
     let ended = site.json(&format!("{LOG_IN} --url {url}")).await;
@@ -26,13 +28,13 @@ async fn invited_learner_never_votes_and_its_recovery_keeps_logins_and_logouts()
     let learner = super::node_id(&site, &far).await;
     site.assert_fails(&format!("invite --replace {learner}"), "add --learner").await;
 
-    far.stop().await;
-    voter.kill().await;
-    second.kill().await;
+    far.process().unwrap().stop(SETUP_TIMEOUT).await.unwrap();
+    voter.process().unwrap().kill().await.unwrap();
+    second.process().unwrap().kill().await.unwrap();
     std::fs::rename(far.dir.join("data"), far.dir.join("old")).unwrap();
     let addresses = format!("--peer-address {} --client-address {}", far.peer_address, far.address);
     site.run(&format!("{RECOVER} {addresses}")).await;
-    far.restart();
+    far.process().unwrap().restart().unwrap();
 
     let [validate_active, validate_ended] = [active, ended].map(|login| {
         format!("token validate {} -o json --url {url}", login["token"].as_str().unwrap())

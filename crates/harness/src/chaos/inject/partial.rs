@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use jeton_nodes::cluster::Cluster;
 use rand::Rng as _;
 use rand::seq::IndexedRandom as _;
 use tokio::time::{Instant, sleep};
@@ -16,7 +17,6 @@ use crate::chaos::fault::Fault;
 use crate::chaos::network::Network;
 use crate::chaos::tool::ToolError;
 use crate::chaos::traffic::TrafficRule;
-use crate::cluster::Cluster;
 use crate::workload::TENANTS;
 
 /// The share of the run for which one fault lasts, and for which two faults last together.

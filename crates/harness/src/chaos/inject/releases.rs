@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
+use jeton_nodes::cluster::Cluster;
 use tokio::time::Instant;
 
 use super::{InjectedFault, Injector, RECOVERY_TIMEOUT, kill};
-use crate::cluster::Cluster;
 
 const LEVEL_MAX_FLAG: &str = "--level-max";
 

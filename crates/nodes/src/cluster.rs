@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::distances::{Relays, RoundTrips};
 use crate::footprint::{Memory, disk_bytes};
+use crate::node::NodePlace;
 use crate::pki::Pki;
 use crate::ports::free_address;
 use crate::process::{Process, ProcessSpec};
@@ -266,21 +267,18 @@ impl Cluster {
             None => peer_address,
         };
 
-        let mut args = server_args(
-            &self.spec,
-            bootstrap_expect,
-            &node_dir,
-            client_address,
-            peer_listen_address,
-            peers,
-        );
+        let place = NodePlace {
+            data_dir: data_dir.clone(),
+            client: client_address,
+            peer: peer_listen_address,
+        };
+        let mut args = server_args(&self.spec, bootstrap_expect, &node_dir, &place, peers);
         if self.relays.is_some() {
             args.extend([
                 "--timing=regions".into(),
                 format!("--peer-advertise={peer_address}").into(),
             ]);
         }
-        args.extend(["--data-dir".into(), data_dir.clone().into()]);
         if let Some(pki) = &self.pki {
             args.extend(pki.issue_for_node(&name, &node_dir)?);
         }
@@ -412,7 +410,7 @@ impl Cluster {
     }
 
     /// Fetches the status of a node that may be down. It gives up soon, even if the node is busy.
-    pub(crate) async fn probe(&self, node: usize) -> Result<ClusterStatus> {
+    pub async fn probe(&self, node: usize) -> Result<ClusterStatus> {
         fetch_status(self.client(node)?).await
     }
 
@@ -695,13 +693,10 @@ fn server_args(
     spec: &ClusterSpec,
     bootstrap_expect: usize,
     node_dir: &Path,
-    client_address: SocketAddr,
-    peer_address: SocketAddr,
+    place: &NodePlace,
     peers: &[String],
 ) -> Vec<OsString> {
-    let mut args = vec![OsString::from("server")];
-    args.extend(["--client-listen".into(), client_address.to_string().into()]);
-    args.extend(["--peer-listen".into(), peer_address.to_string().into()]);
+    let mut args = place.args(&[]);
     args.extend(["--bootstrap-expect".into(), bootstrap_expect.to_string().into()]);
     args.extend(["--join".into(), peers.join(",").into()]);
     if spec.adjustable_clocks {
