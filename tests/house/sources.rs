@@ -36,6 +36,16 @@ fn no_file_has_a_generic_name() {
 }
 
 #[test]
+fn no_file_name_has_a_space() {
+    for extension in ["rs", "txt", "md", "json"] {
+        for path in super::files(&super::root(), extension) {
+            let name = super::relative_path(&path);
+            assert!(!name.contains(' '), "{name}: use hyphens, which need no quotes in a shell");
+        }
+    }
+}
+
+#[test]
 fn sources_contain_no_unfinished_work_markers() {
     // The markers are split, so that this file doesn't match itself.
     let markers = [["TO", "DO"].concat(), ["FIX", "ME"].concat(), ["unimple", "mented!"].concat()];

@@ -92,8 +92,10 @@ fn transcripts_guides_and_operations_linked_from_the_api_reference_exist() {
         let name = &operation.name;
         let entry = operation.entry.expect("an entry");
         for transcript in &entry.transcripts {
-            let path =
-                repository_root().join(format!("crates/core/tests/transcripts/{transcript}.txt"));
+            let path = repository_root().join(format!(
+                "crates/core/tests/transcripts/{}.txt",
+                transcript.replace(' ', "-")
+            ));
             assert!(path.exists(), "{name}: there is no transcript {transcript:?}");
         }
 

@@ -58,7 +58,7 @@ pub struct Entry {
     pub rust: String,
     /// The page that explains the operation, relative to `docs/reference`.
     pub guide: String,
-    /// The contract transcripts that cover the operation, without `.txt`.
+    /// The contract transcripts that cover the operation, by their titles.
     #[serde(default)]
     pub transcripts: Vec<String>,
     /// Operation-specific replies, in order of precedence.

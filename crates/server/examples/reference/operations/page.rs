@@ -79,7 +79,10 @@ fn write_overview(operation: &Operation, out: &mut String) {
 
     if !entry.transcripts.is_empty() {
         let folder = "../../../crates/core/tests/transcripts";
-        let links = entry.transcripts.iter().map(|name| format!("[{name}](<{folder}/{name}.txt>)"));
+        let links = entry
+            .transcripts
+            .iter()
+            .map(|name| format!("[{name}]({folder}/{}.txt)", name.replace(' ', "-")));
         let links = links.collect::<Vec<_>>().join(", ");
         let _ = writeln!(out, "| transcripts | {links} |");
     }
