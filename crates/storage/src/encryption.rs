@@ -173,7 +173,10 @@ pub fn open(
     // Rewrite the `AUDIT` file with the current encryption now. Unlike log and state files, it is
     // never replaced in normal operation.
     let audit_path = dir.path().join(AUDIT);
-    replace_outdated(&disk, &audit_path).map_err(io_error("encrypt", &audit_path))?;
+    if let Err(error) = replace_outdated(&disk, &audit_path) {
+        check_audit_key(dir, &disk)?;
+        return Err(io_error("encrypt", &audit_path)(error));
+    }
     Ok(Arc::new(disk))
 }
 
@@ -191,7 +194,14 @@ pub fn check(dir: &DataDir, operator_keys: &OperatorKeys) -> Result<(), Encrypti
         let message = "KEYS lacks its key: put back this node's own, newest KEYS";
         return Err(io_error("decrypt", &segment)(io::Error::other(message)));
     }
+    check_audit_key(dir, disk.as_ref())
+}
 
+/// Checks that `disk` decrypts the key of the audit log, if `dir` has one.
+///
+/// # Errors
+/// Returns an [`EncryptionError`] whose message describes the remedy.
+pub fn check_audit_key(dir: &DataDir, disk: &dyn Disk) -> Result<(), EncryptionError> {
     let audit_path = dir.path().join(AUDIT);
     match disk.open_to_read(&audit_path).and_then(|file| file.read_all().map(Zeroizing::new)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {

@@ -132,10 +132,17 @@ async fn inspect_finds_whatever_keeps_a_node_from_starting() {
     let data_dir = cluster.data_dir(0);
     let dir = data_dir.display();
 
-    for name in ["DIVERGED", "OUTDATED", "LIVES", "INIT", "YIELDED", "DOUBLES", "SKIPPED"] {
+    let files = ["DIVERGED", "OUTDATED", "LIVES", "INIT", "YIELDED", "DOUBLES", "SKIPPED"];
+    let folders = ["LIVES.tmp", "logins/KEY"];
+    for name in files.into_iter().chain(folders) {
         let file = data_dir.join(name);
         let original = std::fs::read(&file).ok();
-        std::fs::write(&file, "garbage").unwrap();
+        if folders.contains(&name) {
+            let _ = std::fs::remove_file(&file);
+            std::fs::create_dir_all(&file).unwrap();
+        } else {
+            std::fs::write(&file, "garbage").unwrap();
+        }
 
         let (summary, exit) = json(&format!("inspect {dir}"), "").await;
         assert!(exit == 1 && summary["problems"].to_string().contains(name), "{summary}");
@@ -154,9 +161,9 @@ async fn inspect_finds_whatever_keeps_a_node_from_starting() {
         assert_eq!(recovery.status.success(), name != "SKIPPED", "{recovery:?}");
         assert!(stderr_text(&recovery).contains(name), "{recovery:?}");
 
-        match original {
-            Some(content) => std::fs::write(&file, content).unwrap(),
-            None => std::fs::remove_file(&file).unwrap(),
+        std::fs::remove_file(&file).or_else(|_| std::fs::remove_dir(&file)).unwrap();
+        if let Some(content) = original {
+            std::fs::write(&file, content).unwrap();
         }
     }
     assert_eq!(json(&format!("inspect {dir}"), "").await.1, 0);

@@ -290,7 +290,12 @@ impl Inspection {
 
         // The examination reports a list that can't be read.
         inspection.skipped = SkippedCommands::read(&locked_dir).unwrap_or_default();
-        for Finding { error, is_recoverable } in examine(&locked_dir) {
+        let mut findings = examine(&locked_dir);
+        if let Err(error) = encryption::check_audit_key(&locked_dir, disk.as_ref()) {
+            let error = io::Error::other(error_chain(&error));
+            findings.push(Finding { error, is_recoverable: true });
+        }
+        for Finding { error, is_recoverable } in findings {
             inspection.problems.push(error_chain(&error));
             if is_recoverable {
                 inspection.start_obstacles.push(error_chain(&error));

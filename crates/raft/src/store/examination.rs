@@ -21,7 +21,7 @@ pub(crate) struct Finding {
 
 /// Returns all findings, in the order of [the table](DATA_FILES).
 pub(crate) fn examine(dir: &DataDir) -> Vec<Finding> {
-    let errors = DATA_FILES.iter().filter_map(|file| (file.check)(dir).err());
+    let errors = DATA_FILES.iter().filter_map(|file| file.examine(dir).err());
     let mut findings: Vec<_> =
         errors.map(|error| Finding { error, is_recoverable: true }).collect();
     // Without this list, applying the log would undo a decision of the operator.

@@ -19,8 +19,8 @@ pub struct DataFile {
     pub before_stamp: bool,
     /// What each start does with it, if it exists.
     pub at_start: StartAccess,
-    /// Fails if this file keeps a node from starting. Changes nothing.
-    pub check: fn(&DataDir) -> io::Result<()>,
+    /// Fails if the file's presence or content keeps a node from starting.
+    check: fn(&DataDir) -> io::Result<()>,
 }
 
 /// What a start does with a file.
@@ -30,8 +30,31 @@ pub enum StartAccess {
     None,
     /// It opens the file.
     Opens,
+    /// It opens the files in this folder.
+    Lists,
     /// It replaces the file, by way of a temporary one.
     Replaces,
+}
+
+impl DataFile {
+    /// Fails if this entry keeps a node from starting. Changes nothing.
+    ///
+    /// # Errors
+    /// An error that names the file.
+    pub fn examine(&self, dir: &DataDir) -> io::Result<()> {
+        if self.at_start != StartAccess::Lists {
+            self.opened_names().iter().try_for_each(|name| require_readable(dir, name))?;
+        }
+        (self.check)(dir)
+    }
+
+    fn opened_names(&self) -> Vec<String> {
+        match self.at_start {
+            StartAccess::None => Vec::new(),
+            StartAccess::Opens | StartAccess::Lists => vec![self.name.to_owned()],
+            StartAccess::Replaces => vec![self.name.to_owned(), format!("{}.tmp", self.name)],
+        }
+    }
 }
 
 macro_rules! data_files {
@@ -85,7 +108,7 @@ data_files! {
     /// The ids of the commands that an operator has skipped. It is checked with the log.
     SKIPPED = "SKIPPED" { before_stamp: false, at_start: Opens, check: unchecked }
     /// The node's progress in applying its log. A node starts even if it is damaged.
-    APPLIED = "APPLIED" { before_stamp: false, at_start: Opens, check: unchecked }
+    APPLIED = "APPLIED" { before_stamp: false, at_start: None, check: unchecked }
     /// The current command, while a starting node replays its log.
     APPLYING = "APPLYING" { before_stamp: false, at_start: None, check: unchecked }
     /// The folder of the history of logins: see [`crate::history`].
@@ -93,9 +116,9 @@ data_files! {
     /// The keys that encrypt the history of logins.
     LOGINS_KEY_PATH = "logins/KEY" { before_stamp: false, at_start: Opens, check: unchecked }
     /// The folder of the log. Opening the log checks it.
-    LOG = "log" { before_stamp: false, at_start: Opens, check: unchecked }
+    LOG = "log" { before_stamp: false, at_start: Lists, check: unchecked }
     /// The folder of the state. Opening the state checks it.
-    STATE = "state" { before_stamp: false, at_start: Opens, check: unchecked }
+    STATE = "state" { before_stamp: false, at_start: Lists, check: unchecked }
 }
 
 /// File in [`LOGINS`] with the keys that encrypt the history of logins.
@@ -129,11 +152,7 @@ pub(crate) fn is_allowed_before_stamp(name: &str) -> bool {
 
 /// Returns the entries that a starting node must be allowed to open, if they exist.
 pub fn opened_at_start() -> impl Iterator<Item = String> {
-    DATA_FILES.iter().flat_map(|DataFile { name, at_start, .. }| match at_start {
-        StartAccess::None => Vec::new(),
-        StartAccess::Opens => vec![(*name).to_owned()],
-        StartAccess::Replaces => vec![(*name).to_owned(), format!("{name}.tmp")],
-    })
+    DATA_FILES.iter().flat_map(DataFile::opened_names)
 }
 
 /// Reads the file [`YIELDED`].
@@ -170,6 +189,20 @@ fn read_text(dir: &DataDir, name: &str) -> io::Result<Option<String>> {
 fn damage(dir: &DataDir, name: &str, advice: &str) -> io::Error {
     let message = format!("{} is damaged{advice}", dir.path().join(name).display());
     io::Error::new(io::ErrorKind::InvalidData, message)
+}
+
+/// Fails if `name` is a folder, or if this user may not read it. The code that needs the file
+/// decides about all other errors.
+fn require_readable(dir: &DataDir, name: &str) -> io::Result<()> {
+    use io::ErrorKind::{IsADirectory, PermissionDenied};
+
+    let path = dir.path().join(name);
+    match dir.disk().open_to_read(&path).and_then(|file| file.read_at(&mut [0], 0)) {
+        Err(error) if matches!(error.kind(), IsADirectory | PermissionDenied) => {
+            Err(io::Error::new(error.kind(), format!("can't open {}: {error}", path.display())))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn unchecked(_: &DataDir) -> io::Result<()> {
