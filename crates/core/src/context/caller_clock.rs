@@ -154,11 +154,15 @@ impl OffsetCache {
     }
 }
 
-/// Forgets the offset, with its floor and ceiling.
-pub(crate) fn reset_offset(ctx: &mut Context<'_>) -> RowsResult<()> {
-    let key = keys::clock_offset();
-    if let Some(row) = unmetered(ctx.tables, |tables| tables.get(&key))? {
-        ctx.delete(&key, &row);
+/// Forgets the offset and its floor, after the cluster's clock was set back by `step`. Issuers may
+/// have followed the wrong clock, so a small step leaves a ceiling, as one of the hosts does.
+pub(crate) fn record_set_back(ctx: &mut Context<'_>, step: DurationMs) -> RowsResult<()> {
+    if ctx.level < Level::OF_CLOCK_OFFSETS {
+        return Ok(());
     }
-    Ok(())
+    let old = ctx.caller_clock()?.at(ctx.now.plus(step));
+    let is_covered = |time: &CallerMs| time.to_unix().since(ctx.now) <= COVERED_STEP_MAX;
+    let ceiling = [old.offset.ceiling, old.latest()].into_iter().filter(is_covered).max();
+    let offset = ClockOffset { ceiling: ceiling.unwrap_or_default(), ..ClockOffset::default() };
+    ctx.write(keys::clock_offset().to_vec(), &offset)
 }

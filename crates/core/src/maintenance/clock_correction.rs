@@ -97,7 +97,7 @@ pub(crate) fn set_clock_back(ctx: &mut Context<'_>, command: SetClockBack) -> Ap
     })?;
 
     clock::record_set_back(ctx)?;
-    caller_clock::reset_offset(ctx)?;
+    caller_clock::record_set_back(ctx, offset)?;
     Ok(Success::ClockSetBack(offset))
 }
 
