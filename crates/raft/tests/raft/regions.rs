@@ -72,12 +72,16 @@ async fn forwarded_write_gets_reply_from_new_leader_after_crash() {
     cluster.stop().await;
 }
 
-/// The election timeout exceeds the test's timeout, so it can't be what triggers the failover.
+/// The followers' election timeout exceeds the test's timeout, so it can't trigger the failover.
 #[tokio::test(flavor = "multi_thread")]
 async fn crashed_leader_is_replaced_before_election_timeout() {
     let mut cluster = Cluster::start_with_config(3, |_, config, _| {
-        config.timers.election_min = Duration::from_secs(60);
-        config.timers.election_max = Duration::from_secs(61);
+        // The initiator must be able to repeat the first election, whose voters may be starting.
+        let is_initiator = config.join.iter().min() == Some(&config.peer_addr);
+        if !is_initiator {
+            config.timers.election_min = Duration::from_secs(60);
+            config.timers.election_max = Duration::from_secs(61);
+        }
     })
     .await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
