@@ -167,4 +167,9 @@ async fn inspect_finds_whatever_keeps_a_node_from_starting() {
         }
     }
     assert_eq!(json(&format!("inspect {dir}"), "").await.1, 0);
+
+    std::fs::remove_dir_all(data_dir.join("logins")).unwrap();
+    std::fs::write(data_dir.join("logins"), "garbage").unwrap();
+    let (summary, exit) = json(&format!("inspect {dir}"), "").await;
+    assert!(exit == 1 && summary["problems"].to_string().contains("logins"), "{summary}");
 }

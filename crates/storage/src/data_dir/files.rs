@@ -191,14 +191,14 @@ fn damage(dir: &DataDir, name: &str, advice: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
-/// Fails if `name` is a folder, or if this user may not read it. The code that needs the file
-/// decides about all other errors.
+/// Fails if `name` is a folder, if its folder is a file, or if this user may not read it. The code
+/// that needs the file decides about all other errors.
 fn require_readable(dir: &DataDir, name: &str) -> io::Result<()> {
-    use io::ErrorKind::{IsADirectory, PermissionDenied};
+    use io::ErrorKind::{IsADirectory, NotADirectory, PermissionDenied};
 
     let path = dir.path().join(name);
     match dir.disk().open_to_read(&path).and_then(|file| file.read_at(&mut [0], 0)) {
-        Err(error) if matches!(error.kind(), IsADirectory | PermissionDenied) => {
+        Err(error) if matches!(error.kind(), IsADirectory | NotADirectory | PermissionDenied) => {
             Err(io::Error::new(error.kind(), format!("can't open {}: {error}", path.display())))
         }
         _ => Ok(()),
