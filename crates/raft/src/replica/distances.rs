@@ -143,7 +143,10 @@ impl PeerTable {
         let is_conclusive = probes.iter().any(|probe| probe.has_responded && !probe.is_late);
         let mut inner = self.inner.lock();
         for probe in probes.iter().filter(|probe| is_conclusive || !probe.is_late) {
-            inner.peer_mut(probe.node).late_responses.record(probe.is_late, MEASUREMENT_INTERVAL);
+            let episodes = &mut inner.peer_mut(probe.node).late_responses;
+            // On a cut link, timeouts alternate with quick failures. That is one outage.
+            let is_faulty = probe.is_late || !probe.has_responded && episodes.is_in_episode();
+            episodes.record(is_faulty, MEASUREMENT_INTERVAL);
         }
     }
 
@@ -285,6 +288,23 @@ mod tests {
 
         times.record(2, ms(1));
         assert_eq!(stream.next().await, None);
+    }
+
+    #[test]
+    fn cut_link_is_not_lossy_although_some_probes_fail_quickly() {
+        // Each character is a probe of node 3: in time, a timeout, or a quick failure.
+        let lossy_links = |results: &str| {
+            let table = PeerTable::default();
+            for result in results.chars() {
+                table.record_delays(&[
+                    Probe { node: 2, has_responded: true, is_late: false },
+                    Probe { node: 3, has_responded: result == '.', is_late: result == 't' },
+                ]);
+            }
+            table.lossy_links()
+        };
+        assert!(lossy_links(&"ttq".repeat(8)).is_empty());
+        assert_eq!(lossy_links(&"tt.".repeat(8)), [3]);
     }
 
     #[test]

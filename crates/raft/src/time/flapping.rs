@@ -32,7 +32,7 @@ impl FlapDetector {
             return;
         }
 
-        if !self.current_fault_time.is_zero() {
+        if self.is_in_episode() {
             self.past_episodes += 1;
             self.past_fault_time += std::mem::take(&mut self.current_fault_time);
         }
@@ -40,6 +40,11 @@ impl FlapDetector {
         if self.current_healthy_time >= RECOVERY_TIME {
             *self = Self::default();
         }
+    }
+
+    /// Returns whether the fault was present during the latest period.
+    pub(crate) fn is_in_episode(&self) -> bool {
+        !self.current_fault_time.is_zero()
     }
 
     pub(crate) fn is_flapping(&self) -> bool {
