@@ -177,7 +177,8 @@ pub fn backups() -> Vec<Vec<u8>> {
             let made_at = UnixMs(1_800_000_000_000);
             let release = "0.2.0".to_owned();
             let meta = StateMeta::default();
-            Ok(BackupHeader { cluster, node: 1, meta, made_at, rows, release }.encode())
+            Ok(BackupHeader { cluster, node: 1, meta, made_at, rows, release, members: Vec::new() }
+                .encode())
         };
 
         let from = Path::new("/node/base");

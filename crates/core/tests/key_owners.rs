@@ -139,6 +139,7 @@ impl App {
             made_at: now,
             rows: backup_summary.rows,
             release,
+            members: Vec::new(),
         };
         let base = now.0 * 1_000;
         let keep = Default::default();

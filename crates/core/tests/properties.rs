@@ -47,8 +47,15 @@ pub fn assert_restored_state_works(world: &World, keep_logins: bool) {
     let cluster = ClusterId([1; 16]);
     let now = meta.clock;
     let release = String::new();
-    let header =
-        BackupHeader { cluster, node: 1, meta, made_at: now, rows: backup_summary.rows, release };
+    let header = BackupHeader {
+        cluster,
+        node: 1,
+        meta,
+        made_at: now,
+        rows: backup_summary.rows,
+        release,
+        members: Vec::new(),
+    };
     let keep = backup_summary.tenants.iter().filter(|_| keep_logins).cloned().collect();
     let base = 1 << 50;
     let index = LogIndex(2);

@@ -162,6 +162,7 @@ impl World {
             made_at: self.now,
             rows: backup_summary.rows,
             release: "test".to_owned(),
+            members: vec!["a:1".to_owned(), "[::1]:2".to_owned()],
         };
         assert_eq!(BackupHeader::decode(&header.encode()).unwrap(), header);
         (header, backup_summary, tables)

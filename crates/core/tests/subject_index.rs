@@ -468,8 +468,15 @@ fn restore(state: &mut State, keep: bool) {
     let now = state.now;
     let cluster = ClusterId([1; 16]);
     let release = String::new();
-    let header =
-        BackupHeader { cluster, node: 1, meta, made_at: now, rows: backup_summary.rows, release };
+    let header = BackupHeader {
+        cluster,
+        node: 1,
+        meta,
+        made_at: now,
+        rows: backup_summary.rows,
+        release,
+        members: Vec::new(),
+    };
 
     let keep = keep.then(acme).into_iter().collect();
     let index = LogIndex(state.index);

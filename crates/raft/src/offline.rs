@@ -9,7 +9,7 @@
 //! |---|---|
 //! | read and verify the whole backup | nothing |
 //! | write the `RESTORE` file | a directory in which no node starts |
-//! | write `STAMP` (new cluster id, node 1), and the keys if encrypted | as above |
+//! | write `STAMP` (new cluster id, node 1), `FORMER`, and the keys if encrypted | as above |
 //! | write the rows, mark them as restored, build a base file | as above |
 //! | create the log, and store its owner, the incarnation and a vote | as above |
 //! | remove the `RESTORE` file | the complete directory of a single node |
@@ -41,6 +41,7 @@ use jeton_core::codec::DecodeError;
 use jeton_core::ids::{ClusterId, DurationMs, LogIndex, Position, TenantId, UnixMs};
 use jeton_core::level::{self, Level};
 use jeton_storage::data_dir::files::{LOG, STATE};
+use jeton_storage::data_dir::former_cluster::FormerCluster;
 use jeton_storage::data_dir::{DataDir, DataDirError, ExpectedOwner, Incarnation};
 use jeton_storage::disk::{Disk, RealDisk};
 use jeton_storage::encrypted_backup::EncryptedFileError;
@@ -498,6 +499,8 @@ fn restore_to_target(
     dir.begin_restore()?;
     let cluster = ClusterId(random()?);
     dir.stamp(cluster, FIRST_NODE_ID)?;
+    let BackupHeader { cluster: id, members, .. } = verified_backup.header.clone();
+    FormerCluster { id, members }.write(&dir).map_err(io_error("write to", &restore.data_dir))?;
     let disk = encryption::open(&dir, &restore.encryption_keys, &random::random)?;
     let target = &RestoreTarget { disk, log: target.log.clone() };
 

@@ -30,6 +30,7 @@ use tonic_health::server::{HealthReporter, HealthService};
 use tracing::{info, warn};
 
 use crate::certificates::{Certificates, checks};
+use crate::former_clusters::FormerClusters;
 use crate::process::logging;
 use restart_check::RestartCheck;
 
@@ -138,6 +139,7 @@ pub(crate) struct HealthPublisher {
     pub(crate) token_keys: TokenVerifier,
     pub(crate) certificates: Certificates,
     pub(crate) restart_check: Arc<RestartCheck>,
+    pub(crate) former_clusters: Option<Arc<FormerClusters>>,
     pub(crate) reporter: HealthReporter,
     pub(crate) not_ready_reason: watch::Sender<Option<String>>,
 }
@@ -167,6 +169,7 @@ impl HealthPublisher {
             alarms.extend(services.metrics.backup_alarms.lock().clone());
             alarms.extend(event_transmitter.alarm());
             alarms.extend(token_keys.alarm());
+            alarms.extend(self.former_clusters.as_ref().and_then(|watch| watch.alarm()));
             alarms.extend(services.access.audit.alarm());
             services.node.set_alarms(alarms);
             restart_check.requests().mark_published(restart_findings.request);

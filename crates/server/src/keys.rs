@@ -15,6 +15,7 @@ use std::path::PathBuf;
 
 use jeton_core::ids::ClusterId;
 use jeton_pki::{PkiError, RecoverySecret};
+use jeton_storage::data_dir::former_cluster::FormerCluster;
 use jeton_tls::TlsError;
 use zeroize::Zeroizing;
 
@@ -65,6 +66,8 @@ pub struct SharedKeys {
     pub backup_passphrase: Zeroizing<String>,
     /// The environment variables with the location and the credentials of the backups' bucket.
     pub bucket_variables: BTreeMap<String, String>,
+    /// The clusters that this one has replaced, the newest first. They may have the same CA.
+    pub former_clusters: Vec<FormerCluster>,
 }
 
 /// A CA that applications trust.
@@ -155,6 +158,7 @@ impl SharedKeys {
             next_issuing: None,
             backup_passphrase: secret.backup_passphrase(),
             bucket_variables: BTreeMap::new(),
+            former_clusters: Vec::new(),
         })
     }
 

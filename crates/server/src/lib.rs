@@ -28,6 +28,7 @@ mod start_error;
 pub mod start_check;
 
 // The problems of a running node.
+mod former_clusters;
 mod health;
 
 // Setting up a protected cluster, and enrolling its members.

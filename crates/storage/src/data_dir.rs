@@ -23,6 +23,7 @@
 
 pub mod boot_history;
 pub mod files;
+pub mod former_cluster;
 pub mod init_plan;
 
 use std::path::{Path, PathBuf};

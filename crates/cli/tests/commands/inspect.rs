@@ -132,7 +132,8 @@ async fn inspect_finds_whatever_keeps_a_node_from_starting() {
     let data_dir = cluster.data_dir(0);
     let dir = data_dir.display();
 
-    let files = ["DIVERGED", "OUTDATED", "LIVES", "INIT", "YIELDED", "DOUBLES", "SKIPPED"];
+    let files =
+        ["DIVERGED", "OUTDATED", "LIVES", "INIT", "YIELDED", "DOUBLES", "FORMER", "SKIPPED"];
     let folders = ["LIVES.tmp", "logins/KEY"];
     for name in files.into_iter().chain(folders) {
         let file = data_dir.join(name);

@@ -96,13 +96,18 @@ pub struct BackupHeader {
     pub rows: u64,
     /// The release that wrote the backup.
     pub release: String,
+    /// The client addresses of the cluster's members. Empty in backups from 0.4.0 or earlier.
+    #[serde(skip)]
+    pub members: Vec<String>,
 }
 
 impl BackupHeader {
-    /// Encodes the header, with which a backup's file begins.
+    /// Encodes the header, with which a backup's file begins. Earlier releases would refuse another
+    /// field, so the members follow the release in its text, each after a space.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        encode(self).into()
+        let release = [std::slice::from_ref(&self.release), &self.members].concat().join(" ");
+        encode(&Self { release, ..self.clone() }).into()
     }
 
     /// Returns whether the backup was taken in the same second as `time`.
@@ -116,7 +121,11 @@ impl BackupHeader {
     /// # Errors
     /// [`codec::DecodeError`] if the bytes are not a header.
     pub fn decode(bytes: &[u8]) -> Result<Self, codec::DecodeError> {
-        codec::decode(bytes, HEADER_BYTES_MAX)
+        let header: Self = codec::decode(bytes, HEADER_BYTES_MAX)?;
+        let mut words = header.release.split(' ').map(str::to_owned);
+        let release = words.next().unwrap_or_default();
+        let members = words.collect();
+        Ok(Self { release, members, ..header })
     }
 }
 

@@ -8,6 +8,7 @@ use jeton_storage::state::{StateError, StateMarker};
 
 use crate::peer::handler::NodeIdentity;
 use crate::store::state_machine::MarkerMetadata;
+use crate::types::encoding::FormatError;
 
 /// Builds the header for a backup of a base file, from that file's `marker`. Fails if the marker
 /// can't be decoded. `path` is only used in the error.
@@ -18,8 +19,11 @@ pub(crate) fn build_header(
     made_at: UnixMs,
     rows: u64,
 ) -> Result<BackupHeader, StateError> {
-    let decoded_marker = MarkerMetadata::decode(&marker.opaque)
-        .map_err(|error| StateError::Damaged { path: path.into(), reason: error.to_string() })?;
+    let damage =
+        |error: FormatError| StateError::Damaged { path: path.into(), reason: error.to_string() };
+    let decoded_marker = MarkerMetadata::decode(&marker.opaque).map_err(damage)?;
+    let membership = decoded_marker.membership().map_err(damage)?;
+    let addresses = membership.membership().nodes().map(|(_, member)| member.client_addr.clone());
     Ok(BackupHeader {
         cluster: identity.cluster,
         node: identity.node,
@@ -27,5 +31,6 @@ pub(crate) fn build_header(
         made_at,
         rows,
         release: jeton_core::release::name().to_owned(),
+        members: addresses.filter(|address| !address.is_empty()).collect(),
     })
 }

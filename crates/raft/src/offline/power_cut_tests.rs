@@ -113,7 +113,8 @@ fn create_backup() -> BackupInput {
         let meta = MarkerMetadata::decode(&marker.opaque).unwrap().meta().clone();
         let cluster = ClusterId([1; 16]);
         let release = "test".to_owned();
-        Ok(BackupHeader { cluster, node: 7, meta, made_at: NOW, rows, release }.encode())
+        let members = vec!["10.0.0.1:7401".to_owned()];
+        Ok(BackupHeader { cluster, node: 7, meta, made_at: NOW, rows, release, members }.encode())
     };
 
     let path = Path::new("/operator/made");

@@ -37,6 +37,7 @@ use tracing::{error, info, warn};
 
 use super::{App, Components, RunError, routes};
 use crate::config::Config;
+use crate::former_clusters::FormerClusters;
 use crate::health::{self, HealthChecks, HealthPublisher};
 use crate::port::ClientPortRouter;
 use crate::port::gate::Gate;
@@ -133,10 +134,16 @@ impl App {
             result = &mut server_task => return Err(port_closed_error(result)),
             never = log_startup_progress(&progress, &not_ready_reason) => match never {},
         };
-        if let Err(error) = components.check_trust(&node, may_violate_policy).await {
-            close_port(&closing_sender, &mut server_task).await;
-            node.shutdown().await;
-            return Err(error.into());
+        let former_clusters = match components.check_trust(&node, may_violate_policy).await {
+            Ok(former_clusters) => former_clusters,
+            Err(error) => {
+                close_port(&closing_sender, &mut server_task).await;
+                node.shutdown().await;
+                return Err(error.into());
+            }
+        };
+        if let Some(watch) = former_clusters.clone() {
+            tasks.spawn("former clusters", watch, |watch| watch.run().boxed());
         }
         info!(node = node.id(), cluster = %node.cluster(), "started");
 
@@ -160,6 +167,7 @@ impl App {
             token_keys: components.token_keys.clone(),
             certificates: certificates.clone(),
             restart_check: Arc::clone(&components.restart_check),
+            former_clusters,
             reporter: reporter.clone(),
             not_ready_reason,
         };
@@ -244,14 +252,18 @@ impl Components {
     }
 
     /// Fails if the started node must not serve, because of the cluster's policy or its own keys.
-    async fn check_trust(&self, node: &Node, may_violate_policy: bool) -> Result<(), StartError> {
+    /// On a node with `keys_dir`, returns the watch over the clusters that may share those keys.
+    async fn check_trust(
+        &self,
+        node: &Node,
+        may_violate_policy: bool,
+    ) -> Result<Option<Arc<FormerClusters>>, StartError> {
         if may_violate_policy && policy::is_in_force(node).await {
             return Err(StartError::AccessControlRequired);
         }
-        match self.certificates.key_store() {
-            Some(store) => sync::adopt_cluster(node, &store).await,
-            None => Ok(()),
-        }
+        let Some(store) = self.certificates.key_store() else { return Ok(None) };
+        sync::adopt_cluster(node, &store).await?;
+        Ok(Some(Arc::new(FormerClusters::open(&self.config, store).await?)))
     }
 
     fn build_trust(&self, services: &Arc<Services>) -> Arc<Trust> {

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use jeton_core::ids::ClusterId;
+use jeton_storage::data_dir::former_cluster::FormerCluster;
 use jeton_tls::{MinTlsVersion, ServerIdentity, TlsPort};
 use prost::Message;
 use zeroize::Zeroizing;
@@ -48,6 +49,16 @@ struct SharedKeysMessage {
     backup_passphrase: String,
     #[prost(btree_map = "string, string", tag = "5")]
     bucket_variables: BTreeMap<String, String>,
+    #[prost(message, repeated, tag = "6")]
+    former_clusters: Vec<FormerClusterMessage>,
+}
+
+#[derive(Message)]
+struct FormerClusterMessage {
+    #[prost(bytes = "vec", tag = "1")]
+    id: Vec<u8>,
+    #[prost(string, repeated, tag = "2")]
+    members: Vec<String>,
 }
 
 #[derive(Message)]
@@ -80,6 +91,7 @@ impl NodeKeys {
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, KeysFileError> {
         let message: NodeKeysMessage = decode_versioned(bytes)?;
+        let staged = message.staged.map(SharedKeys::from_message).transpose()?;
         Ok(Self {
             kind: match message.kind {
                 1 => SetupKind::Init,
@@ -89,12 +101,10 @@ impl NodeKeys {
             },
             node_key: Zeroizing::new(message.node_key),
             retry_secret: to_array(message.retry_secret)?,
-            shared: message.shared.map(SharedKeys::from_message),
+            shared: message.shared.map(SharedKeys::from_message).transpose()?,
             trusted: message.trusted.into_iter().map(to_array::<32>).collect::<Result<_, _>>()?,
             trust_version: message.trust_version,
-            staged: message
-                .staged
-                .map(|keys| (message.staged_version, SharedKeys::from_message(keys))),
+            staged: staged.map(|keys| (message.staged_version, keys)),
             cluster: message.cluster.map(to_array).transpose()?.map(ClusterId),
         })
     }
@@ -112,7 +122,7 @@ impl SharedKeys {
     /// # Errors
     /// Fails if the bytes are malformed, or if a node couldn't start with these keys.
     pub fn decode(bytes: &[u8]) -> Result<Self, KeysFileError> {
-        let keys = Self::from_message(decode_versioned(bytes)?);
+        let keys = Self::from_message(decode_versioned(bytes)?)?;
         if keys.backup_passphrase.is_empty() {
             return Err(KeysFileError::Format);
         }
@@ -137,27 +147,37 @@ impl SharedKeys {
             certificate: ca.certificate.clone(),
             key: ca.key.to_string(),
         };
+        let former_clusters = self.former_clusters.iter().map(|former| FormerClusterMessage {
+            id: former.id.0.to_vec(),
+            members: former.members.clone(),
+        });
         SharedKeysMessage {
             operators_ca: self.operators_ca.clone(),
             issuing: convert(&self.issuing),
             next_issuing: self.next_issuing.as_ref().map(convert),
             backup_passphrase: self.backup_passphrase.to_string(),
             bucket_variables: self.bucket_variables.clone(),
+            former_clusters: former_clusters.collect(),
         }
     }
 
-    fn from_message(message: SharedKeysMessage) -> Self {
+    fn from_message(message: SharedKeysMessage) -> Result<Self, KeysFileError> {
         let convert = |ca: IssuingCaMessage| IssuingCa {
             certificate: ca.certificate,
             key: Zeroizing::new(ca.key),
         };
-        Self {
+        let former_clusters = message.former_clusters.into_iter().map(|former| {
+            to_array(former.id)
+                .map(|id| FormerCluster { id: ClusterId(id), members: former.members })
+        });
+        Ok(Self {
             operators_ca: message.operators_ca,
             issuing: convert(message.issuing),
             next_issuing: message.next_issuing.map(convert),
             backup_passphrase: Zeroizing::new(message.backup_passphrase),
             bucket_variables: message.bucket_variables,
-        }
+            former_clusters: former_clusters.collect::<Result<_, _>>()?,
+        })
     }
 }
 

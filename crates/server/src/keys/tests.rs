@@ -73,6 +73,7 @@ fn encoding_of_keys_is_stable() {
         next_issuing: Some(ca("next ca", "next key")),
         backup_passphrase: "passphrase".to_owned().into(),
         bucket_variables: [("NAME".to_owned(), "value".to_owned())].into(),
+        former_clusters: Vec::new(),
     };
     let keys = NodeKeys {
         kind: SetupKind::Join,
@@ -95,7 +96,8 @@ fn encoding_of_keys_is_stable() {
 
 #[test]
 fn unusable_shared_keys_are_refused() {
-    let good = new_shared_keys();
+    let former = FormerCluster { id: ClusterId([7; 16]), members: vec!["a:1".to_owned()] };
+    let good = SharedKeys { former_clusters: vec![former], ..new_shared_keys() };
     assert!(SharedKeys::decode(&good.encode()).unwrap() == good);
 
     let mismatched = IssuingCa { key: new_shared_keys().issuing.key, ..good.issuing.clone() };

@@ -77,5 +77,6 @@ fn next_keys(mut current: SharedKeys, requested: Option<SharedKeys>) -> Option<S
         next_issuing: Some(new.issuing),
         backup_passphrase: new.backup_passphrase,
         bucket_variables: merge_bucket_variables(new.bucket_variables, &current.bucket_variables),
+        former_clusters: current.former_clusters,
     })
 }

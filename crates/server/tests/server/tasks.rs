@@ -144,7 +144,13 @@ async fn panic_of_each_task_fails_the_node_or_restarts_the_task_with_an_alarm() 
     }
 
     let (app, supervisor, _callers) = build_protected(&protected_dir).await;
-    let expected = ["certificate renewal", "members' keys", "key reconciliation", "handshakes"];
+    let expected = [
+        "certificate renewal",
+        "members' keys",
+        "key reconciliation",
+        "former clusters",
+        "handshakes",
+    ];
     let (stop, stopped) = oneshot::channel::<()>();
     let running = tokio::spawn(app.run(async { stopped.await.unwrap_or_default() }));
     check_restarts(&supervisor, &expected).await;

@@ -7,6 +7,7 @@ use jeton_core::text::hex;
 
 use crate::data_dir::DataDir;
 use crate::data_dir::boot_history;
+use crate::data_dir::former_cluster::FormerCluster;
 use crate::data_dir::init_plan::InitPlan;
 
 /// A file or folder of a data directory.
@@ -105,6 +106,8 @@ data_files! {
     YIELDED = "YIELDED" { before_stamp: false, at_start: Opens, check: check_yielded }
     /// The ids of the older clusters of the same deployment, one per line.
     DOUBLES = "DOUBLES" { before_stamp: false, at_start: Opens, check: check_doubles }
+    /// The cluster that a restore has replaced: see [`crate::data_dir::former_cluster`].
+    FORMER = "FORMER" { before_stamp: false, at_start: Opens, check: check_former_cluster }
     /// The ids of the commands that an operator has skipped. It is checked with the log.
     SKIPPED = "SKIPPED" { before_stamp: false, at_start: Opens, check: unchecked }
     /// The node's progress in applying its log. A node starts even if it is damaged.
@@ -240,4 +243,8 @@ fn check_yielded(dir: &DataDir) -> io::Result<()> {
 
 fn check_doubles(dir: &DataDir) -> io::Result<()> {
     read_doubles(dir).map(drop)
+}
+
+fn check_former_cluster(dir: &DataDir) -> io::Result<()> {
+    FormerCluster::read(dir.disk().as_ref(), dir.path()).map(drop)
 }

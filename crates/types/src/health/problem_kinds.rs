@@ -335,8 +335,8 @@ problem_kinds! {
         blocks_restart: false, anonymous_text: None,
         advice: "stop the cluster that lacks your newest logins and logouts",
         page: "docs/operate/lost-majority.md#two-clusters-where-one-should-be",
-        manual: "The setting `join` has led to an older cluster, so this cluster refuses logins, \
-                 or all calls. [Choose one of the clusters](PAGE).",
+        manual: "An older cluster serves at an address in `join` or of a former member, so this \
+                 cluster refuses logins, or all calls. [Choose one of the clusters](PAGE).",
     }
     OtherCluster = "other_cluster" {
         severity: Warning, ready: true, tolerance: Unaffected, scope: Node,
