@@ -18,5 +18,6 @@ pub mod profile;
 pub mod recovery;
 mod released_streams;
 pub mod status;
+pub mod status_access;
 pub mod stream;
 pub mod tenant;

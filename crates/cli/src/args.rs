@@ -21,7 +21,7 @@ use crate::data::{
 };
 use crate::node::{backup, config, dev, inspect, recover, server};
 use crate::setup::{init, join};
-use jeton_cli_base::input::flags::{ClusterScoped, TenantScoped};
+use jeton_cli_base::input::flags::{ClusterScoped, ConnectionFlags, TenantScoped};
 use jeton_cli_base::output::OutputFormat;
 use jeton_cli_import::redis;
 use jeton_cli_lab::{bench, chaos, demo};
@@ -165,6 +165,19 @@ impl Command {
             | Self::Subject(_)
             | Self::Revoke(_)
             | Self::Family(_) => Some("waiting for the cluster"),
+            _ => None,
+        }
+    }
+
+    /// Returns the command's connection, if the command only shows the cluster's health.
+    pub fn status_connection(&mut self) -> Option<&mut ConnectionFlags> {
+        use cluster::ClusterCommand::{Check, Status};
+        match self {
+            Self::Status(args) => Some(&mut args.connection),
+            Self::Health(args) => Some(&mut args.connection),
+            Self::Cluster(ClusterScoped { command: Status | Check { .. }, connection }) => {
+                Some(connection)
+            }
             _ => None,
         }
     }

@@ -74,10 +74,12 @@ pub fn main() -> ExitCode {
     };
 
     // Decide whether a flag, an environment variable or the profile supplies each value.
-    let precedence_result = precedence::apply(&root, &mut arguments);
-    if let Err(error) = precedence_result.and_then(|()| environment::check(&root, &arguments)) {
-        return usage_exit_code(print_error(&error, format));
-    }
+    let origin = precedence::apply(&root, &mut arguments)
+        .and_then(|origin| environment::check(&root, &arguments).map(|()| origin));
+    let origin = match origin {
+        Ok(origin) => origin,
+        Err(error) => return usage_exit_code(print_error(&error, format)),
+    };
 
     // Building the styled help text takes longer than running most commands. So first parse the
     // arguments without that text. Build it and parse again only if help or an error must be
@@ -85,7 +87,7 @@ pub fn main() -> ExitCode {
     let parse = |command| arguments.parser(command).try_get_matches_from(&arguments.words);
     let matches = parse(definition).or_else(|_| parse(args::help::command()));
     let parse_result = matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
-    let (cli, matches) = match parse_result {
+    let (mut cli, matches) = match parse_result {
         Ok(parsed) => parsed,
         Err(mut error) if error.use_stderr() => {
             args::help::add_advice(&mut error, arguments.command(&root));
@@ -95,7 +97,13 @@ pub fn main() -> ExitCode {
     };
 
     let mut warnings = environment::warnings(&root);
-    warnings.extend(admin::operator_profile::expiry_warning(&matches));
+    let needs_no_profile = cli.command.status_connection().is_some_and(|connection| {
+        connection.origin = origin;
+        admin::status_access::implied_node(connection).is_some()
+    });
+    if !needs_no_profile {
+        warnings.extend(admin::operator_profile::expiry_warning(&matches));
+    }
     // Print the warnings about environment variables. Skip this for `jeton server`, which logs the
     // warnings itself, for `jeton config`, which includes them in its result, and for `jeton
     // completions`.

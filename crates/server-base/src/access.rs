@@ -27,7 +27,7 @@ mod oauth_client;
 mod permissions;
 pub mod stream_owners;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use jeton_core::identity::KeyHash;
@@ -217,6 +217,9 @@ pub struct AccessControl {
     /// The audit log, which records calls and refusals.
     pub audit: Arc<AuditLog>,
     throttle: LoginThrottle,
+    /// The hash of the key that may read this node's status, and nothing else. It has no identity,
+    /// so it works before the node has started, and without a majority.
+    status_key: OnceLock<KeyHash>,
 }
 
 impl AccessControl {
@@ -230,7 +233,17 @@ impl AccessControl {
     ) -> Arc<Self> {
         let is_enabled = operators.is_some();
         let directory = IdentityDirectory::new(operators.unwrap_or_default(), clock);
-        Arc::new(Self { directory, is_enabled, audit, throttle: LoginThrottle::default() })
+        let throttle = LoginThrottle::default();
+        Arc::new(Self { directory, is_enabled, audit, throttle, status_key: OnceLock::new() })
+    }
+
+    /// Lets callers with this API key read the status. Only the first call has an effect.
+    pub fn set_status_key(&self, key: &str) {
+        let _ = self.status_key.set(KeyHash(Sha256::digest(key).into()));
+    }
+
+    fn has_status_key(&self, caller: &Caller) -> bool {
+        self.status_key.get().is_some_and(|hash| caller.key == PresentedKey::Key(*hash))
     }
 
     /// Attaches the node once it has started. From then on, identities are looked up in its state.
@@ -331,6 +344,7 @@ impl AccessControl {
 
         let permission = match permissions::for_method(path) {
             Some(Permission::Public) => return Ok(()),
+            Some(Permission::ReadStatus) if self.has_status_key(caller) => return Ok(()),
             Some(permission) => permission,
             None => {
                 return Err(permission_denied(&format!("{path} is not available to any client")));
@@ -343,7 +357,8 @@ impl AccessControl {
 
     /// Returns whether the metrics and the status may show this caller the names of all tenants.
     pub fn may_list_tenants(&self, caller: &Caller) -> bool {
-        self.check("/jeton.admin.v1.TenantService/ListTenants", caller, None).is_ok()
+        self.has_status_key(caller)
+            || self.check("/jeton.admin.v1.TenantService/ListTenants", caller, None).is_ok()
     }
 
     /// Checks that an API key is valid and permits calling `path`, and returns the name of the
@@ -441,6 +456,7 @@ impl AccessControl {
         !self.node().is_some_and(Node::is_lagging)
             || caller.is_preauthorized()
             || caller.is_anonymous()
+            || self.has_status_key(caller)
     }
 
     /// Brings the caller's identity up to date with all acknowledged writes. It waits for a read
@@ -532,7 +548,9 @@ impl AccessControl {
     /// Marks the caller's connection as identified if this node knows the caller's credentials.
     /// That lifts the restrictions on unauthenticated connections.
     pub fn recognize(&self, caller: &Caller) {
-        if !caller.is_anonymous() {
+        if self.has_status_key(caller) {
+            caller.remote.mark_identified();
+        } else if !caller.is_anonymous() {
             // Ignore a failure here. An unknown caller is refused later, when a call requires a
             // permission.
             let _ = self.resolve_identity(caller);

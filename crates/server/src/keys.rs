@@ -14,9 +14,11 @@ use std::io;
 use std::path::PathBuf;
 
 use jeton_core::ids::ClusterId;
+use jeton_core::text::hex;
 use jeton_pki::{PkiError, RecoverySecret};
 use jeton_storage::data_dir::former_cluster::FormerCluster;
 use jeton_tls::TlsError;
+use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
 pub(crate) use store::{KeyStore, KeyStoreSettings};
@@ -142,6 +144,13 @@ impl NodeKeys {
     /// Fails if `node_key` is not a private key.
     pub fn key_hash(&self) -> Result<[u8; 32], KeysFileError> {
         Ok(jeton_pki::node_key_hash(&self.node_key)?)
+    }
+
+    /// Derives the API key that reads this node's status. No other node accepts it.
+    #[must_use]
+    pub fn status_key(&self) -> Zeroizing<String> {
+        let hash = Sha256::new_with_prefix("jeton status key").chain_update(&*self.node_key);
+        Zeroizing::new(format!("jkey_{}", hex::encode(&hash.finalize())))
     }
 }
 

@@ -42,6 +42,9 @@ pub fn config(connection: &ConnectionFlags) -> anyhow::Result<Config> {
 
     let endpoints = connection.endpoints.iter().map(|endpoint| endpoint.trim());
     let mut config = Config::new(endpoints).connect_timeout(connection.timeout);
+    if let Some(credentials) = &connection.node_credentials {
+        return Ok(credentials.apply_to(config));
+    }
 
     let ConnectionFlags { tls_ca, tls_cert, tls_key, tls_name, api_key_file, .. } = connection;
     if connection.has_tls_flags() {

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use jeton_client::ConnectionUrl;
+use jeton_client::{ApiKey, Config, ConnectionUrl, Reach, Tls};
+use jeton_server::keys::NodeKeys;
 
 use crate::output::duration;
 
@@ -58,6 +59,44 @@ pub struct ConnectionFlags {
     #[arg(long, global = true, env = "JETON_API_KEY_FILE", value_name = "FILE")]
     #[arg(help_heading = "Connection")]
     pub api_key_file: Option<PathBuf>,
+    /// Where these values come from. Only the commands that show the cluster's health know that.
+    #[arg(skip)]
+    pub origin: ConnectionOrigin,
+    /// If set, these replace the flags for TLS and credentials.
+    #[arg(skip)]
+    pub node_credentials: Option<NodeCredentials>,
+}
+
+/// How much of a connection the user has chosen for this command.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ConnectionOrigin {
+    /// The endpoints come from a profile, so they may be outdated.
+    pub has_saved_endpoints: bool,
+    /// No flag or variable names a profile, an endpoint, TLS or a credential.
+    pub is_implicit: bool,
+}
+
+/// What a reader of a node's keys needs to ask that node for its status.
+#[derive(Debug, Clone)]
+pub struct NodeCredentials {
+    /// The hash of the node's public key.
+    pub pin: [u8; 32],
+    /// The API key that reads the status.
+    pub status_key: ApiKey,
+}
+
+impl NodeCredentials {
+    /// Derives the credentials from the node's keys file.
+    pub fn from_keys(keys: &NodeKeys) -> anyhow::Result<Self> {
+        Ok(Self { pin: keys.key_hash()?, status_key: ApiKey::new(&keys.status_key())? })
+    }
+
+    /// Makes `config` connect with these credentials, and to no other node.
+    pub fn apply_to(&self, config: Config) -> Config {
+        let tls = Tls::new().pinned(vec![self.pin]);
+        // The key may not open the stream of operations, and that refusal would need a majority.
+        config.tls(tls).api_key(self.status_key.clone()).reach(Reach::Configured).unary(true)
+    }
 }
 
 impl ConnectionFlags {
@@ -68,7 +107,8 @@ impl ConnectionFlags {
 
     /// Returns a copy of these flags with `endpoint` as the only endpoint.
     pub fn with_endpoint(&self, endpoint: &str) -> Self {
-        Self { endpoints: vec![endpoint.to_owned()], ..self.clone() }
+        let origin = ConnectionOrigin::default();
+        Self { endpoints: vec![endpoint.to_owned()], origin, ..self.clone() }
     }
 }
 

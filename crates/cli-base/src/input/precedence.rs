@@ -10,6 +10,7 @@ use jeton_client::ConnectionUrl;
 
 use super::argv::Arguments;
 use super::connect::API_KEY_VAR;
+use super::flags::ConnectionOrigin;
 use super::profiles::{PROFILE_FLAGS, PROFILE_VAR, Profile, Profiles, node_dir};
 use crate::output::exit::UsageError;
 
@@ -26,7 +27,7 @@ fn non_empty_var(name: impl AsRef<std::ffi::OsStr>) -> Option<String> {
 }
 
 /// Adds the profile's flags to the command line, and disables overridden environment variables.
-pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
+pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<ConnectionOrigin> {
     if arguments.value("endpoint").is_some_and(|endpoint| endpoint.contains("jetons://")) {
         return Err(UsageError::error("--endpoint takes HOST:PORT: put that string in JETON_URL"));
     }
@@ -34,11 +35,11 @@ pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
     let command = arguments.command(root);
     // Commands that don't connect to a cluster have no `--profile` flag.
     if find_flag(command, "profile").is_none() || arguments.has_flag("help") {
-        return Ok(());
+        return Ok(ConnectionOrigin::default());
     }
 
     if let Some(url) = select_url(arguments, non_empty_var("JETON_URL"))? {
-        return apply_url(command, arguments, &url);
+        return apply_url(command, arguments, &url).map(|()| ConnectionOrigin::default());
     }
     arguments.ignore_flag_variables(["url"]);
 
@@ -78,7 +79,13 @@ pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
             arguments.add_flag(name, value);
         }
     }
-    Ok(())
+
+    let names_profile = arguments.has_flag("profile") || non_empty_var(PROFILE_VAR).is_some();
+    let is_connection_flag = |name: &&str| *name == "endpoint" || SECURITY_FLAGS.contains(name);
+    Ok(ConnectionOrigin {
+        has_saved_endpoints: profile.contains_key("endpoint"),
+        is_implicit: !names_profile && !explicit_flags.iter().any(is_connection_flag),
+    })
 }
 
 /// Returns the connection string of `--url`, or else that of `variable` unless a flag names the

@@ -7,11 +7,13 @@ mod local_checks;
 mod manual;
 mod rekey;
 pub(super) mod status;
+pub(super) mod statuses;
 
 use std::path::PathBuf;
 
 use clap::Subcommand;
 
+use crate::admin::status_access;
 pub use check::is_check_command;
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::ClusterScoped;
@@ -45,8 +47,9 @@ pub enum ClusterCommand {
     Check {
         /// Check only whether this node can be stopped or restarted now. Exit code 0 if it can, 1
         /// if it would not come back, 2 if the other nodes could not serve without it.
+        /// Without NODE: the node on this host.
         #[arg(long, value_name = "NODE")]
-        can_stop: Option<u64>,
+        can_stop: Option<Option<u64>>,
     },
     /// Collect troubleshooting data from all nodes: status, settings, metrics and recent warnings.
     /// The bundle contains host names, but no secrets or user names. Needs the role operator.
@@ -118,13 +121,16 @@ pub async fn run(
         async || connect::client(&args.connection).await.map(|client| client.admin());
     let timeout = args.connection.timeout;
     let output = match args.command {
-        ClusterCommand::Status => status::output(connect_admin().await?.status(timeout).await?),
-        // These commands query each node separately.
-        ClusterCommand::Check { can_stop: None } => {
-            return check::run(&args.connection, format).await;
+        ClusterCommand::Status => {
+            status::output(connect::status(&status_access::choose(&args.connection).await?).await?)
         }
-        ClusterCommand::Check { can_stop: Some(node) } => {
-            return can_stop::run(&args.connection, node, format).await;
+        // These commands query each node separately.
+        ClusterCommand::Check { can_stop } => {
+            return match (status_access::choose(&args.connection).await, can_stop) {
+                (Ok(connection), None) => check::run(&connection, format).await,
+                (Ok(connection), Some(node)) => can_stop::run(&connection, node, format).await,
+                (Err(error), _) => check::print_unknown(&error, format),
+            };
         }
         ClusterCommand::Bundle { to } => return bundle::run(&args.connection, &to, format).await,
         ClusterCommand::Init { members } => {

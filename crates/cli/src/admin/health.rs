@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use crate::admin::layout::DIR_VAR;
 use crate::admin::local_node::{LocalNode, local_address, split_address};
+use crate::admin::status_access;
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::{ConnectionFlags, default_endpoint};
 use jeton_cli_base::output::exit::Exit;
@@ -18,32 +18,21 @@ const LISTEN_ENV_VAR: &str = "JETON_CLIENT_LISTEN";
 #[derive(Debug, Args)]
 pub struct HealthArgs {
     #[command(flatten)]
-    connection: ConnectionFlags,
+    pub connection: ConnectionFlags,
 }
 
 /// Checks the readiness of the first endpoint only.
 pub async fn run(args: HealthArgs, format: OutputFormat) -> anyhow::Result<Exit> {
     let mut connection = args.connection;
-    if connection.endpoints == [default_endpoint()] && connection.connection_url.is_none() {
-        apply_node_settings(&mut connection)?;
-    }
-
-    let has_more_endpoints = connection.endpoints.len() > 1;
-    connection.endpoints.truncate(1);
-    let client = connect::client(&connection).await.map_err(|error| {
-        let scope_note = "only the first address was tried (jeton status shows the whole cluster)";
-        if has_more_endpoints { error.context(scope_note) } else { error }
-    })?;
-
-    let mut is_ready = client.admin().serves(connection.timeout).await?;
-    let mut not_ready_reason = None;
-    // If the health check fails, fetch the node's status, which is more recent and explains why the
-    // node isn't ready. If the status request fails too, for example for lack of permission, report
-    // the health check's result.
-    if !is_ready && let Ok(status) = client.admin().status(connection.timeout).await {
-        is_ready = status.not_ready.is_none();
-        not_ready_reason = status.not_ready;
-    }
+    let (is_ready, not_ready_reason) = match status_access::implied_node(&connection) {
+        Some(node) => ask_local_node(&node, &connection).await?,
+        None => {
+            if connection.endpoints == [default_endpoint()] && connection.connection_url.is_none() {
+                apply_node_settings(&mut connection)?;
+            }
+            ask(connection).await?
+        }
+    };
 
     let message = if is_ready {
         "the node serves".to_owned()
@@ -61,20 +50,52 @@ pub async fn run(args: HealthArgs, format: OutputFormat) -> anyhow::Result<Exit>
     Ok(if is_ready { Exit::Ok } else { Exit::Refused })
 }
 
-/// Points `connection` at the local node, assuming that this command runs with the node's
-/// environment variables. They name the node's folder, or its address and TLS settings.
-fn apply_node_settings(connection: &mut ConnectionFlags) -> anyhow::Result<()> {
-    if std::env::var_os(DIR_VAR).is_some()
-        && !connection.has_tls_flags()
-        && let Ok(node) = LocalNode::find(None)
-    {
-        connection.endpoints = vec![node.listen_address()];
-        connection.tls_ca = Some(node.authorities_file());
-        let address = node.advertised_address();
-        connection.tls_name = Some(split_address(&address).0.trim_matches(['[', ']']).to_owned());
-        return Ok(());
-    }
+/// Returns whether the first endpoint is ready, and why not if the caller may know that.
+async fn ask(mut connection: ConnectionFlags) -> anyhow::Result<(bool, Option<String>)> {
+    let has_more_endpoints = connection.endpoints.len() > 1;
+    connection.endpoints.truncate(1);
+    let client = connect::client(&connection).await.map_err(|error| {
+        let scope_note = "only the first address was tried (jeton status shows the whole cluster)";
+        if has_more_endpoints { error.context(scope_note) } else { error }
+    })?;
 
+    let is_ready = client.admin().serves(connection.timeout).await?;
+    // If the health check fails, fetch the node's status, which is more recent and explains why the
+    // node isn't ready. If the status request fails too, for example for lack of permission, report
+    // the health check's result.
+    if !is_ready && let Ok(status) = client.admin().status(connection.timeout).await {
+        return Ok((status.not_ready.is_none(), status.not_ready));
+    }
+    Ok((is_ready, None))
+}
+
+/// Asks the node from `jeton init` or `jeton join`. Reading its keys may call a key service, so
+/// they are read only if the node doesn't seem to be ready.
+async fn ask_local_node(
+    node: &LocalNode,
+    given: &ConnectionFlags,
+) -> anyhow::Result<(bool, Option<String>)> {
+    let address = node.advertised_address();
+    let anonymous = ConnectionFlags {
+        tls_ca: Some(node.authorities_file()),
+        tls_name: Some(split_address(&address).0.trim_matches(['[', ']']).to_owned()),
+        tls_cert: None,
+        tls_key: None,
+        ..given.with_endpoint(&node.listen_address())
+    };
+    let result = ask(anonymous).await;
+    if matches!(result, Ok((true, _))) {
+        return result;
+    }
+    match status_access::with_status_key(node, given).await {
+        Ok(connection) => ask(connection).await,
+        Err(error) => result.map_err(|_| error),
+    }
+}
+
+/// Points `connection` at the local node, assuming that this command runs with the node's
+/// environment variables. They name the node's address and TLS settings.
+fn apply_node_settings(connection: &mut ConnectionFlags) -> anyhow::Result<()> {
     if let Some(address) = std::env::var(LISTEN_ENV_VAR).ok().and_then(|text| text.parse().ok()) {
         connection.endpoints = vec![local_address(address).to_string()];
     }
@@ -132,6 +153,8 @@ mod tests {
                 tls_key: None,
                 tls_name: None,
                 api_key_file: None,
+                origin: Default::default(),
+                node_credentials: None,
             };
             let get_setting = |name: &str| match name {
                 "JETON_CLIENT_TLS" => Some(mode.to_owned()),

@@ -9,7 +9,7 @@ use jeton_cli_base::output::exit::UsageError;
 pub use jeton_cli_base::input::profiles::DIR_VAR;
 
 const DEFAULT_DIR: &str = "jeton-node";
-const PACKAGE_SETTINGS: &str = "/etc/jeton.toml";
+pub const PACKAGE_SETTINGS: &str = "/etc/jeton.toml";
 
 /// The absolute paths of a node's files, which may not exist yet.
 #[derive(Debug, Clone)]

@@ -3,11 +3,12 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use jeton_server::Config;
-use jeton_server::config::ConfigLayers;
+use jeton_server::config::{ConfigLayers, encryption_keys};
+use jeton_server::keys::NodeKeys;
 
-use crate::admin::layout::Layout;
+use crate::admin::layout::{DIR_VAR, Layout, PACKAGE_SETTINGS};
 use jeton_cli_base::output::exit::UsageError;
 
 /// The node on this host, as its settings file describes it.
@@ -19,10 +20,21 @@ impl LocalNode {
     /// Reads the settings of the node in `dir`, or in the default place. Fails if no node with
     /// `keys_dir` is there.
     pub fn find(dir: Option<&Path>) -> Result<Self> {
-        let settings = Layout::find(dir)?.settings;
+        Self::from_settings(&Layout::find(dir)?.settings)
+    }
+
+    /// Returns the node in the default place, or else the package's node. Its service's user can
+    /// read that, too.
+    pub fn find_any() -> Option<Self> {
+        let has_dir = std::env::var_os(DIR_VAR).is_some_and(|dir| !dir.is_empty());
+        let from_package = || Self::from_settings(Path::new(PACKAGE_SETTINGS)).ok();
+        Self::find(None).ok().or_else(|| if has_dir { None } else { from_package() })
+    }
+
+    fn from_settings(settings: &Path) -> Result<Self> {
         if settings.exists() {
             // The file alone may be incomplete, so it isn't validated.
-            let config = ConfigLayers::default().with_file(&settings)?.explain().config;
+            let config = ConfigLayers::default().with_file(settings)?.explain().config;
             if !config.keys_dir.as_os_str().is_empty() {
                 return Ok(Self { config });
             }
@@ -32,6 +44,13 @@ impl LocalNode {
              the user who set it up, and with the same --dir",
             settings.display()
         )))
+    }
+
+    /// Reads the node's keys file, which may run its key command.
+    pub async fn read_keys(&self) -> Result<NodeKeys> {
+        let disk_keys = encryption_keys::read(&self.config.encryption_keys).await?;
+        let keys = NodeKeys::read(&self.config.keys_dir, &disk_keys)?;
+        keys.with_context(|| format!("{} has no keys", self.config.keys_dir.display()))
     }
 
     /// Returns the client address that the node's certificate names.

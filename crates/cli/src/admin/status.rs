@@ -10,6 +10,8 @@ use jeton_core::text::rounded_duration;
 
 use super::cluster::check;
 use super::cluster::status::{self, ProblemReport, member_state, role};
+use super::cluster::statuses::fetch_statuses;
+use super::status_access;
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::ConnectionFlags;
 use jeton_cli_base::output::errors::full_message;
@@ -38,7 +40,8 @@ pub struct StatusArgs {
 
 /// Prints the cluster's summary. With `--watch`, repeats that until interrupted or until standard
 /// output is closed.
-pub async fn run(args: StatusArgs, format: OutputFormat) -> Result<Exit> {
+pub async fn run(mut args: StatusArgs, format: OutputFormat) -> Result<Exit> {
+    args.connection = status_access::choose(&args.connection).await?;
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
     if !args.watch {
@@ -75,8 +78,9 @@ async fn fetch_report(
     timeout: Duration,
 ) -> Result<CliOutput> {
     let status = admin.status(timeout).await?;
-    if status.not_ready.is_some() && connection.endpoints.len() > 1 {
-        let statuses = check::fetch_statuses(connection).await;
+    let knows_other_nodes = connection.endpoints.len() > 1 || connection.origin.has_saved_endpoints;
+    if status.not_ready.is_some() && knows_other_nodes {
+        let statuses = fetch_statuses(connection).await;
         if let Some((endpoint, status)) = check::evaluate_statuses(statuses).source {
             let admin = connect::client(&connection.with_endpoint(&endpoint)).await?.admin();
             return add_overview(&admin, status, timeout).await;

@@ -14,13 +14,15 @@ pub(super) enum Permission {
     Public,
     /// The caller needs a known identity, but no particular role.
     Authenticated,
+    /// The caller needs a known identity, or the node's status key.
+    ReadStatus,
     /// The caller needs one of these roles in the request's tenant.
     InTenant(&'static [Role]),
     /// The caller needs one of these roles for the whole cluster.
     ClusterWide(&'static [Role]),
 }
 
-use Permission::{Authenticated, ClusterWide, InTenant, Public};
+use Permission::{Authenticated, ClusterWide, InTenant, Public, ReadStatus};
 use Role::{Auditor, AuthServer, Backup, Operator, ResourceServer, Support};
 
 /// Permission to use all methods for a tenant's tokens, sessions, records and locks.
@@ -106,14 +108,14 @@ const METHODS: &[(&str, Permission)] = &[
     ("/jeton.admin.v1.TenantService/ListRecordKinds", READ_SETTINGS),
     ("/jeton.admin.v1.TenantService/DeleteTenant", OPERATE),
     ("/jeton.admin.v1.BrowseService/GetViewer", Authenticated),
-    ("/jeton.admin.v1.BrowseService/GetOverview", Authenticated),
+    ("/jeton.admin.v1.BrowseService/GetOverview", ReadStatus),
     ("/jeton.admin.v1.BrowseService/FindSubjects", FIND_LOGINS),
     ("/jeton.admin.v1.BrowseService/ListLogins", FIND_LOGINS),
     ("/jeton.admin.v1.BrowseService/ListEvents", FIND_LOGINS),
     ("/jeton.admin.v1.BrowseService/GetTimeline", FIND_LOGINS),
     ("/jeton.admin.v1.BrowseService/ListLocks", AUTH_SERVER),
     // Clients use this method to discover the members' addresses.
-    ("/jeton.admin.v1.ClusterService/GetStatus", Authenticated),
+    ("/jeton.admin.v1.ClusterService/GetStatus", ReadStatus),
     ("/jeton.admin.v1.ClusterService/InitCluster", OPERATE),
     ("/jeton.admin.v1.ClusterService/AddMember", OPERATE),
     ("/jeton.admin.v1.ClusterService/PromoteMember", OPERATE),
@@ -177,7 +179,7 @@ impl Permission {
         };
 
         match self {
-            Public | Authenticated => true,
+            Public | Authenticated | ReadStatus => true,
             InTenant(roles) => {
                 grants.iter().any(|grant| roles.contains(&grant.role) && covers_tenant(grant))
             }
@@ -190,7 +192,7 @@ impl Permission {
     /// Describes the permission for error messages.
     pub(super) fn describe(self) -> String {
         let (roles, scope) = match self {
-            Public | Authenticated => return "nothing".to_owned(),
+            Public | Authenticated | ReadStatus => return "nothing".to_owned(),
             InTenant(roles) => (roles, " there"),
             ClusterWide(roles) => (roles, " for the whole cluster"),
         };

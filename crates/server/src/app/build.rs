@@ -122,6 +122,9 @@ impl App {
             .map(|target| SpanExporter::new(target, Arc::clone(&clock), lost_spans_counter));
         let operators = config.access_control.then(|| config.access_operators.clone());
         let access = AccessControl::new(operators, Arc::clone(&clock), audit);
+        if let Some(store) = certificates.key_store() {
+            access.set_status_key(&store.current().status_key());
+        }
 
         let incoming = match simulated_clients {
             Some(connections) => accept::ConnectionSource::Simulated(connections),

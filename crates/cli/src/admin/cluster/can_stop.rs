@@ -13,8 +13,10 @@ use jeton_client::admin::{ClusterStatus, Member, Overview, Problem};
 use jeton_core::health::{ProblemKind, Tolerance, WorkingVoters};
 use jeton_core::level::Level;
 
-use super::check::{self, EndpointStatus, STATUS_TIMEOUT_MAX};
+use super::check::{self, Evaluation};
 use super::status::ProblemReport;
+use super::statuses::{EndpointStatus, STATUS_TIMEOUT_MAX, fetch_statuses};
+use crate::admin::local_node::LocalNode;
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::ConnectionFlags;
 use jeton_cli_base::output::exit::{CheckStatus, Exit};
@@ -29,10 +31,10 @@ struct StopDecision {
     summary: String,
 }
 
-/// Checks whether `node` can be stopped, and prints the result.
+/// Checks whether `node`, or else this host's node, can be stopped, and prints the result.
 pub async fn run(
     connection: &ConnectionFlags,
-    node: u64,
+    node: Option<u64>,
     format: OutputFormat,
 ) -> anyhow::Result<Exit> {
     let StopDecision { result, summary } = decide(connection, node).await;
@@ -45,9 +47,12 @@ pub async fn run(
     Ok(Exit::Monitoring(result))
 }
 
-async fn decide(connection: &ConnectionFlags, node: u64) -> StopDecision {
+async fn decide(connection: &ConnectionFlags, node: Option<u64>) -> StopDecision {
     let unknown = |summary| StopDecision { result: CheckStatus::Unknown, summary };
-    let responses = check::fetch_statuses(connection).await;
+    let responses = fetch_statuses(connection).await;
+    let Some(node) = node.or_else(|| find_local_node(connection, &responses)) else {
+        return without_node(check::evaluate_statuses(responses));
+    };
     let mut blocker = find_restart_blocker(&responses, node);
     let node_endpoint = find_endpoint(&responses, node);
 
@@ -81,6 +86,12 @@ async fn decide(connection: &ConnectionFlags, node: u64) -> StopDecision {
 
     let mut caveat = ", but its next start was not checked: it doesn't respond to the members";
     if overview.members.iter().any(|state| state.node_id == node && state.counted) {
+        if connection.node_credentials.is_some() && node_endpoint.is_none() {
+            return unknown(format!(
+                "only node {node} can check its next start: run this command on its host, or run \
+                 jeton profile login"
+            ));
+        }
         let node_endpoint = node_endpoint.as_deref().unwrap_or(&member.client_address);
         match fetch_rechecked_status(connection, node_endpoint, node).await {
             Ok(Some(responses)) => {
@@ -114,6 +125,31 @@ async fn decide(connection: &ConnectionFlags, node: u64) -> StopDecision {
     StopDecision { result: CheckStatus::Ok, summary: format!("node {node} can be stopped{caveat}") }
 }
 
+/// Returns the id of the member that runs on this host.
+fn find_local_node(connection: &ConnectionFlags, responses: &[EndpointStatus]) -> Option<u64> {
+    let mut statuses = responses.iter().filter_map(|(_, response)| response.as_ref().ok());
+    if connection.node_credentials.is_some() {
+        return statuses.next().map(|status| status.node_id);
+    }
+    let address = LocalNode::find_any()?.advertised_address();
+    let mut members = statuses.flat_map(|status| &status.members);
+    members.find(|member| member.client_address == address).map(|member| member.node_id)
+}
+
+/// Explains why the command has found no member on this host.
+fn without_node(evaluation: Evaluation) -> StopDecision {
+    let summary = match evaluation.source {
+        Some(_) => {
+            "no member from jeton init or jeton join was found on this host: name the node, \
+                    as in --can-stop 2"
+                .to_owned()
+        }
+        None => evaluation.summary(),
+    };
+    let result = if evaluation.source.is_some() { CheckStatus::Unknown } else { evaluation.result };
+    StopDecision { result, summary }
+}
+
 fn refusal(result: CheckStatus, node: u64, reason: &str) -> StopDecision {
     StopDecision { result, summary: format!("don't stop node {node}: {reason}") }
 }
@@ -133,7 +169,7 @@ async fn fetch_rechecked_status(
     node: u64,
 ) -> anyhow::Result<Option<Vec<EndpointStatus>>> {
     let connection = connection.with_endpoint(endpoint);
-    let responses = check::fetch_statuses(&connection).await;
+    let responses = fetch_statuses(&connection).await;
     let status = responses
         .iter()
         .filter_map(|(_, response)| response.as_ref().ok())
@@ -152,7 +188,7 @@ async fn fetch_rechecked_status(
     let client = Client::connect(config).await?;
     client.admin().check_restart(timeout).await?;
 
-    let responses = check::fetch_statuses(&connection).await;
+    let responses = fetch_statuses(&connection).await;
     anyhow::ensure!(find_endpoint(&responses, node).is_some(), "it no longer responds");
     Ok(Some(responses))
 }

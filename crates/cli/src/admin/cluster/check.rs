@@ -5,11 +5,11 @@
 //!
 //! The *failure tolerance* is the number of voters that may still fail without an outage.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::time::Duration;
 
-use futures::future::join_all;
 use jeton_client::Role;
 use jeton_client::admin::{ClusterStatus, Member};
 use jeton_core::health::{ProblemKind, Scope};
@@ -17,14 +17,13 @@ use jeton_core::level::Level;
 use jeton_wire::pb::admin_v1 as pb;
 
 use super::status::{ProblemReport, describe_tolerance};
+use super::statuses::{EndpointStatus, StatusError, authority, fetch_statuses};
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::ConnectionFlags;
 use jeton_cli_base::output::exit::{CheckStatus, Exit};
 use jeton_cli_base::output::numbers::format_count;
 use jeton_cli_base::output::{CliOutput, Json, OutputFormat};
 
-/// Timeout for each node's status. Most monitoring systems give up after ten seconds.
-pub const STATUS_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// Timeout for the question about abandoned joins, which follows the status.
 const TRUST_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -46,6 +45,15 @@ pub async fn run(connection: &ConnectionFlags, format: OutputFormat) -> anyhow::
     Ok(Exit::Monitoring(check_status))
 }
 
+/// Prints the result of a check that could ask no node, because of the caller's own `error`.
+pub fn print_unknown(error: &anyhow::Error, format: OutputFormat) -> anyhow::Result<Exit> {
+    let problem = ProblemReport::new("CRITICAL", "no_answer", format!("{error:#}"), "");
+    let evaluation =
+        Evaluation { result: CheckStatus::Unknown, problems: vec![problem], source: None };
+    format.print(&output(evaluation, BTreeSet::new()))?;
+    Ok(Exit::Monitoring(CheckStatus::Unknown))
+}
+
 /// Queries all endpoints concurrently, and returns the overall status with its report.
 pub async fn check_endpoints(connection: &ConnectionFlags) -> (CheckStatus, CliOutput) {
     let statuses = fetch_statuses(connection).await;
@@ -57,15 +65,18 @@ pub async fn check_endpoints(connection: &ConnectionFlags) -> (CheckStatus, CliO
         received_statuses.flat_map(|status| status.unprotected.clone()).collect();
 
     let evaluation = evaluate_statuses(statuses);
-    let summary = evaluation.summary();
-    let Evaluation { result: check_status, problems, source } = evaluation;
-    if let Some((endpoint, status)) = &source
+    if let Some((endpoint, status)) = &evaluation.source
         && has_abandoned_join(&connection.with_endpoint(endpoint), status).await
     {
         unprotected.insert(ABANDONED_JOIN_WARNING.to_owned());
     }
+    (evaluation.result, output(evaluation, unprotected))
+}
 
-    let output = CliOutput::default()
+fn output(evaluation: Evaluation, unprotected: BTreeSet<String>) -> CliOutput {
+    let summary = evaluation.summary();
+    let Evaluation { result: check_status, problems, source } = evaluation;
+    CliOutput::default()
         .json("result", check_status.name())
         .json("exit_code", check_status as u8)
         .note(format!("{}: {summary}", check_status.name()))
@@ -73,15 +84,15 @@ pub async fn check_endpoints(connection: &ConnectionFlags) -> (CheckStatus, CliO
         .json("summary", summary)
         .json("failure_tolerance", source.and_then(|(_, status)| status.failure_tolerance))
         .json("unprotected", Vec::from_iter(unprotected))
-        .json("problems", problems.into_iter().map(ProblemReport::output).collect::<Json>());
-    (check_status, output)
+        .json("problems", problems.into_iter().map(ProblemReport::output).collect::<Json>())
 }
 
 /// Returns whether a host has used an invitation without becoming a member. Only operators may ask
 /// that, so the result is `false` for other callers, and after any failure.
 async fn has_abandoned_join(connection: &ConnectionFlags, status: &ClusterStatus) -> bool {
     let mut names = status.members.iter().filter_map(|member| member.name.as_deref());
-    if status.not_ready.is_some() || !names.any(|name| name.starts_with("urn:jeton:node:")) {
+    let has_node_keys = names.any(|name| name.starts_with("urn:jeton:node:"));
+    if status.not_ready.is_some() || !has_node_keys || connection.node_credentials.is_some() {
         return false;
     }
 
@@ -124,45 +135,6 @@ impl Evaluation {
     }
 }
 
-/// An endpoint with its node's status, or the reason why there is none.
-pub type EndpointStatus = (String, Result<ClusterStatus, StatusError>);
-
-/// A failure to fetch a node's status.
-pub struct StatusError {
-    reason: String,
-    /// Whether the node responded, but denied this caller access.
-    is_access_denied: bool,
-}
-
-/// Queries all endpoints concurrently.
-pub async fn fetch_statuses(connection: &ConnectionFlags) -> Vec<EndpointStatus> {
-    join_all(connection.endpoints.iter().map(|endpoint| fetch_status(connection, endpoint))).await
-}
-
-async fn fetch_status(connection: &ConnectionFlags, endpoint: &str) -> EndpointStatus {
-    let timeout = connection.timeout.min(STATUS_TIMEOUT_MAX);
-    let node_connection = ConnectionFlags { timeout, ..connection.with_endpoint(endpoint) };
-    let result = match tokio::time::timeout(timeout, connect::status(&node_connection)).await {
-        Ok(result) => result.map_err(|error| {
-            let is_access_denied =
-                matches!(error.downcast_ref(), Some(jeton_client::Error::Denied { .. }));
-            let reason = match error.downcast_ref() {
-                // Report only the error's cause. Its full message would claim that no node is
-                // reachable, although only one node was queried.
-                Some(jeton_client::Error::Unavailable { why }) => why.clone(),
-                _ => format!("{error:#}"),
-            };
-            StatusError { reason, is_access_denied }
-        }),
-        Err(_) => {
-            let reason = format!("no answer within {} s", timeout.as_secs_f32());
-            Err(StatusError { reason, is_access_denied: false })
-        }
-    };
-
-    (endpoint.to_owned(), result)
-}
-
 /// Combines the responses of all endpoints.
 pub fn evaluate_statuses(responses: Vec<EndpointStatus>) -> Evaluation {
     let mut reachable_nodes = Vec::new();
@@ -174,7 +146,7 @@ pub fn evaluate_statuses(responses: Vec<EndpointStatus>) -> Evaluation {
         }
     }
 
-    sort_by_authority(&mut reachable_nodes);
+    reachable_nodes.sort_by_key(|(_, status)| Reverse(authority(status)));
     let mut reachable_nodes = reachable_nodes.into_iter();
     let Some((endpoint, best_status)) = reachable_nodes.next() else {
         return evaluate_without_status(failures);
@@ -212,18 +184,6 @@ pub fn evaluate_statuses(responses: Vec<EndpointStatus>) -> Evaluation {
     Evaluation { result: check_status, problems, source: Some((endpoint, best_status)) }
 }
 
-/// Sorts the most reliable status first: ready nodes, then nodes whose release measures
-/// the tolerance, then the leader, then nodes that know a leader, then the latest term.
-fn sort_by_authority(statuses: &mut [(String, ClusterStatus)]) {
-    statuses.sort_by_key(|(_, status)| {
-        let is_leader = status.leader_id == Some(status.node_id);
-        let knows_leader = status.leader_id.is_some();
-        let is_ready = status.not_ready.is_none();
-        let knows_tolerance = status.failure_tolerance.is_some();
-        std::cmp::Reverse((is_ready, knows_tolerance, is_leader, knows_leader, status.term))
-    });
-}
-
 /// Evaluates a check in which no endpoint has returned a status.
 fn evaluate_without_status(failures: Vec<(String, StatusError)>) -> Evaluation {
     // If a node denies access, the node is running, but this command can't determine its
@@ -239,8 +199,8 @@ fn evaluate_without_status(failures: Vec<(String, StatusError)>) -> Evaluation {
         .collect();
     // The profile from `jeton init` names only the first node.
     if let (CheckStatus::Critical, [problem]) = (&check_status, &mut problems[..]) {
-        problem.advice += "; other members may still serve, so add them to your profile or \
-                           endpoints";
+        problem.advice += "; other members may still serve, so run this check on their hosts, or \
+                           add them to your profile or endpoints";
     }
     Evaluation { result: check_status, problems, source: None }
 }
@@ -279,7 +239,7 @@ fn local_problems(
 /// and an older leader drops the kinds that it doesn't know.
 fn unrelayed_problems(status: ClusterStatus, best_status: &ClusterStatus) -> Vec<ProblemReport> {
     let mut problems = Vec::new();
-    // `sort_by_authority` ranks a follower that reports the failure tolerance above a leader too
+    // `authority` ranks a follower that reports the failure tolerance above a leader too
     // old to do so. If the leader still came first, its list is taken as complete.
     if best_status.leader_id == Some(best_status.node_id) {
         return problems;
@@ -441,7 +401,10 @@ fn no_response_problem(
 ) -> ProblemReport {
     let StatusError { reason, is_access_denied } = failure;
     let (what, advice) = if is_access_denied {
-        ("denies access to its status", "call with the API key or certificate of a known identity")
+        (
+            "denies access to its status",
+            "run jeton profile login, or call with TLS and the credentials of a known identity",
+        )
     } else {
         ("does not answer", "start the node, or check the network to it and your TLS settings")
     };
