@@ -121,6 +121,8 @@ pub struct Metrics {
     pub backup_changes_ms: AtomicU64,
     /// The Unix time in milliseconds of this node's last trial restore of a backup, or 0 if none.
     pub backup_trial_ms: AtomicU64,
+    /// Whether `backup_to` is a folder on the same disk as the data directory.
+    pub has_backups_on_data_disk: AtomicBool,
     /// Current problems with this node's scheduled backups.
     pub backup_alarms: Mutex<Vec<Alarm>>,
     /// The client port's connection limit, which also tracks resource usage. Set when the port

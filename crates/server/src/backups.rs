@@ -202,6 +202,8 @@ impl Backups {
     async fn run_round(&mut self, node: &Node) -> Result<BackupName, BackupError> {
         self.access.reload_credentials()?;
         self.update_inventory(node).await?;
+        let is_on_data_disk = self.access.storage.is_on_data_disk().await?;
+        self.metrics.has_backups_on_data_disk.store(is_on_data_disk, Ordering::Relaxed);
         if self.access.reload_passphrase().await? {
             self.inventory.forget_check_results();
             // The first backup with a new key must not wait.

@@ -149,12 +149,20 @@ fn backup_age_ms(overview: &Overview) -> Option<u64> {
     (backup_at > 0).then(|| overview.at_unix_ms.saturating_sub(backup_at))
 }
 
-fn backup_note(age_ms: Option<u64>) -> String {
-    let Some(age_ms) = age_ms else {
+/// No node can know what a bucket or another disk outlasts, so the note promises only the age.
+fn backup_note(overview: &Overview) -> String {
+    let Some(age_ms) = backup_age_ms(overview) else {
         return "No node knows of a backup, so a loss of all disks may lose everything.".to_owned();
     };
     let age = rounded_duration(Duration::from_secs(age_ms.div_ceil(1_000)));
-    format!("A loss of all disks now would lose the writes of the last {age}.")
+    let note = format!("A restore from the backups would now lose the writes of the last {age}.");
+    if !overview.backups_on_data_disk {
+        return note;
+    }
+    format!(
+        "{note} But their folder is on the same disk as the node's data, and is lost with it: use \
+         a bucket, or copy them elsewhere."
+    )
 }
 
 fn overview_output(status: &ClusterStatus, overview: &Overview) -> CliOutput {
@@ -193,7 +201,7 @@ fn overview_output(status: &ClusterStatus, overview: &Overview) -> CliOutput {
         .notes(election_note)
         .notes(active_logins_note(overview))
         .notes(traffic)
-        .note(backup_note(backup_age_ms(overview)))
+        .note(backup_note(overview))
         .notes(problems.map(|message| format!("\nNode {} reports: {message}", status.node_id)))
         .notes(addresses_note)
         .notes(status.unprotected.iter().map(|message| format!("Not protected: {message}")))
@@ -201,6 +209,7 @@ fn overview_output(status: &ClusterStatus, overview: &Overview) -> CliOutput {
         .json("active_logins", overview.active_logins)
         .json("active_sessions", overview.active_sessions)
         .json("backup_age_ms", backup_age_ms(overview))
+        .json("backups_on_data_disk", overview.backups_on_data_disk)
         .json("calls_per_s", sample.map(|sample| sample.calls as f64 / SAMPLE_SECONDS as f64))
         .json("p99_us", sample.map(|sample| sample.p99_micros))
 }

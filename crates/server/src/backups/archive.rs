@@ -107,6 +107,18 @@ impl BackupStorage {
         Ok(self.place.remove(&self.step_runner, &name).await?)
     }
 
+    /// Returns whether the place is a folder on the data directory's file system.
+    pub(super) async fn is_on_data_disk(&self) -> Result<bool, BackupError> {
+        let Some(folder) = self.place.local_dir() else { return Ok(false) };
+        let data_dir = self.data_dir.clone();
+        self.run_on_path(folder, move |folder| {
+            // The first backup creates the folder.
+            let existing = folder.ancestors().find(|dir| dir.exists()).unwrap_or(folder);
+            is_same_device(existing, &data_dir)
+        })
+        .await
+    }
+
     /// Makes a backup, stores it, and reads it back.
     pub(super) async fn add(
         &self,
@@ -385,6 +397,10 @@ pub(super) fn remove_scratch(data_dir: &Path) -> io::Result<()> {
     }
 }
 
+fn is_same_device(first: &Path, second: &Path) -> io::Result<bool> {
+    Ok(first.metadata()?.dev() == second.metadata()?.dev())
+}
+
 /// Checks that `dir` has space for `bytes`. If the data directory is on the same file system,
 /// another `node_reserve_bytes` must remain free for it.
 fn check_space_with_reserve(
@@ -393,7 +409,7 @@ fn check_space_with_reserve(
     data_dir: &Path,
     node_reserve_bytes: u64,
 ) -> io::Result<()> {
-    let is_same_device = dir.metadata()?.dev() == data_dir.metadata()?.dev();
+    let is_same_device = is_same_device(dir, data_dir)?;
     let location_hint = if is_same_device { " beside the node's log" } else { "" };
     let reserved_bytes = if is_same_device { node_reserve_bytes } else { 0 };
     check_free_space(&RealDisk, dir, bytes.saturating_add(reserved_bytes))

@@ -29,7 +29,7 @@ async fn run(node: &Node, args: &str) {
     assert_eq!(exit_code(&output), 0, "{args}: {}", stderr_text(&output));
 }
 
-/// Waits until `jeton status` reports that a loss of all disks would lose no earlier write.
+/// Waits until `jeton status` reports that a restore would lose no earlier write.
 async fn wait_until_backed_up(node: &Node) {
     let written_at = time::now();
     wait_until("the writes are backed up", async || {
