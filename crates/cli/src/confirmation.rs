@@ -26,6 +26,9 @@ const CONFIRMATION_THRESHOLD: u64 = 25;
 /// Stands in for a count that is unavailable. It exceeds the threshold, so the user is prompted.
 const UNKNOWN_LOGIN_COUNT: u64 = u64::MAX;
 
+const REKEY_FINISH_WARNING: &str = "This cuts off every application, gateway and monitor that \
+    still has a connection string or a ca.pem from before the rekey. It can't be undone.";
+
 /// Pairs of a command and the warning that its confirmation prompt shows. These warnings need no
 /// data from the cluster. A name in braces stands for the value of the command's argument with that
 /// name. If the user omitted such an argument, the command runs without a prompt.
@@ -60,6 +63,11 @@ pub async fn confirm(cli: &Cli, matches: &ArgMatches) -> Result<bool> {
             connection,
             command: ClusterCommand::Remove { node },
         }) => Some(node_removal_warning(connection, *node).await?),
+        Command::Cluster(ClusterScoped { command: ClusterCommand::Rekey(args), .. })
+            if args.finish =>
+        {
+            Some(REKEY_FINISH_WARNING.to_owned())
+        }
         Command::Revoke(args) => revocation_warning(args).await?,
         Command::Suspend(args) if args.what.affects_many_users() => {
             let criteria =

@@ -51,6 +51,12 @@ const UNKNOWN_REDIS_USER: (&str, &str) = (
      where other tenants' logouts miss them (correct its URL; the node's log has its address)",
 );
 
+const UNFINISHED_REKEY: (&str, &str) = (
+    "rekey",
+    "a rekey is unfinished, so the nodes still use the old CA (once all callers have the new one, \
+     run jeton cluster rekey --finish)",
+);
+
 const UNCHECKED_PASSWORD: (&str, &str) = (
     "redis_password",
     "a Redis client has sent a password, but this node accepts any password, or none (set \
@@ -158,6 +164,8 @@ pub struct Metrics {
     /// Whether a Redis client fell back to the default tenant because its user name is not a
     /// tenant.
     pub has_unknown_redis_user: AtomicBool,
+    /// Whether the node has a next CA, but still signs its certificates with the old one.
+    pub has_unfinished_rekey: AtomicBool,
     /// The node's settings without secrets. Set at the start.
     pub settings: OnceLock<String>,
 }
@@ -180,6 +188,9 @@ impl Metrics {
         }
         if self.has_unknown_redis_user.load(Ordering::Relaxed) {
             missing.push(UNKNOWN_REDIS_USER);
+        }
+        if self.has_unfinished_rekey.load(Ordering::Relaxed) {
+            missing.push(UNFINISHED_REKEY);
         }
         missing
     }

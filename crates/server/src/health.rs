@@ -174,6 +174,8 @@ impl HealthPublisher {
             services.node.set_alarms(alarms);
             restart_check.requests().mark_published(restart_findings.request);
             services.metrics.log_lines_lost.store(logging::lost_lines(), Ordering::Relaxed);
+            let is_rekeying = certificates.key_store().is_some_and(|store| store.is_rekeying());
+            services.metrics.has_unfinished_rekey.store(is_rekeying, Ordering::Relaxed);
             log_alarm_changes(&status, &mut logged_alarms);
 
             let blocker = status.why_not_ready();

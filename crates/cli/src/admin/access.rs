@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use jeton_client::admin::{Admin, Identity};
 use jeton_client::{ApiKey, Grant, OsEntropy, Role, TenantId};
+use jeton_core::limits::IDENTITY_KEYS_MAX;
 use jeton_wire::pb::admin_v1 as pb;
 
 use crate::admin::key_options::{self, KeyOptions, store_then_register};
@@ -212,6 +213,7 @@ async fn run_key_command(
             let mut identity = get_or_new(admin, &name, timeout).await?;
             let is_new = identity.version == UNSAVED_VERSION;
             let expires_at = options.apply_expiry(&mut identity.keys);
+            make_room_for_key(&mut identity)?;
 
             let key = ApiKey::random(&OsEntropy)?;
             let request =
@@ -246,6 +248,11 @@ async fn run_key_command(
         }
     }
     Ok(Exit::Ok)
+}
+
+fn make_room_for_key(identity: &mut Identity) -> anyhow::Result<()> {
+    let remove_command = format!("jeton access key remove {}", identity.name);
+    key_options::make_room(&mut identity.keys, IDENTITY_KEYS_MAX, &remove_command)
 }
 
 fn parse_tenant(tenant: Option<String>) -> anyhow::Result<Option<TenantId>> {

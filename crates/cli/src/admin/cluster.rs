@@ -6,7 +6,7 @@ pub(super) mod check;
 mod local_checks;
 mod manual;
 mod rekey;
-pub(super) mod status;
+pub mod status;
 pub(super) mod statuses;
 
 use std::path::PathBuf;

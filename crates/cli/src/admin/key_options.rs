@@ -8,6 +8,7 @@ use clap::Args;
 use jeton_client::UnixMs;
 use jeton_client::admin::HeldKey;
 
+use jeton_cli_base::output::exit::UsageError;
 use jeton_cli_base::output::time::now;
 use jeton_cli_base::output::{CliOutput, Json, duration};
 
@@ -28,24 +29,40 @@ pub struct KeyOptions {
 }
 
 impl KeyOptions {
-    /// Applies `--others-end-in` to the existing `keys`, and removes those that have expired.
-    /// Returns the new key's expiry, or `None` if its lifetime is unlimited.
-    pub fn apply_expiry(&self, keys: &mut Vec<HeldKey>) -> Option<UnixMs> {
+    /// Applies `--others-end-in` to the existing `keys`. Returns the new key's expiry, or `None` if
+    /// its lifetime is unlimited.
+    pub fn apply_expiry(&self, keys: &mut [HeldKey]) -> Option<UnixMs> {
         let now = now();
         if let Some(others_end_in) = self.others_end_in {
             let latest_expiry = add_duration(now, others_end_in);
-            for key in &mut *keys {
+            for key in keys {
                 if key.ends_at.is_none_or(|ends_at| ends_at > latest_expiry) {
                     key.ends_at = Some(latest_expiry);
                 }
             }
         }
 
-        // Remove expired keys, which can no longer be used.
-        keys.retain(|key| key.ends_at.is_none_or(|ends_at| ends_at > now));
-
         self.lifetime.map(|lifetime| add_duration(now, lifetime))
     }
+}
+
+/// Removes the expired `keys`, and fails unless another one fits. `remove_command` removes a key,
+/// once its number is added.
+pub fn make_room(
+    keys: &mut Vec<HeldKey>,
+    keys_max: usize,
+    remove_command: &str,
+) -> anyhow::Result<()> {
+    let now = now();
+    keys.retain(|key| key.ends_at.is_none_or(|ends_at| ends_at > now));
+    if keys.len() < keys_max {
+        return Ok(());
+    }
+    Err(UsageError::error(format!(
+        "there is no room for another key: the limit is {keys_max}, and each run of this command \
+         adds one. Choose one of {} that is not in use, and run: {remove_command} NUMBER",
+        describe_keys(keys)
+    )))
 }
 
 /// Writes a new key to `file`, if one is given, and then awaits its `registration` with the

@@ -6,6 +6,7 @@ use anyhow::Result;
 use clap::{Args, Subcommand};
 use jeton_client::admin::{Admin, OauthClient};
 use jeton_client::{KeyHash, OauthKind, OauthReach, OauthSecret, OsEntropy};
+use jeton_core::limits::OAUTH_SECRETS_MAX;
 use jeton_core::text::hex;
 
 use crate::admin::key_options::{self, KeyOptions, store_then_register};
@@ -202,6 +203,8 @@ async fn run_secret_command(
         SecretCommand::Add { client_args, options, sha256 } => {
             let mut client = get_client(admin, &client_args, timeout).await?;
             let ends_at = options.apply_expiry(&mut client.secrets);
+            let remove_command = "jeton oauth-client secret remove --tenant TENANT ID";
+            key_options::make_room(&mut client.secrets, OAUTH_SECRETS_MAX, remove_command)?;
             // With `--sha256`, the client already has its secret, and this random one is discarded.
             let secret = OauthSecret::random(&OsEntropy)?;
             let hash = sha256.unwrap_or_else(|| secret.hash());

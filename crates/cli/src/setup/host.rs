@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use clap::{Arg, Args};
-use jeton_client::admin::Admin;
+use jeton_client::admin::{Admin, ClusterStatus};
 use jeton_client::{Client, Reach, Tls};
 use jeton_server::Config;
 use jeton_server::config::{KEYS, encryption_keys};
@@ -20,12 +20,14 @@ use super::address::HostAddress;
 use super::process::{self, NodeProcess};
 use super::settings;
 use super::wait::{CALL_TIMEOUT, Wait};
+use crate::admin::cluster::status::ProblemReport;
 use crate::admin::crash_point;
 use crate::admin::layout::Layout;
 use crate::admin::local_node::local_address;
 use crate::node::server;
 use crate::node::setting_flags::SettingFlags;
 pub use directories::{check_empty, data_entries};
+use jeton_cli_base::input::flags::NodeCredentials;
 use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{duration, progress};
 
@@ -189,8 +191,12 @@ impl Host {
         });
         if !self.is_foreground {
             setup.await?;
-            if self.layout.dir.is_some() {
-                progress("The node runs in the background. After a reboot, repeat this command.");
+            if let Some(dir) = &self.layout.dir {
+                progress(&format!(
+                    "The node runs in the background. After a reboot, repeat this command with \
+                     --dir {}",
+                    dir.display()
+                ));
             }
             return Ok(Exit::Ok);
         }
@@ -209,13 +215,21 @@ impl Host {
 
     /// Connects to this host's node, and to no other program that has its port.
     pub async fn connect(&self, keys: &NodeKeys, tls: Tls) -> Result<Admin> {
-        let address = local_address(self.config.client_listen).to_string();
-        let config = jeton_client::Config::new([address.as_str()])
-            .tls(tls.pinned(vec![keys.key_hash()?]))
+        let config = self.client_config().tls(tls.pinned(vec![keys.key_hash()?]));
+        Ok(Client::connect(config).await?.admin())
+    }
+
+    /// Connects with the key that reads the node's status.
+    pub async fn connect_for_status(&self, keys: &NodeKeys) -> Result<Admin> {
+        let config = NodeCredentials::from_keys(keys)?.apply_to(self.client_config());
+        Ok(Client::connect(config).await?.admin())
+    }
+
+    fn client_config(&self) -> jeton_client::Config {
+        jeton_client::Config::new([local_address(self.config.client_listen).to_string()])
             .reach(Reach::Configured)
             .connect_timeout(CALL_TIMEOUT)
-            .attempt_timeout(CALL_TIMEOUT);
-        Ok(Client::connect(config).await?.admin())
+            .attempt_timeout(CALL_TIMEOUT)
     }
 
     /// Waits until the keys file names the node's cluster. From then on, a repeated command
@@ -233,12 +247,15 @@ impl Host {
     pub async fn wait_until_serving(&self, keys: &NodeKeys) -> Result<()> {
         let mut wait = Wait::new(self.timeout);
         loop {
-            if let Ok(admin) = self.connect(keys, Tls::new()).await
-                && admin.serves(CALL_TIMEOUT).await == Ok(true)
-            {
-                return Ok(());
-            }
-            wait.pause("the node doesn't serve yet; its log shows why").await?;
+            let reason = match self.connect_for_status(keys).await {
+                Ok(admin) if admin.serves(CALL_TIMEOUT).await == Ok(true) => return Ok(()),
+                Ok(admin) => match admin.status(CALL_TIMEOUT).await {
+                    Ok(status) => describe_unready(status),
+                    Err(error) => format!("its log shows why ({error})"),
+                },
+                Err(error) => format!("its log shows why ({error})"),
+            };
+            wait.pause(&format!("the node doesn't serve yet: {reason}")).await?;
         }
     }
 
@@ -252,6 +269,17 @@ impl Host {
         }
         Ok(())
     }
+}
+
+/// Returns the node's own account of why it doesn't serve, with the remedies.
+fn describe_unready(status: ClusterStatus) -> String {
+    let sentences: Vec<_> = status
+        .problems
+        .into_iter()
+        .map(|problem| ProblemReport::from(problem).sentence())
+        .collect();
+    // A node that is still starting has a reason, but no problems.
+    if sentences.is_empty() { status.not_ready.unwrap_or_default() } else { sentences.join("; ") }
 }
 
 fn hide_rare_setting(arg: Arg) -> Arg {

@@ -208,10 +208,7 @@ async fn confirm_membership(
     cluster: ClusterId,
     format: OutputFormat,
 ) -> Result<()> {
-    host.wait_until_serving(keys).await.context(
-        "this node has joined earlier (if it was removed since, stop it, and delete its data and \
-         keys first)",
-    )?;
+    host.wait_until_serving(keys).await.context("this node has joined earlier")?;
     let result = CliOutput::result("JOINED").field("cluster", cluster.to_string());
     format.print(&result.note("This node was already a member, so no invitation was used."))
 }

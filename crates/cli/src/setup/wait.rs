@@ -17,12 +17,12 @@ const REPORT_DELAY: Duration = Duration::from_secs(2);
 pub struct Wait {
     started_at: Instant,
     timeout: Duration,
-    reported_reason: String,
+    reported_words: String,
 }
 
 impl Wait {
     pub fn new(timeout: Duration) -> Self {
-        Self { started_at: Instant::now(), timeout, reported_reason: String::new() }
+        Self { started_at: Instant::now(), timeout, reported_words: String::new() }
     }
 
     /// Sleeps until the next attempt, and prints `reason` if it is new. Fails after the timeout.
@@ -31,9 +31,11 @@ impl Wait {
         if elapsed >= self.timeout {
             bail!("--timeout has passed: {reason}. Repeat the command to continue");
         }
-        if elapsed >= REPORT_DELAY && reason != self.reported_reason {
+        // A reason is not new just because it counts the seconds.
+        let words = reason.replace(|character: char| character.is_ascii_digit(), "");
+        if elapsed >= REPORT_DELAY && words != self.reported_words {
             print_stderr(&format!("Waiting: {}", escape::line(reason)));
-            reason.clone_into(&mut self.reported_reason);
+            self.reported_words = words;
         }
         sleep(POLL_INTERVAL).await;
         Ok(())

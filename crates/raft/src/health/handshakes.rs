@@ -42,7 +42,18 @@ async fn try_handshake(port: &TlsPort, node: NodeId, address: String) -> Option<
         // That is normal while TLS is being turned on, or while the member stops.
         HandshakeRefusal::NoTls => return None,
     };
+    let advice = match kind {
+        // With a CA, the remedy is the same, whichever of the two nodes refuses the certificate.
+        _ if !port.is_self_issued() => ProblemKind::CertificateRefused.row().advice.to_owned(),
+        ProblemKind::CertificateRefused => format!(
+            "if jeton status at node {node} no longer lists this node, it was removed: stop it; \
+             to have it back, move its data and keys aside, and run jeton join"
+        ),
+        _ => format!(
+            "a node of another cluster has that address: stop it; if node {node} is lost, replace \
+             it (jeton invite --replace {node})"
+        ),
+    };
     let alarm = Alarm::new(kind, format!("new connections to node {node} fail: {reason}"));
-    // The remedy is the same, whichever of the two nodes refuses the certificate.
-    Some(alarm.with_advice(ProblemKind::CertificateRefused.row().advice))
+    Some(alarm.with_advice(&advice))
 }

@@ -227,6 +227,19 @@ impl HealthProblem {
                  and run jeton join"
             }
             Self::FewVoters { members, .. } if *members < VOTERS_MIN => "add a node (jeton invite)",
+            Self::NoLeader => {
+                return format!(
+                    "{}; if all members have new addresses, list their peer addresses in the \
+                     setting join",
+                    self.advice()
+                );
+            }
+            Self::MemberSilent { node, has_majority: true, .. } => {
+                return format!(
+                    "{}; if its host is lost for good, replace it (jeton invite --replace {node})",
+                    self.kind().row().advice
+                );
+            }
             _ => return self.advice(),
         };
         advice.to_owned()

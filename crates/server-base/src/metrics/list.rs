@@ -251,7 +251,8 @@ metrics! {
     /// Protections that are missing. The value is 1 for each of client_tls, peer_tls and
     /// access_control that is off while the node listens beyond its machine. It is 1 for
     /// redis_password once a Redis client has sent a password that is not checked, and for
-    /// redis_user once a Redis client has sent a user name that is not a tenant. Alert on it unless
+    /// redis_user once a Redis client has sent a user name that is not a tenant. It is 1 for rekey
+    /// from `jeton cluster rekey` until its `--finish`. Alert on it unless
     /// the network is private.
     Gauge UNPROTECTED = "jeton_unprotected", ["what"], "none";
     /// When the certificate of a port or one of its CAs expires, as Unix time.

@@ -83,6 +83,11 @@ impl KeyStore {
         self.current().shared.clone().expect("`open` and `update` demand the shared keys")
     }
 
+    /// Returns whether a rekey has begun, and awaits its finish.
+    pub(crate) fn is_rekeying(&self) -> bool {
+        self.current().shared.as_ref().is_some_and(|shared| shared.next_issuing.is_some())
+    }
+
     pub(crate) fn key_hash(&self) -> [u8; 32] {
         self.key_hash
     }

@@ -75,6 +75,14 @@ impl Enrolment {
         }
 
         if !self.holds_open_claim(&row) {
+            // A claim that is cancelled counts as a leak of the keys, and removing a dead member
+            // cancels it. So don't make one that can't succeed.
+            if row.open_claim().is_none() {
+                self.check_address_is_free(&row)?;
+                if let Err(failure) = self.sync_members(&row).await {
+                    return Ok(waiting_for(failure.message));
+                }
+            }
             self.try_to_claim(&row).await?;
             row = self.authenticate().await?;
         }
@@ -83,13 +91,18 @@ impl Enrolment {
         }
         self.check_address_is_free(&row)?;
 
+        match self.sync_members(&row).await {
+            Err(failure) => Ok(waiting_for(failure.message)),
+            Ok(()) if self.call.request.started => self.add_member().await,
+            Ok(()) => self.hand_over_keys().await,
+        }
+    }
+
+    /// Has all members store `row`. Fails with the name of one that doesn't.
+    async fn sync_members(&self, row: &TrustRow) -> Result<(), Failure> {
         let request = SyncRequest::new(row.version);
         let deadline = self.call.deadline.min(Instant::now() + SYNC_TIMEOUT);
-        match self.trust.sync_all(request, Some(&self.claim.peer_address), deadline).await {
-            Err(failure) => Ok(waiting_for(failure.message)),
-            Ok(_) if self.call.request.started => self.add_member().await,
-            Ok(_) => self.hand_over_keys().await,
-        }
+        self.trust.sync_all(request, Some(&self.claim.peer_address), deadline).await.map(drop)
     }
 
     /// Returns the current row if the invitation is valid, and no other node has claimed it.

@@ -16,7 +16,7 @@ use jeton_client::admin::{Admin, SettingsChange};
 use jeton_client::{ApiKey, Error, OsEntropy, Role};
 use jeton_pki::CA_CERTIFICATE_FILE;
 
-use super::{get_or_new, parse_role, parse_tenant};
+use super::{get_or_new, make_room_for_key, parse_role, parse_tenant};
 use crate::admin::local_node::split_address;
 use jeton_cli_base::input::flags::ConnectionFlags;
 use jeton_cli_base::input::secret_args::read_file;
@@ -68,6 +68,7 @@ async fn create_url(admin: &Admin, connection: &ConnectionFlags, args: &UrlArgs)
     let timeout = connection.timeout;
     let authorities = read_authorities(connection)?;
     let mut identity = get_or_new(admin, &args.name, timeout).await?;
+    make_room_for_key(&mut identity)?;
     identity.grant(args.role, parse_tenant(Some(args.tenant.clone()))?);
 
     let members = admin.status(timeout).await?.members;

@@ -48,9 +48,10 @@ pub struct RekeyArgs {
     /// Write the new recovery secret to this new file. Default: show it at the terminal.
     #[arg(long, value_name = "FILE", conflicts_with = "finish")]
     recovery_file: Option<PathBuf>,
-    /// Switch the nodes to the new CA. Connection strings from before the rekey stop working.
+    /// Switch the nodes to the new CA. Connection strings and copies of ca.pem from before the
+    /// rekey stop working.
     #[arg(long)]
-    finish: bool,
+    pub finish: bool,
     /// The folder of the node on this host, as for `jeton init`.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -210,6 +211,12 @@ impl Rekey {
             .notes([
                 "If a member, operator or option isn't yours, correct that, and rekey again.",
                 "Give each application a new string:   jeton access url NAME ROLE --tenant TENANT",
+                &format!(
+                    "Replace every copy of the CA with {}, which now has both CAs. Copies are used \
+                     by gateways such as nginx, by Redis libraries, Prometheus, Keycloak, \
+                     oauth2-proxy and browsers.",
+                    self.node.authorities_file().display()
+                ),
                 "Then switch to the new CA:   jeton cluster rekey --finish",
                 "Your profile lasts one day. Older backups need the older recovery secret.",
             ]))
@@ -233,9 +240,12 @@ impl Rekey {
             ));
         }
         Ok(CliOutput::result("FINISHED").note(
-            "Earlier strings and other hosts' profiles still trust the old CA. After a theft, \
-             replace them: run jeton profile login on your own machine, and then jeton access url. \
-             A new string survives a restore once it is backed up, which jeton status shows.",
+            "Strings and copies of ca.pem from before the rekey now fail at their next connection.",
+        ).note(
+            "Those from during the rekey, and other hosts' profiles, still trust the old CA, too. \
+             After a theft, replace them: run jeton profile login on your own machine, and then \
+             jeton access url. A new string survives a restore once it is backed up, which jeton \
+             status shows.",
         ))
     }
 
