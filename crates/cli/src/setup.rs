@@ -5,6 +5,7 @@
 //! that file belongs to another node, and is never changed.
 
 mod address;
+mod backups;
 mod host;
 pub mod init;
 pub mod join;

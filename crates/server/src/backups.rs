@@ -49,6 +49,7 @@ use place::PlaceError;
 use steps::StepRunner;
 
 pub(crate) use archive::BackupStorage;
+pub use archive::NewestFiles;
 pub use place::bucket::{bucket_options, bucket_variables, merge_bucket_variables};
 pub(crate) use settings::BackupSettings;
 

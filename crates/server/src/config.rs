@@ -299,7 +299,7 @@ settings! {
 
     /// Ids of other clusters that may run at addresses in `join`. Default []. If a cluster finds an
     /// older one there that is not listed here, it is not ready, and refuses logins or all calls.
-    other_clusters: Vec<String> = Vec::new(), copied: Never, compared: No;
+    other_clusters: Vec<String> = Vec::new(), copied: AtJoin, compared: No;
 
     /// The distance between the nodes: "local" for one region, "regions" for round trips of 40 to
     /// 200 ms. Set the same on all nodes. Default "local". It determines the following three

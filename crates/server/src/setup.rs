@@ -2,16 +2,23 @@
 //! before a node runs. Errors are messages for the operator.
 
 use std::path::Path;
+use std::sync::Arc;
 
+use futures::future::join_all;
+use jeton_core::backup::BackupHeader;
+use jeton_storage::data_dir::{DataDir, boot_history};
+use jeton_storage::disk::RealDisk;
+use jeton_tls::Dialer;
 use tokio::sync::watch;
 
 use crate::backups::offline::{MergeError, MergeProgress, MergeRequest, MergedBackup, Passphrase};
 use crate::backups::{BackupSettings, BackupStorage};
-use crate::config::{Config, parse_cluster_id};
+use crate::config::Config;
+use crate::former_clusters::{ProbeResult, probe, trusting_dialer};
 use crate::keys::SharedKeys;
 use crate::start_check::{describe, read_token_keys};
 
-pub use crate::backups::{bucket_options, bucket_variables, merge_bucket_variables};
+pub use crate::backups::{NewestFiles, bucket_options, bucket_variables, merge_bucket_variables};
 pub use crate::config::restore::RestoredSettings;
 pub use crate::config::setup::{apply_join_settings, merge_settings};
 
@@ -21,34 +28,62 @@ pub fn has_member_data(data_dir: &Path) -> bool {
     jeton_raft::is_member_dir(data_dir)
 }
 
-/// Lists the bucket in `backup_to`, or creates its folder. Does nothing if that setting is empty.
+/// Returns whether the node of `original` has been started since `copy` was made from it.
+#[must_use]
+pub fn is_older_copy(copy: &Path, original: &Path) -> bool {
+    let read = |path: &Path| {
+        let dir = DataDir::open_to_read(Arc::new(RealDisk), path).ok()?;
+        Some((dir.current_stamp()?.cluster, boot_history::read(&dir).ok()??.boot_ids))
+    };
+    // The start reports a directory that can't be read.
+    let Some(((cluster, boot_ids), (original_cluster, original_ids))) =
+        read(copy).zip(read(original))
+    else {
+        return false;
+    };
+    cluster == original_cluster && original_ids.last().is_some_and(|id| !boot_ids.contains(id))
+}
+
+/// Tests reading and writing the place in `backup_to`, and creates its folder. Does nothing if that
+/// setting is empty. Temporary files go into the directory `scratch`.
 ///
 /// # Errors
 /// Fails if the destination is invalid or unreachable, or refuses this user.
-pub async fn test_destination(config: &Config, shared: &SharedKeys) -> Result<(), String> {
-    match BackupStorage::without_node(&config.backup_settings(Some(shared)), &config.data_dir)? {
+pub async fn test_destination(
+    config: &Config,
+    shared: &SharedKeys,
+    scratch: &Path,
+) -> Result<(), String> {
+    match BackupStorage::without_node(&config.backup_settings(Some(shared)), scratch)? {
         Some(storage) => storage.test_access().await,
         None => Ok(()),
     }
 }
 
-/// Returns whether `backup_to` has an intact backup of `cluster` that is encrypted with the shared
-/// passphrase. Downloads go into the directory `scratch`.
+/// Lists the newest files of each cluster that has backups in `place`.
 ///
 /// # Errors
-/// Fails if the storage does, or if `cluster` is no cluster id.
-pub async fn has_backup(
+/// Fails if the storage does.
+pub async fn newest_files(
     config: &Config,
     shared: &SharedKeys,
-    cluster: &str,
-    scratch: &Path,
-) -> Result<bool, String> {
-    let cluster =
-        parse_cluster_id(cluster).ok_or_else(|| format!("{cluster} is not a cluster id"))?;
-    match BackupStorage::without_node(&config.backup_settings(Some(shared)), scratch)? {
-        Some(storage) => storage.has_backup(cluster, &shared.backup_passphrase).await,
-        None => Ok(false),
-    }
+    place: &str,
+) -> Result<Vec<NewestFiles>, String> {
+    open_place(config, Some(shared), place, &config.keys_dir)?.newest_files().await
+}
+
+/// Returns the address of a member of the backup's cluster at which a node still responds.
+pub async fn find_running_member(backup: &BackupHeader, shared: &SharedKeys) -> Option<String> {
+    let responses = backup.members.iter().map(async |address| {
+        // Any node with this CA accepts the same connection strings, whatever its cluster's id is.
+        let with_tls = async { probe(trusting_dialer(shared)?, address, backup.cluster).await };
+        let (with_tls, plain) =
+            tokio::join!(with_tls, probe(Dialer::plain(), address, backup.cluster));
+        let responds =
+            with_tls.is_some() || plain.is_some_and(|node| node != ProbeResult::OtherCluster);
+        responds.then(|| address.clone())
+    });
+    join_all(responses).await.into_iter().flatten().next()
 }
 
 /// Makes one backup from the newest stored backup and all later change files. `config` and `shared`
@@ -135,18 +170,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn new_folder_is_created_and_an_unencrypted_file_in_it_is_no_backup() {
+    async fn new_folder_is_created_and_lists_the_newest_backup_of_each_cluster() {
         let dir = tempfile::tempdir().unwrap();
         let folder = dir.path().join("backups");
         let config = Config { backup_to: folder.display().to_string(), ..Config::default() };
         let shared = SharedKeys::derive(&RecoverySecret::generate().unwrap()).unwrap();
-        test_destination(&config, &shared).await.unwrap();
+        test_destination(&config, &shared, dir.path()).await.unwrap();
 
-        let cluster = "07".repeat(16);
-        let name = format!("jeton-{cluster}-20261223T042640Z.backup");
-        disk::replace(&RealDisk, &folder.join(name), b"plaintext").unwrap();
-        let find = |cluster| has_backup(&config, &shared, cluster, dir.path());
-        assert_eq!(find(cluster.as_str()).await, Ok(false));
-        assert!(find("07").await.unwrap_err().contains("not a cluster id"));
+        let name = |time: &str| format!("jeton-{}-20261223T{time}Z.backup", "07".repeat(16));
+        for name in [name("042640"), name("032640"), "monday.backup".to_owned()] {
+            disk::replace(&RealDisk, &folder.join(name), b"content").unwrap();
+        }
+        let newest = newest_files(&config, &shared, &config.backup_to).await.unwrap();
+        let [NewestFiles { made_at, names, .. }] = &newest[..] else { panic!("{newest:?}") };
+        assert_eq!((made_at.0, names), (1_798_000_000_000, &[Some(name("042640")), None]));
     }
 }

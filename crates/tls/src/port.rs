@@ -173,8 +173,8 @@ impl TlsPort {
         self.caller_certificates.next_to_expire(now_s)
     }
 
-    /// Returns whether the node issues the port's certificate itself. Such a peer port trusts a list
-    /// of keys instead of a CA.
+    /// Returns whether the node issues the port's certificate itself. Such a peer port trusts a
+    /// list of keys instead of a CA.
     #[must_use]
     pub fn is_self_issued(&self) -> bool {
         self.files.is_none()

@@ -15,6 +15,17 @@ use jeton_cli_base::output::{file, print_stderr};
 
 /// Renames the profile that an earlier command has issued, if any, and prints its new name.
 pub fn keep() -> Result<()> {
+    rename_and_save(false)
+}
+
+/// Renames the profile like [`keep`], unless it leads to `endpoint`. A default profile stays the
+/// default, so that commands for the real cluster never reach a drill.
+pub fn keep_as_default(endpoint: &str) -> Result<()> {
+    let is_for_endpoint = operator_profile::endpoints()?.iter().any(|saved| saved == endpoint);
+    if is_for_endpoint { Ok(()) } else { rename_and_save(true) }
+}
+
+fn rename_and_save(stays_default: bool) -> Result<()> {
     let mut store = Profiles::load()?;
     let certificate = store.profiles.get(NAME).and_then(|profile| profile.get("tls-cert"));
     if !certificate.is_some_and(|path| operator_profile::owns(Path::new(path))) {
@@ -22,7 +33,11 @@ pub fn keep() -> Result<()> {
     }
 
     let endpoints = operator_profile::endpoints()?.join(", ");
+    let was_default = store.default.as_deref() == Some(NAME);
     let name = rename(&mut store, &Profiles::directory()?)?;
+    if was_default && stays_default {
+        store.default = Some(name.clone());
+    }
     store.save()?;
     print_stderr(&format!(
         "The profile {NAME} will lead to this cluster. Your earlier one, for {endpoints}, was \

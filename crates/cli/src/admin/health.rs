@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use crate::admin::local_node::{LocalNode, local_address, split_address};
-use crate::admin::status_access;
+use crate::admin::{operator_profile, status_access};
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::{ConnectionFlags, default_endpoint};
 use jeton_cli_base::output::exit::Exit;
@@ -24,7 +24,13 @@ pub struct HealthArgs {
 /// Checks the readiness of the first endpoint only.
 pub async fn run(args: HealthArgs, format: OutputFormat) -> anyhow::Result<Exit> {
     let mut connection = args.connection;
-    let (is_ready, not_ready_reason) = match status_access::implied_node(&connection) {
+    let local_node = status_access::implied_node(&connection);
+    // The check needs no identity.
+    if connection.tls_cert.as_deref().is_some_and(operator_profile::has_expired) {
+        connection.tls_cert = None;
+        connection.tls_key = None;
+    }
+    let (is_ready, not_ready_reason) = match local_node {
         Some(node) => ask_local_node(&node, &connection).await?,
         None => {
             if connection.endpoints == [default_endpoint()] && connection.connection_url.is_none() {

@@ -74,6 +74,7 @@ async fn create_with_role(
     stays_learner: bool,
     timeout: Duration,
 ) -> Result<InvitationText> {
+    let cluster = admin.status(timeout).await?.cluster;
     let secret = jeton_pki::random_secret()?;
     let request =
         pb::InviteRequest { digest: Sha256::digest(secret).to_vec().into(), stays_learner };
@@ -81,7 +82,7 @@ async fn create_with_role(
 
     let keys = response.node_keys.iter().map(|key| <[u8; 32]>::try_from(&key[..]));
     let keys = keys.collect::<Result<Vec<_>, _>>().context("the node has sent an invalid key")?;
-    Ok(InvitationText { secret, keys, addresses: response.client_addresses })
+    Ok(InvitationText { secret, keys, addresses: response.client_addresses, cluster })
 }
 
 fn list(invitations: Vec<pb::OpenInvitation>) -> CliOutput {

@@ -94,6 +94,12 @@ pub fn endpoints() -> Result<Vec<String>> {
     Ok(list.into_iter().flat_map(|list| list.split(',')).map(str::to_owned).collect())
 }
 
+/// Returns the profile's endpoints if they include `address`, or else only that address.
+pub fn endpoints_with(address: String) -> Result<Vec<String>> {
+    let saved = endpoints()?;
+    Ok(if saved.contains(&address) { saved } else { vec![address] })
+}
+
 /// Returns whether `certificate` is the profile's file.
 pub fn owns(certificate: &Path) -> bool {
     Profiles::directory().is_ok_and(|directory| directory.join(IDENTITY_FILE) == certificate)
@@ -104,10 +110,19 @@ pub fn expiry_warning(mut matches: &ArgMatches) -> Option<String> {
     while let Some((_, next)) = matches.subcommand() {
         matches = next;
     }
-    let path = matches.try_get_one::<PathBuf>("tls_cert").ok()?.filter(|path| owns(path))?;
-    let identity = Zeroizing::new(std::fs::read_to_string(path).ok()?);
-    let (start_s, end_s) = jeton_pki::validity_unix_s(&identity).ok()?;
+    let (start_s, end_s) = validity_unix_s(matches.try_get_one::<PathBuf>("tls_cert").ok()??)?;
     describe_expiry(start_s, end_s, time::now().0 / 1_000)
+}
+
+/// Returns whether `certificate` is the profile's file, and has expired.
+pub fn has_expired(certificate: &Path) -> bool {
+    validity_unix_s(certificate).is_some_and(|(_, end_s)| time::now().0 / 1_000 >= end_s)
+}
+
+/// Returns the start and the end of `certificate`, if it is the profile's file.
+fn validity_unix_s(certificate: &Path) -> Option<(u64, u64)> {
+    let identity = owns(certificate).then(|| std::fs::read_to_string(certificate))?.ok()?;
+    jeton_pki::validity_unix_s(&Zeroizing::new(identity)).ok()
 }
 
 /// Adds advice to the error of a command that had no profile on the host of a protected node.

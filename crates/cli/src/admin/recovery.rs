@@ -43,6 +43,19 @@ pub fn read_recovery_secret(file: Option<&Path>) -> Result<RecoverySecret> {
     parse(&name, &Zeroizing::new(read_file(&name)?))
 }
 
+/// Reads the recovery secret like [`read_recovery_secret`]. Returns `None` if `file` doesn't exist,
+/// or if the operator enters nothing.
+pub fn read_recovery_secret_if_any(file: Option<&Path>) -> Result<Option<RecoverySecret>> {
+    match file {
+        Some(file) if file != Path::new("-") && !file.try_exists()? => Ok(None),
+        Some(_) => read_recovery_secret(file).map(Some),
+        None => {
+            let line = read_hidden("Recovery secret, or nothing if the cluster had none: ")?;
+            (!line.is_empty()).then(|| parse("standard input", &line)).transpose()
+        }
+    }
+}
+
 /// Generates a recovery secret, and stores it durably in `file`, or else prints it. If `file`
 /// exists, returns its secret instead, so that an interrupted command can be repeated.
 pub fn new_recovery_secret(file: Option<&Path>) -> Result<RecoverySecret> {

@@ -155,7 +155,7 @@ fn backup_note(overview: &Overview) -> String {
         return "No node knows of a backup, so a loss of all disks may lose everything.".to_owned();
     };
     let age = rounded_duration(Duration::from_secs(age_ms.div_ceil(1_000)));
-    let note = format!("A restore from the backups would now lose the writes of the last {age}.");
+    let note = format!("The backups lack the writes of the last {age}.");
     if !overview.backups_on_data_disk {
         return note;
     }

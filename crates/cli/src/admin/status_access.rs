@@ -3,9 +3,11 @@
 //! On a node's host, these commands need no profile: whoever can read the node's keys can derive
 //! its status key. A working profile still comes first, because it reaches all members.
 
+use std::fs;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
+use jeton_client::Error;
 
 use crate::admin::local_node::LocalNode;
 use crate::admin::operator_profile;
@@ -27,7 +29,7 @@ pub async fn choose(given: &ConnectionFlags) -> Result<ConnectionFlags> {
     let Some(node) = implied_node(given) else { return Ok(given.clone()) };
     let has_profile = given.origin.has_saved_endpoints;
     let address = node.advertised_address();
-    if has_profile && works(&given.with_endpoint(&address)).await {
+    if has_profile && try_status(&given.with_endpoint(&address)).await.is_ok() {
         let mut connection = given.clone();
         if !connection.endpoints.contains(&address) {
             connection.endpoints.push(address);
@@ -35,13 +37,20 @@ pub async fn choose(given: &ConnectionFlags) -> Result<ConnectionFlags> {
         return Ok(connection);
     }
 
-    let local = with_status_key(&node, given).await;
-    if let Ok(connection) = &local
-        && works(connection).await
-    {
-        return local;
+    let mut local = with_status_key(&node, given).await;
+    if let Ok(connection) = &local {
+        match try_status(connection).await {
+            Ok(()) => return local,
+            Err(error) if matches!(error.downcast_ref(), Some(Error::Denied { .. })) => {
+                local = Err(anyhow!(
+                    "this host's node shows its status only with a profile, as release 0.4.0 does: \
+                     run jeton profile login"
+                ));
+            }
+            Err(_) => {}
+        }
     }
-    if has_profile || works(given).await { Ok(given.clone()) } else { local }
+    if has_profile || try_status(given).await.is_ok() { Ok(given.clone()) } else { local }
 }
 
 /// Returns the connection to `node` that its keys allow.
@@ -58,15 +67,15 @@ pub async fn with_status_key(node: &LocalNode, given: &ConnectionFlags) -> Resul
 fn is_profile_for(node: &LocalNode, connection: &ConnectionFlags) -> bool {
     // The node may have moved since the profile was saved.
     let has_same_authorities = || {
-        let own = std::fs::read(connection.tls_ca.as_ref()?).ok()?;
-        Some(own == std::fs::read(node.authorities_file()).ok()?)
+        let own = fs::read_to_string(connection.tls_ca.as_ref()?).ok()?;
+        Some(own == fs::read_to_string(node.authorities_file()).ok()?)
     };
     connection.tls_cert.as_deref().is_some_and(operator_profile::owns)
         && (connection.endpoints.contains(&node.advertised_address())
             || has_same_authorities() == Some(true))
 }
 
-async fn works(connection: &ConnectionFlags) -> bool {
+async fn try_status(connection: &ConnectionFlags) -> Result<()> {
     let timeout = connection.timeout.min(TRIAL_TIMEOUT);
-    matches!(tokio::time::timeout(timeout, connect::status(connection)).await, Ok(Ok(_)))
+    tokio::time::timeout(timeout, connect::status(connection)).await?.map(drop)
 }

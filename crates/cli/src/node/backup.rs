@@ -22,7 +22,7 @@ use jeton_cli_base::output::{CliOutput, OutputFormat, duration, print_stderr, pr
 
 mod create;
 pub mod merge;
-mod passphrase;
+pub mod passphrase;
 mod source;
 mod summary;
 mod tenant;

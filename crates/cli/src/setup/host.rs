@@ -4,16 +4,17 @@ mod directories;
 
 use std::fs::File;
 use std::net::{TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use clap::{Arg, Args};
 use jeton_client::admin::{Admin, ClusterStatus};
 use jeton_client::{Client, Reach, Tls};
+use jeton_core::ids::ClusterId;
 use jeton_server::Config;
 use jeton_server::config::{KEYS, encryption_keys};
-use jeton_server::keys::{NodeKeys, SetupKind, SharedKeys};
+use jeton_server::keys::{NodeKeys, SetupKind};
 use jeton_server::offline::OperatorKeys;
 
 use super::address::HostAddress;
@@ -56,6 +57,13 @@ pub struct HostArgs {
     settings: SettingFlags,
 }
 
+impl HostArgs {
+    /// Returns whether the command line has a flag for this setting.
+    pub fn has_flag(&self, setting: &str) -> bool {
+        self.settings.0.iter().any(|(name, _)| name == setting)
+    }
+}
+
 /// This host, locked against other setups.
 pub struct Host {
     pub layout: Layout,
@@ -66,8 +74,10 @@ pub struct Host {
     pub timeout: Duration,
     /// Whether the node of an earlier setup is running.
     pub is_running: bool,
-    saved_config: Option<Config>,
-    is_foreground: bool,
+    /// The settings of an earlier setup.
+    pub saved_config: Option<Config>,
+    /// Whether this command runs the node itself, as in a container.
+    pub is_foreground: bool,
     lock: File,
 }
 
@@ -94,7 +104,8 @@ impl Host {
         let mut config = settings::build(layers.clone(), &layout, args.address.as_ref())?;
         adjust(&mut config);
         let own_settings = settings::own(&config, &layers);
-        if kind != SetupKind::Join {
+        // A joining node gets the interval from its cluster.
+        if kind != SetupKind::Join || saved_config.is_some() {
             settings::enable_continuous_backups(&mut config, &layers);
         }
         settings::check(&config)?;
@@ -110,6 +121,7 @@ impl Host {
         let disk_keys = encryption_keys::read(&config.encryption_keys).await?;
         let keys = NodeKeys::read(&config.keys_dir, &disk_keys)?;
         if let Some(keys) = &keys {
+            directories::check_data_stays(&config, saved_config.as_ref())?;
             directories::check_can_continue(&config, keys, kind)?;
         }
 
@@ -162,18 +174,6 @@ impl Host {
         Ok(())
     }
 
-    /// Tests the bucket for backups, or creates their folder for the node's user.
-    pub async fn prepare_backups(&self, shared: &SharedKeys) -> Result<()> {
-        let ancestors = Path::new(&self.config.backup_to).ancestors();
-        let new_folder = ancestors.take_while(|dir| dir.is_absolute() && !dir.exists()).last();
-        let result = jeton_server::setup::test_destination(&self.config, shared).await;
-        result.map_err(anyhow::Error::msg).context("--backup-to can't be used")?;
-        match new_folder {
-            Some(folder) if self.layout.dir.is_none() => process::give_to_service(folder),
-            _ => Ok(()),
-        }
-    }
-
     /// Starts the node, and runs `last_steps` once it responds. With `--run`, serves until the
     /// node stops, and skips these steps on a member, which must start even without a majority.
     pub async fn start(
@@ -185,7 +185,9 @@ impl Host {
         let process =
             if needs_process { process::start(&self.layout, &self.config, keys)? } else { None };
         let setup = Box::pin(async {
-            self.wait_for_port(keys, process).await?;
+            self.wait_for_port(keys, process)
+                .await
+                .map_err(|error| self.undo_settings(keys, error))?;
             crash_point::after("start");
             last_steps.await
         });
@@ -213,6 +215,20 @@ impl Host {
         node.await
     }
 
+    /// Gives a member whose start has failed with `error` its earlier settings back.
+    fn undo_settings(&self, keys: &NodeKeys, error: anyhow::Error) -> anyhow::Error {
+        let earlier = self.saved_config.as_ref().filter(|saved| **saved != self.config);
+        let Some(earlier) = earlier.filter(|_| keys.cluster.is_some()) else { return error };
+        match settings::save(&self.layout.settings, earlier) {
+            Ok(()) => error.context(
+                "the node doesn't start with the new settings, so it has its earlier ones again",
+            ),
+            Err(failure) => {
+                error.context(format!("the earlier settings can't be restored ({failure:#})"))
+            }
+        }
+    }
+
     /// Connects to this host's node, and to no other program that has its port.
     pub async fn connect(&self, keys: &NodeKeys, tls: Tls) -> Result<Admin> {
         let config = self.client_config().tls(tls.pinned(vec![keys.key_hash()?]));
@@ -234,13 +250,15 @@ impl Host {
 
     /// Waits until the keys file names the node's cluster. From then on, a repeated command
     /// needs no invitation, and never forms a second cluster.
-    pub async fn wait_for_membership(&self) -> Result<()> {
+    pub async fn wait_for_membership(&self) -> Result<ClusterId> {
         let mut wait = Wait::new(self.timeout);
-        let read_keys = || NodeKeys::read(&self.config.keys_dir, &self.disk_keys);
-        while read_keys()?.is_none_or(|keys| keys.cluster.is_none()) {
+        loop {
+            let keys = NodeKeys::read(&self.config.keys_dir, &self.disk_keys)?;
+            if let Some(cluster) = keys.and_then(|keys| keys.cluster) {
+                return Ok(cluster);
+            }
             wait.pause("the node hasn't stored its membership yet").await?;
         }
-        Ok(())
     }
 
     /// Waits until the node accepts requests, for which it needs a leader.

@@ -4,6 +4,8 @@
 //! The node's key and retry secret are on disk before the first call. So after a crash, this host
 //! and no other can continue with the same invitation.
 
+mod member;
+
 use std::fmt;
 use std::path::Path;
 
@@ -17,8 +19,8 @@ use jeton_wire::pb::admin_v1 as pb;
 use zeroize::Zeroizing;
 
 use super::host::{Host, HostArgs};
-use super::settings;
 use super::wait::{CALL_TIMEOUT, Wait};
+use super::{backups, settings};
 use crate::admin::invite::InvitationText;
 use crate::admin::{crash_point, recovery};
 use jeton_cli_base::input::secret_args::read_file;
@@ -68,8 +70,7 @@ pub async fn run(args: JoinArgs, format: OutputFormat) -> Result<Exit> {
     if let Some(keys) = &earlier_keys
         && let Some(cluster) = keys.cluster
     {
-        host.save_settings()?;
-        return host.start(keys, confirm_membership(&host, keys, cluster, format)).await;
+        return member::run(&args, &host, keys.clone(), cluster, format).await;
     }
 
     host.check_address()?;
@@ -95,7 +96,7 @@ pub async fn run(args: JoinArgs, format: OutputFormat) -> Result<Exit> {
     crash_point::after("enrolled");
     // A node that an earlier attempt has added receives only its id.
     if response.node_id == 0 {
-        keys = store_enrolment(&mut host, &keys, &response).await?;
+        keys = store_enrolment(&mut host, &keys, &response, invitation.cluster).await?;
     } else {
         print_stderr(
             "An earlier attempt has added this node. If this invitation is a new one, it is still \
@@ -123,6 +124,7 @@ async fn store_enrolment(
     host: &mut Host,
     keys: &NodeKeys,
     response: &pb::EnrolResponse,
+    cluster: Option<ClusterId>,
 ) -> Result<NodeKeys> {
     let shared = SharedKeys::decode(&response.shared_keys)?;
     let trusted = response.node_keys.iter().map(|key| <[u8; 32]>::try_from(&key[..]));
@@ -142,10 +144,7 @@ async fn store_enrolment(
 
     apply_join_settings(&mut host.config, &response.settings).map_err(anyhow::Error::msg)?;
     settings::check(&host.config)?;
-    // Only a folder needs preparing. A bucket's outage must not delay the replacement of a node.
-    if Path::new(&host.config.backup_to).is_absolute() {
-        host.prepare_backups(&shared).await?;
-    }
+    backups::prepare_for_join(host, &shared, cluster).await?;
     Ok(enrolled)
 }
 
@@ -201,18 +200,6 @@ fn awaits_promotion(response: &pb::EnrolResponse) -> bool {
     planned >= VOTING_MEMBERS_MIN && response.voters < planned
 }
 
-/// Prints the result for a node that has joined earlier, once it serves.
-async fn confirm_membership(
-    host: &Host,
-    keys: &NodeKeys,
-    cluster: ClusterId,
-    format: OutputFormat,
-) -> Result<()> {
-    host.wait_until_serving(keys).await.context("this node has joined earlier")?;
-    let result = CliOutput::result("JOINED").field("cluster", cluster.to_string());
-    format.print(&result.note("This node was already a member, so no invitation was used."))
-}
-
 /// Repeats `request` until the cluster has carried it out, or has refused it for good.
 async fn enrol(
     invitation: &InvitationText,
@@ -261,7 +248,9 @@ mod tests {
     #[test]
     fn invitation_comes_from_an_argument_or_a_file_and_is_never_quoted() {
         let addresses = vec!["a:1".to_owned()];
-        let text = InvitationText { secret: [7; 32], keys: vec![[8; 32]], addresses }.to_text();
+        let text =
+            InvitationText { secret: [7; 32], keys: vec![[8; 32]], addresses, cluster: None }
+                .to_text();
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("invitation");
         file::create(&path, &format!("{text}\n")).unwrap();

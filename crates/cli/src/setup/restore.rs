@@ -4,27 +4,29 @@
 //! After a crash, only a directory that the marker names is emptied again. Before the marker
 //! is removed, a receipt records the flags, so that a repeated command can't ignore other ones.
 
+mod original;
+mod source;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result};
 use clap::Args;
 use jeton_core::ids::{ClusterId, DurationMs, UnixMs};
 use jeton_server::Config;
-use jeton_server::keys::{NodeKeys, SharedKeys};
-use jeton_server::offline::{
-    self, MergeError, MergeRequest, MergedBackup, OperatorKeys, RestoreOptions,
-};
-use jeton_server::passphrase::TypedPassphrase;
+use jeton_server::keys::NodeKeys;
+use jeton_server::offline::{self, RestoreOptions};
 use jeton_server::setup::{self, has_member_data};
-use tempfile::TempDir;
 
 use super::host::{Host, check_empty, data_entries};
 use crate::admin::crash_point;
+use crate::node::backup::passphrase::PassphraseArgs;
 use crate::node::backup::{merge, restore_output};
 use jeton_cli_base::output::exit::UsageError;
 use jeton_cli_base::output::{CliOutput, OutputFormat, file, print_stderr, time};
+pub use original::isolate_drill;
+pub use source::FetchedBackup;
 
 const MARKER_FILE: &str = "restoring";
 /// Holds the id of the backup's cluster, a space, and the flags of the restore.
@@ -37,9 +39,16 @@ const REPEAT_ADVICE: &str = "To add settings, stop the node, and repeat this com
 
 /// The options of `jeton init --restore`.
 #[derive(Debug, Default, Args)]
+#[command(mut_arg("passphrase_file", |arg| arg.requires("restore")))]
 pub struct RestoreArgs {
-    /// Keep all logins. TIME must be the time that jeton backup merge prints. Logins that ended
-    /// after that time are valid again.
+    /// Practise the restore while the cluster runs. The copy sends no events, and only reads the
+    /// place of the backups.
+    #[arg(long, requires = "restore")]
+    pub drill: bool,
+    #[command(flatten)]
+    passphrase: PassphraseArgs,
+    /// Keep all logins. TIME must be the backup's time, which jeton backup merge prints. Logins
+    /// that ended after that time are valid again.
     #[arg(long, value_name = "TIME", value_parser = time::parse, requires = "restore")]
     keep_logins_as_of: Option<UnixMs>,
     /// The cluster to restore, if several have backups in that place.
@@ -62,80 +71,43 @@ impl RestoreArgs {
             self.cluster.as_ref().map(|id| format!("--cluster {id}")),
             self.before.map(|index| format!("--before {index}")),
             self.end_credentials.then(|| "--end-credentials".to_owned()),
+            self.drill.then(|| "--drill".to_owned()),
         ];
         flags.into_iter().flatten().collect::<Vec<_>>().join(" ")
     }
 }
 
-/// An intact backup that is encrypted with the cluster's passphrase.
-pub struct FetchedBackup {
-    merged: MergedBackup,
-    passphrase: TypedPassphrase,
-    /// Contains the file if it was downloaded or merged.
-    _scratch: TempDir,
-}
-
 impl FetchedBackup {
-    /// Fetches the newest backup in `place` that the `shared` keys open, with all later changes.
-    pub async fn newest(
-        config: &Config,
-        shared: &SharedKeys,
-        place: &str,
-        args: &RestoreArgs,
-    ) -> Result<Self> {
-        let passphrase = TypedPassphrase::parse(shared.backup_passphrase.as_bytes())
-            .map_err(|_| anyhow!("the cluster's keys have no passphrase for backups"))?;
-        let scratch = create_scratch(config)?;
-        let to = scratch.path().join("merged.backup");
-        let request = MergeRequest {
-            place,
-            cluster: args.cluster.as_deref(),
-            before: args.before,
-            passphrase: passphrase.clone(),
-            keys: OperatorKeys::default(),
-            ends_logins: args.keep_logins_as_of.is_none(),
-            scratch_dir: scratch.path(),
-            to: &to,
-        };
-        let merged = merge::merge_with_progress(config, Some(shared), &request).await;
-        let merged = merged.map_err(|error| match error {
-            MergeError::NoBackup(cause) if args.before.is_none() => MergeError::NoBackup(format!(
-                "no backup there opens with this recovery secret: check --restore and --cluster. \
-                 Backups from before a rekey need the older secret ({cause})"
-            )),
-            other => other,
-        });
-        let merged = merged.map_err(merge::to_cli_error)?;
-
-        if let Some(time) = args.keep_logins_as_of
-            && let Some(written) = &merged.written
-            && !written.header.is_made_at(time)
-        {
-            return Err(merge::wrong_time_error(written.header.made_at));
+    /// Returns the value for `--keep-logins-as-of`, if the operator has accepted the backup's time.
+    pub fn accepted_time(&self, args: &RestoreArgs) -> Result<Option<UnixMs>> {
+        let made_at = self.header.made_at;
+        match args.keep_logins_as_of {
+            None => Ok(None),
+            // During a drill, the original keeps storing files.
+            Some(time) if self.header.is_made_at(time) || args.drill && time < made_at => {
+                Ok(Some(made_at))
+            }
+            Some(_) => Err(merge::wrong_time_error(made_at)),
         }
-        Ok(Self { merged, passphrase, _scratch: scratch })
     }
 
     /// Adds the settings of the backup's cluster to those of the host, and names any that are lost.
-    pub async fn adopt_settings(
-        &self,
-        host: &mut Host,
-        shared: &SharedKeys,
-        place: &str,
-    ) -> Result<()> {
-        let scratch = create_scratch(&host.config)?;
-        let stored =
-            setup::fetch_settings(&host.config, shared, place, &self.merged, scratch.path()).await;
-        let Some(text) = stored.map_err(anyhow::Error::msg)? else {
+    pub fn adopt_settings(&self, host: &mut Host, args: &RestoreArgs) -> Result<()> {
+        let original = self.header.cluster.to_string();
+        if args.drill && !host.config.other_clusters.contains(&original) {
+            host.config.other_clusters.push(original);
+        }
+        let Some(text) = &self.settings else {
             print_stderr(&format!(
-                "warning: the backups lack the old cluster's settings, so repeat them all. Without \
+                "warning: the backup lacks the old cluster's settings, so repeat them all. Without \
                  its redis_subjects, logouts miss Redis sessions. {REPEAT_ADVICE}"
             ));
             return Ok(());
         };
 
-        let restored = setup::apply_stored_settings(&mut host.config, &text, &host.own_settings)
+        let mut restored = setup::apply_stored_settings(&mut host.config, text, &host.own_settings)
             .map_err(UsageError::error)?;
+        restored.missing.retain(|name| !(args.drill && name.starts_with("backup_")));
         if !restored.applied.is_empty() {
             print_stderr(&format!("Settings from the backups: {}.", restored.applied.join(", ")));
         }
@@ -158,18 +130,17 @@ impl FetchedBackup {
             peer_addr: config.peer_advertise.clone(),
             client_addr: config.client_advertise.clone(),
             keep: BTreeSet::new(),
-            keep_logins_as_of: args.keep_logins_as_of,
+            keep_logins_as_of: self.accepted_time(args)?,
             ends_credentials: args.end_credentials,
             proof_lifetime: PROOF_LIFETIME,
             encryption_keys: host.disk_keys.clone(),
         };
         host.check_stopped("the data")?;
-        for warning in &self.merged.warnings {
+        for warning in &self.warnings {
             print_stderr(&format!("warning: {warning}"));
         }
         begin(config)?;
-        let restored =
-            offline::restore(&self.merged.file, self.passphrase.typed().as_ref(), &options)?;
+        let restored = offline::restore(&self.file, self.passphrase.as_ref(), &options)?;
         crash_point::after("restored");
         // Once the marker is gone, a repeated command fetches no settings.
         host.save_settings()?;
@@ -182,22 +153,10 @@ impl FetchedBackup {
     }
 }
 
-/// Returns whether a restore would find a backup of `cluster`.
-pub async fn has_backup(config: &Config, shared: &SharedKeys, cluster: &str) -> Result<bool> {
-    let scratch = create_scratch(config)?;
-    setup::has_backup(config, shared, cluster, scratch.path()).await.map_err(anyhow::Error::msg)
-}
-
-fn create_scratch(config: &Config) -> Result<TempDir> {
-    // A container may have no other folder to write to.
-    Ok(TempDir::with_prefix_in("download-", &config.keys_dir)?)
-}
-
 /// Fails if `place` is a folder that can't be listed, which would look like a wrong secret.
-pub fn check_place(place: &str) -> Result<()> {
+fn check_place(place: &str) -> Result<()> {
     if Path::new(place).is_absolute() {
-        fs::read_dir(place)
-            .with_context(|| format!("the folder {place} can't be read (check --restore)"))?;
+        fs::read_dir(place).with_context(|| format!("{place} can't be read (check --restore)"))?;
     }
     Ok(())
 }
@@ -234,6 +193,12 @@ pub fn check_repeat(config: &Config, place: &str, args: &RestoreArgs) -> Result<
         )));
     }
     Ok(format!("This node was restored earlier, and keeps its data. {advice} {cluster}."))
+}
+
+/// Returns whether the completed restore was a drill.
+pub fn was_drill(config: &Config) -> bool {
+    let receipt = fs::read_to_string(config.keys_dir.join(RECEIPT_FILE));
+    receipt.is_ok_and(|receipt| receipt.ends_with(" --drill"))
 }
 
 fn save_receipt(config: &Config, old_cluster: ClusterId, flags: &str) -> Result<()> {
@@ -296,6 +261,7 @@ mod tests {
             RestoreArgs { keep_logins_as_of: Some(UnixMs(1_000)), ..first() },
             RestoreArgs { cluster: Some(cluster.to_string()), ..first() },
             RestoreArgs { before: Some(9), ..first() },
+            RestoreArgs { drill: true, ..first() },
         ] {
             let error = check_repeat(&config, "/backups", &args).unwrap_err().to_string();
             assert!(error.ends_with(&format!("--cluster {cluster}")), "{error}");

@@ -106,9 +106,9 @@ pub fn default_disk_key(config: &Config) -> Option<PathBuf> {
     is_used.then_some(path)
 }
 
-/// Returns a folder of backups as an absolute path, and a bucket's URL unchanged.
+/// Returns a folder or a file as an absolute path, and a bucket's URL unchanged.
 pub fn absolute_place(place: &str) -> io::Result<String> {
-    if place.is_empty() || place.contains(':') {
+    if place.is_empty() || place.contains(':') && !Path::new(place).exists() {
         return Ok(place.to_owned());
     }
     Ok(absolute(place)?.display().to_string())

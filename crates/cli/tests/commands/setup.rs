@@ -33,6 +33,11 @@ async fn cluster_is_set_up_repaired_rekeyed_and_restored() {
     assert_anonymous_caller_is_refused(&site, &hosts[0]).await;
 
     replace(&site, &mut hosts[2]).await;
+    let verdict = site.wait_on_host(&hosts[2], "cluster check --can-stop", 0).await;
+    assert!(
+        verdict.contains(&format!("node {} can", node_id(&site, &hosts[2]).await)),
+        "{verdict}"
+    );
     let token = login["token"].as_str().unwrap();
     site.run(&format!("token validate {token} --url {first_url}")).await;
 
@@ -43,9 +48,14 @@ async fn cluster_is_set_up_repaired_rekeyed_and_restored() {
     site.assert_fails(&verify, "passphrase").await;
 
     wait_until_backed_up(&site, rekeyed_at_ms).await;
-    for host in &mut hosts {
+    for host in &mut hosts[1..] {
         host.process().unwrap().kill().await.unwrap();
     }
+    // The node itself reports the outage, so it needs no majority to accept the status key.
+    let report = site.wait_on_host(&hosts[0], "cluster check -o json", 2).await;
+    assert!(report.contains("CRITICAL") && !report.contains("no_answer"), "{report}");
+    site.host("spare").ensure_refused(RESTORE, "--drill").await.unwrap();
+    hosts[0].process().unwrap().kill().await.unwrap();
     leaks::assert_no_key_is_stored(&site, &hosts, &backup).await;
 
     for host in &hosts {

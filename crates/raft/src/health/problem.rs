@@ -227,7 +227,7 @@ impl HealthProblem {
                  and run jeton join"
             }
             Self::FewVoters { members, .. } if *members < VOTERS_MIN => "add a node (jeton invite)",
-            Self::NoLeader => {
+            Self::NoLeader | Self::LeaderSilent(_) => {
                 return format!(
                     "{}; if all members have new addresses, list their peer addresses in the \
                      setting join",

@@ -235,6 +235,13 @@ mod tests {
     }
 
     #[test]
+    fn status_key_permits_only_the_status_and_the_overview() {
+        let methods = METHODS.iter().filter(|(_, permission)| matches!(permission, ReadStatus));
+        let names: Vec<_> = methods.filter_map(|(path, _)| path.rsplit('/').next()).collect();
+        assert_eq!(names, ["GetOverview", "GetStatus"]);
+    }
+
+    #[test]
     fn role_that_may_run_a_transaction_may_also_call_each_of_its_operations() {
         macro_rules! parts {
             (parts { $($name:ident $folder:ident::$label:ident $place:ident;)* } $($rest:tt)*) => {

@@ -50,6 +50,7 @@ use super::steps::{BACKUP_THREAD_NAME, NO_TRANSFER, StepRunner};
 use super::{BackupError, to_backup_error};
 
 pub(super) use changes::PendingChanges;
+pub use setup::NewestFiles;
 
 /// Timeout for the read barrier before a backup.
 const READ_BARRIER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -99,7 +99,7 @@ impl Rekey {
         }
         crash_point::after("rekeyed");
 
-        let endpoints = self.profile_endpoints()?;
+        let endpoints = operator_profile::endpoints_with(self.node.advertised_address())?;
         earlier_profile::keep_if_for_other_nodes(&endpoints)?;
         operator_profile::save(&secret, &endpoints, &shared.authorities(), PROFILE_LIFETIME)?;
         crash_point::after("profile");
@@ -284,13 +284,6 @@ impl Rekey {
             sleep(SWITCH_POLL_INTERVAL).await;
         }
         Ok(())
-    }
-
-    /// Returns the saved profile's endpoints if they include the node, or else only the node's.
-    fn profile_endpoints(&self) -> Result<Vec<String>> {
-        let address = self.node.advertised_address();
-        let saved = operator_profile::endpoints()?;
-        Ok(if saved.contains(&address) { saved } else { vec![address] })
     }
 
     fn read_keys(&self) -> Result<NodeKeys> {

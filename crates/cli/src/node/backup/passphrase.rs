@@ -12,7 +12,7 @@ use super::source::STDIO_PATH;
 use jeton_cli_base::output::exit::UsageError;
 
 /// The option with the backup's passphrase.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct PassphraseArgs {
     /// The file with the passphrase that encrypts the backup, without the line end; - reads it from
     /// standard input. A recovery secret stands for the passphrase of its cluster's backups.

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail};
 use jeton_server::Config;
 use jeton_server::keys::{NodeKeys, SetupKind};
+use jeton_server::setup::{has_member_data, is_older_copy};
 use zeroize::Zeroizing;
 
 use crate::setup::settings;
@@ -89,17 +90,38 @@ pub fn check_empty(data_dir: &Path) -> Result<()> {
     )))
 }
 
+/// Fails if `config` would leave the node's data behind in the directory that `saved` names.
+pub fn check_data_stays(config: &Config, saved: Option<&Config>) -> Result<()> {
+    let Some(saved) = saved.filter(|saved| has_member_data(&saved.data_dir)) else { return Ok(()) };
+    let content = if !has_member_data(&config.data_dir) {
+        "none of it"
+    } else if is_older_copy(&config.data_dir, &saved.data_dir) {
+        "an older copy"
+    } else {
+        return Ok(());
+    };
+    Err(UsageError::error(format!(
+        "this node's data is in {}, and {} has {content}: leave data_dir as it is, or stop the \
+         node and move the data first",
+        saved.data_dir.display(),
+        config.data_dir.display()
+    )))
+}
+
 /// Fails unless a command of this `kind` may continue the setup that has written `keys`.
 pub fn check_can_continue(config: &Config, keys: &NodeKeys, kind: SetupKind) -> Result<()> {
     let keys_dir = config.keys_dir.display();
     let data_dir = config.data_dir.display();
-    if keys.cluster.is_some() && !jeton_server::setup::has_member_data(&config.data_dir) {
+    if keys.cluster.is_some() && !has_member_data(&config.data_dir) {
         return Err(UsageError::error(format!(
-            "this node was a member, but {data_dir} has no data. If the data is lost, remove \
-             {keys_dir}. Then replace this node (jeton invite --replace), or restore the cluster"
+            "this node was a member, but {data_dir} has no data. If you have moved the data, give \
+             --data-dir. If it is lost, move {keys_dir} aside. Then replace this node (jeton \
+             invite --replace), or restore the cluster"
         )));
     }
-    if keys.kind != kind {
+    // A script that begins with `init` must keep working once its host has been replaced.
+    let only_starts_member = kind == SetupKind::Init && keys.cluster.is_some();
+    if keys.kind != kind && !only_starts_member {
         let command = match keys.kind {
             SetupKind::Init => "jeton init",
             SetupKind::Restore => "jeton init --restore",
@@ -107,7 +129,7 @@ pub fn check_can_continue(config: &Config, keys: &NodeKeys, kind: SetupKind) -> 
         };
         return Err(UsageError::error(format!(
             "this node was set up with {command}: repeat that command. To discard the node \
-             instead, stop it, and remove {data_dir} and {keys_dir}"
+             instead, stop it, and move {data_dir} and {keys_dir} aside"
         )));
     }
     Ok(())

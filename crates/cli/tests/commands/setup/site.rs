@@ -75,10 +75,30 @@ impl Site {
     }
 
     pub async fn output(&self, args: &str) -> Output {
+        let mut command = self.command(args);
+        retry_until_connected(async || command.output().await.unwrap()).await
+    }
+
+    /// Repeats a command on `host`, which has no profile, until it exits with `code`.
+    pub async fn wait_on_host(&self, host: &SetupHost, args: &str, code: i32) -> String {
+        let deadline = Instant::now() + SETUP_TIMEOUT;
+        loop {
+            let mut command = self.command(args);
+            command.env_remove("XDG_CONFIG_HOME").env("JETON_DIR", &host.dir);
+            let output = command.output().await.unwrap();
+            if output.status.code() == Some(code) {
+                return String::from_utf8(output.stdout).unwrap();
+            }
+            assert!(Instant::now() < deadline, "{args}: {output:?}");
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn command(&self, args: &str) -> Command {
         let mut command = Command::new(JETON);
         command.args(args.split_whitespace()).current_dir(self.path()).kill_on_drop(true);
         command.env_clear().env("XDG_CONFIG_HOME", self.path().join(PROFILES_DIR));
         command.env("JETON_TIMEOUT", format!("{}s", TEST_TIMEOUT.as_secs()));
-        retry_until_connected(async || command.output().await.unwrap()).await
+        command
     }
 }

@@ -22,7 +22,7 @@ pub(super) struct StoredCluster {
 
 impl StoredCluster {
     /// Returns the times in the names of all files.
-    fn times(&self) -> impl Iterator<Item = UnixMs> {
+    pub(super) fn times(&self) -> impl Iterator<Item = UnixMs> {
         let backup_times = self.backups.keys().map(|name| name.started_at);
         backup_times.chain(self.changes.iter().map(|span| span.complete_until))
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use futures::{StreamExt as _, stream};
+use jeton_core::backup::BackupHeader;
 use jeton_core::ids::{ClusterId, UnixMs};
 use jeton_core::text::{error_chain, hex};
 use jeton_raft::Node;
@@ -62,6 +63,8 @@ pub struct MergeProgress {
 pub struct MergedBackup {
     /// The backup. It may be a stored file, so the caller must not remove it.
     pub file: PathBuf,
+    /// The backup's header.
+    pub header: BackupHeader,
     /// The summary of the backup, unless it is a stored file.
     pub written: Option<VerifiedBackup>,
     /// The name of the full backup with which the merge has begun.
@@ -97,7 +100,7 @@ impl From<BackupError> for MergeError {
 }
 
 /// A stored backup that has passed all checks.
-pub(super) struct OpenedBackup {
+struct OpenedBackup {
     name: BackupName,
     file: PathBuf,
     merge: BackupMerge,
@@ -105,7 +108,7 @@ pub(super) struct OpenedBackup {
 
 /// Why a stored backup doesn't open.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum SkipReason {
+enum SkipReason {
     /// Another release can open it, so giving up its writes is never advised.
     #[error("{}", error_chain(.0))]
     NeedsNewerRelease(OfflineError),
@@ -269,7 +272,7 @@ impl BackupStorage {
 
     /// Fetches and verifies a backup. The inner error says why it doesn't open. A failure of the
     /// storage is the outer error, because it must not select an older backup.
-    pub(super) async fn open_backup(
+    async fn open_backup(
         &self,
         node_reserve_bytes: u64,
         name: BackupName,
@@ -317,6 +320,7 @@ impl BackupStorage {
             .map(|(name, reason)| format!("the newer backup {name} was skipped: {reason}"));
         let stored = MergedBackup {
             file,
+            header: merge.backup().header.clone(),
             written: None,
             full_backup: name.to_string(),
             change_files: spans.len(),
@@ -344,7 +348,8 @@ impl BackupStorage {
             merge.finish(&to, complete_until)
         };
         let written = self.step_runner.run_file_io(request.to, bytes, write).await??;
-        Ok(MergedBackup { file: request.to.to_owned(), written: Some(written), ..stored })
+        let header = written.header.clone();
+        Ok(MergedBackup { file: request.to.to_owned(), header, written: Some(written), ..stored })
     }
 
     async fn fetch_changes(

@@ -1,16 +1,27 @@
-//! Access to stored backups from `jeton init`, which has no node. It never changes a backup.
+//! Access to stored backups from `jeton init` and `jeton join`, which have no node. It never
+//! changes a backup.
 
 use std::path::Path;
 use std::sync::Arc;
 
-use jeton_core::ids::ClusterId;
+use jeton_core::ids::{ClusterId, UnixMs};
+use jeton_core::text::hex;
+use jeton_storage::disk::{Disk as _, RealDisk};
 
 use super::BackupStorage;
-use crate::backups::keys::BackupKeys;
-use crate::backups::offline::OperatorKeys;
-use crate::backups::passphrase::TypedPassphrase;
 use crate::backups::steps::StepRunner;
-use crate::backups::{BackupError, BackupSettings, place};
+use crate::backups::{BackupError, BackupSettings, place, to_backup_error};
+
+/// The newest files that one cluster has stored in a place.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewestFiles {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The latest time in the name of a file.
+    pub made_at: UnixMs,
+    /// The names of the last full backup and of the last change file.
+    pub names: [Option<String>; 2],
+}
 
 impl BackupStorage {
     /// Returns `None` if no destination is configured. Downloads go below `work_dir`.
@@ -23,25 +34,41 @@ impl BackupStorage {
         Ok(place.map(|place| Self::new(place, work_dir, step_runner)))
     }
 
-    /// Lists the bucket, or creates the folder and checks that this user may write to it.
+    /// Checks that this user may read and write the place. Creates a folder that is missing.
     pub(crate) async fn test_access(&self) -> Result<(), BackupError> {
-        Ok(self.place.test_access(&self.step_runner).await?)
+        self.place.test_access(&self.step_runner).await?;
+        if self.place.local_dir().is_some() {
+            return Ok(());
+        }
+
+        // A bucket may forbid overwriting and deleting. Its test file then stays.
+        let random = jeton_pki::random_secret().map_err(to_backup_error)?;
+        let name = format!("write-test-{}", hex::encode(&random[..8]));
+        let upload = async {
+            let path = self.scratch_dir.join(&name);
+            let create = |path: &Path| {
+                let file = RealDisk.create_new(path)?;
+                file.write_at(b"jeton", 0).map(|()| file)
+            };
+            let file = self.run_on_path(&path, create).await?;
+            Ok(self.place.put(&self.step_runner, &name, file).await?)
+        };
+        self.with_scratch(upload).await?;
+        let _ = self.remove(name).await;
+        Ok(())
     }
 
-    /// Returns whether `cluster` has an intact backup that is encrypted with `passphrase`.
-    pub(crate) async fn has_backup(
-        &self,
-        cluster: ClusterId,
-        passphrase: &str,
-    ) -> Result<bool, BackupError> {
-        let passphrase = TypedPassphrase::parse(passphrase.as_bytes())?;
-        let keys = BackupKeys { passphrase, node_keys: OperatorKeys::default() };
-        let node_reserve_bytes = 0;
-        for name in self.list(cluster).await?.into_keys().rev() {
-            if self.with_scratch(self.open_backup(node_reserve_bytes, name, &keys)).await?.is_ok() {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+    /// Lists the newest files of each cluster.
+    pub(crate) async fn newest_files(&self) -> Result<Vec<NewestFiles>, BackupError> {
+        let clusters = self.list_clusters(None).await?.into_iter();
+        let newest = clusters.map(|stored| NewestFiles {
+            cluster: stored.id,
+            made_at: stored.times().max().unwrap_or_default(),
+            names: [
+                stored.backups.keys().next_back().map(ToString::to_string),
+                stored.changes.last().map(ToString::to_string),
+            ],
+        });
+        Ok(newest.collect())
     }
 }
