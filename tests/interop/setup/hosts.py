@@ -37,13 +37,20 @@ def output(result: subprocess.CompletedProcess[str]) -> str:
     return result.stdout.strip()
 
 
+def all_text(result: subprocess.CompletedProcess[str]) -> str:
+    """Returns all that a command has printed, on one line."""
+    return " ".join(f"{result.stdout} {result.stderr}".split())
+
+
 def ip(command: str) -> None:
     output(run("ip", *command.split()))
 
 
-def wait_for(condition: Callable[[], Any], interval_s: float = 0.3) -> Any:
+def wait_for(
+    condition: Callable[[], Any], interval_s: float = 0.3, timeout_s: float = TIMEOUT_S
+) -> Any:
     """Returns the first true result of `condition`. A failed assertion counts as false."""
-    deadline = time.monotonic() + TIMEOUT_S
+    deadline = time.monotonic() + timeout_s
     while True:
         try:
             result = condition()
@@ -103,7 +110,8 @@ class Host:
     def attempt(self, args: str, stdin: str = "", **env: str) -> subprocess.CompletedProcess[str]:
         """Runs `jeton`, which may fail."""
         if args.split()[0] in ("init", "join"):
-            args += f" {SMALL_LOG} --timeout {TIMEOUT_S - 20}s"
+            args += f" {SMALL_LOG}"
+            args += "" if "--timeout" in args else f" --timeout {TIMEOUT_S - 20}s"
         command = [*self.enter(), JETON, *args.split()]
         return run(*command, input=stdin, cwd=self.home, env=self.variables | env)
 
@@ -120,26 +128,41 @@ class Host:
 
     def assert_fails(self, args: str, reason: str, **env: str) -> None:
         result = self.attempt(args, **env)
-        assert result.returncode != 0 and reason in result.stdout + result.stderr, result
+        assert result.returncode != 0 and reason in all_text(result), result
+
+    def assert_prints(self, args: str, text: str, exit_code: int = 0, **env: str) -> None:
+        result = self.attempt(args, **env)
+        assert result.returncode == exit_code and text in all_text(result), result
+
+    def write(self, name: str, text: str) -> None:
+        """Creates a private file in the home folder."""
+        file = self.home / name
+        file.write_text(text)
+        file.chmod(0o600)
+        os.chown(file, USER_ID, USER_ID)
 
     def crash_after(self, step: str, args: str, **env: str) -> None:
         result = self.attempt(args, SETUP_CRASH_AFTER=step, **env)
         assert result.returncode == CRASH_EXIT_CODE, (step, result)
 
-    def start(self) -> None:
+    def start(self, args: str = "server --config jeton.toml") -> None:
         """Starts the node, as a service manager would."""
-        script = f"{JETON} server --config jeton.toml >>jeton.log 2>&1 & echo $! >jeton.pid"
+        script = f"{JETON} {args} >>jeton.log 2>&1 & echo $! >jeton.pid"
         output(run(*self.enter(), "sh", "-c", script, cwd=self.dir, env=self.variables))
 
     def wait_until_ready(self) -> None:
         wait_for(lambda: self.jeton(f"health --endpoint {self.endpoint} --tls-ca {self.ca_file}"))
 
-    def kill(self) -> None:
-        """Kills the node, if it runs."""
+    def kill(self, signal_number: int = signal.SIGKILL) -> None:
+        """Ends the node, if it runs."""
         file = self.dir / "jeton.pid"
         if file.exists() and (process := Path("/proc", file.read_text().strip())).exists():
-            os.kill(int(process.name), signal.SIGKILL)
+            os.kill(int(process.name), signal_number)
             wait_for(lambda: not process.exists(), interval_s=0.02)
+
+    def stop(self) -> None:
+        """Stops the node, as a service manager would."""
+        self.kill(signal.SIGTERM)
 
     def restart(self) -> None:
         self.kill()
@@ -168,26 +191,3 @@ class Host:
         """Returns both addresses of each open connection with `other`."""
         table = run(*self.enter(), "ss", "-Htn", "state", "established", "dst", other.address)
         return {tuple(line.split()[2:]) for line in output(table).splitlines()}
-
-
-def start_bucket(name: str) -> dict[str, str]:
-    """Starts an S3 server with one bucket on a new host. Returns the variables for its callers."""
-    host = Host(100)
-    credentials = [{"accessKey": "jeton", "secretKey": "secret"}]
-    identity = {"name": "jeton", "credentials": credentials, "actions": ["Admin"]}
-    (host.home / "s3.json").write_text(json.dumps({"identities": [identity]}))
-    flags = f"server -dir . -ip {host.address} -master.telemetry=false -s3 -s3.config s3.json"
-    with (host.home / "weed.log").open("w") as log:
-        command = [*host.enter(user_id=0), os.environ["WEED"], *flags.split()]
-        subprocess.Popen(command, cwd=host.home, env=host.variables, stdout=log, stderr=log)
-
-    url = f"http://{host.address}:8333"
-    put = f"curl --fail --aws-sigv4 aws:amz:us-east-1:s3 --user jeton:secret -X PUT {url}/{name}"
-    wait_for(lambda: run(*put.split(), env=host.variables).returncode == 0)
-    return {
-        "AWS_ACCESS_KEY_ID": "jeton",
-        "AWS_SECRET_ACCESS_KEY": "secret",
-        "AWS_REGION": "us-east-1",
-        "AWS_ENDPOINT_URL": url,
-        "AWS_ALLOW_HTTP": "true",
-    }

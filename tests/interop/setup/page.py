@@ -20,18 +20,27 @@ class Page:
         self._remote_hosts = {host.address: host for host in remote_hosts}
 
     def run_next_block(self, host: Host, typed: str = "") -> None:
-        block = self.blocks.pop(0)
+        self._run_block(self.blocks.pop(0), host, typed)
+
+    def run_block_with(self, text: str, host: Host, values: dict[str, str] | None = None) -> None:
+        """Runs the first block that contains `text`, with `values` for its placeholders."""
+        block = next(block for block in self.blocks if text in block)
+        for name, value in (values or {}).items():
+            block = block.replace(name, value)
+        self._run_block(block, host, "")
+
+    def _run_block(self, block: str, host: Host, typed: str) -> None:
         for path, name in PATHS.items():
             block = block.replace(path, str(host.dir / name))
-        for line in block.strip().splitlines():
+        for line in re.split(r"\n| && ", block.strip()):
             piped = typed
             for command in line.split(" | "):
-                piped = self._run(host, shlex.split(command), piped)
+                piped = self._run(host, shlex.split(command, comments=True), piped)
 
     def _run(self, host: Host, words: list[str], stdin: str) -> str:
         match words:
             case ["systemctl", "stop", "jeton"]:
-                host.kill()
+                host.stop()
             case ["systemctl", "start", "jeton"]:
                 host.restart()
             case ["ssh", address, "sudo", *command]:

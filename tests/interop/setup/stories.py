@@ -16,25 +16,25 @@ from pathlib import Path
 from typing import Any
 
 import certificates
+import restores
+import second_day
 from applications import NEW_URL, Applications
-from cryptography import x509
-from hosts import (
-    BRIDGE,
-    CLIENT_PORT,
-    PEER_PORT,
-    Host,
-    create_site,
-    ip,
-    output,
-    run,
-    start_bucket,
-    wait_for,
+from bucket import Bucket
+from cluster import (
+    INIT,
+    LOG_IN,
+    assert_one_cluster,
+    form_cluster,
+    join_others,
+    leader,
+    make_leader,
+    member,
+    status,
 )
+from cryptography import x509
+from hosts import BRIDGE, CLIENT_PORT, PEER_PORT, Host, create_site, ip, output, run, wait_for
 from page import Page
 
-INIT = "init --recovery-file secret"
-LOG_IN = "token create --subject alice --client web"
-BUCKET = "s3://backups/jeton"
 INIT_STEPS = ("secret", "profile", "keys", "settings", "start", "formed", "backup")
 RESTORE_STEPS = ("profile", "keys", "restored", "settings", "start", "formed", "backup")
 JOIN_STEPS = ("keys", "enrolled", "shared", "settings", "start", "added")
@@ -66,10 +66,10 @@ def at_a_terminal() -> None:
 
 def connect_and_restore() -> None:
     """All libraries connect with one string, also after the loss of all hosts, and a rekey."""
-    credentials = start_bucket("backups")
+    credentials = Bucket().variables()
     first, second, _ = hosts = [Host(number) for number in (1, 2, 3)]
     assert "verified" in first.jeton(
-        f"{INIT} --backup-to {BUCKET} --backup-every-s 20", **credentials
+        f"{INIT} --backup-to {Bucket.place} --backup-every-s 20", **credentials
     )
     join_others(hosts)
     applications = Applications(first)
@@ -86,7 +86,7 @@ def connect_and_restore() -> None:
     old_cluster = status(first)["cluster"]
     for host in hosts:
         host.erase()
-    restore = f"init --restore {BUCKET}"
+    restore = f"init --restore {Bucket.place}"
     for step in RESTORE_STEPS:
         first.crash_after(step, restore, stdin=secret, **credentials)
         first.kill()
@@ -97,7 +97,7 @@ def connect_and_restore() -> None:
     # The bucket now has the backups of two clusters.
     spare = Host(4)
     spare.assert_fails(restore, "--cluster", stdin=secret, **credentials)
-    spare.jeton(f"{restore} --cluster {old_cluster}", secret, **credentials)
+    spare.jeton(f"{restore} --cluster {old_cluster} --drill", secret, **credentials)
     spare.kill()
 
     first.jeton("cluster rekey --recovery-file new-secret")
@@ -235,7 +235,7 @@ def years_later() -> None:
         host.start()
 
     second.wait_until_ready()
-    first.assert_fails("status --timeout 1s", "jeton profile login")
+    first.assert_fails("status --profile operator --timeout 1s", "jeton profile login")
     first.jeton("profile login --recovery-file secret")
     assert_one_cluster(hosts)
     second.jeton(LOG_IN, JETON_URL=url)
@@ -336,59 +336,6 @@ def two_data_centres() -> None:
     wait_for(lambda: learner.jeton(f"cluster promote {status(learner, first)['node_id']}"))
 
 
-def form_cluster() -> list[Host]:
-    """Returns three hosts with a voter each. The first one has the operator's profile."""
-    hosts = [Host(number) for number in (1, 2, 3)]
-    hosts[0].jeton(INIT)
-    join_others(hosts)
-    return hosts
-
-
-def join_others(hosts: list[Host]) -> None:
-    for host in hosts[1:]:
-        host.jeton("join -", hosts[0].jeton("invite"))
-    assert_one_cluster(hosts)
-
-
-def assert_one_cluster(hosts: list[Host]) -> None:
-    """Waits until each host serves, and reports the same cluster with just these voters."""
-
-    def agree() -> bool:
-        reports = [status(hosts[0], host) for host in hosts]
-        for report in reports:
-            members = report["members"]
-            endpoints = sorted(member["client_address"] for member in members)
-            assert report["ready"] and endpoints == [host.endpoint for host in hosts], report
-            assert all(member["role"] != "learner" for member in members), report
-        return len({report["cluster"] for report in reports}) == 1
-
-    wait_for(agree)
-
-
-def status(operator: Host, node: Host | None = None) -> Any:
-    return operator.json(
-        f"cluster status --profile operator --endpoint {(node or operator).endpoint}"
-    )
-
-
-def member(operator: Host, host: Host) -> Any:
-    members = status(operator)["members"]
-    return next(member for member in members if member["client_address"] == host.endpoint)
-
-
-def make_leader(operator: Host, host: Host) -> None:
-    node = status(operator, host)["node_id"]
-    wait_for(lambda: operator.jeton(f"cluster transfer-leader {node}"))
-
-
-def leader(hosts: list[Host]) -> Host:
-    def find() -> Host | None:
-        roles = {member["client_address"]: member["role"] for member in status(hosts[0])["members"]}
-        return next((host for host in hosts if roles.get(host.endpoint) == "leader"), None)
-
-    return wait_for(find)
-
-
 STORIES = (
     at_a_terminal,
     connect_and_restore,
@@ -398,6 +345,8 @@ STORIES = (
     years_later,
     replacement,
     two_data_centres,
+    *second_day.STORIES,
+    *restores.STORIES,
 )
 
 
