@@ -46,7 +46,7 @@ pub(crate) enum Verification {
 }
 
 impl TokenVerifier {
-    /// Reads all configured files. URLs aren't called before [`Self::start_fetching`].
+    /// Reads all configured files. URLs aren't called before [`Self::run_fetching`].
     pub fn open(configured: &[TokenKeys]) -> Result<Self, KeysError> {
         let key_sets = configured.iter().map(|config| KeySet::open(config).map(Arc::new));
         Ok(Self(key_sets.collect::<Result<_, _>>()?))
