@@ -30,6 +30,8 @@ const FAULT_INTERVAL_MS: std::ops::Range<u64> = 200..1_600;
 const FAULT_DURATION_MS: std::ops::Range<u64> = 100..4_000;
 /// An upper bound on a fault's duration, including the restart after it.
 const FAULT_DURATION_MAX: Duration = Duration::from_secs(5);
+/// The time in which a node stops after its disk has failed.
+const STOP_DURATION_MAX: Duration = Duration::from_secs(1);
 /// The restart delay of crashed nodes that restart quickly.
 const QUICK_RESTART_DELAY_MS: std::ops::Range<u64> = 0..100;
 /// The free space that remains on a full disk.
@@ -127,6 +129,8 @@ pub struct FaultInjector {
     remaining_fault_kinds: Vec<FaultKind>,
     /// Whether faults are injected at random. A node that a fault stops then restarts by itself.
     has_random_faults: bool,
+    /// Until then, a node may still be stopping because of the last random faults.
+    aftermath_ends_at: Duration,
     upgrade_percent: u32,
     pub counts: FaultCounts,
 }
@@ -153,6 +157,7 @@ impl FaultInjector {
             held_messages: HeldMessages::new(cluster.regions),
             remaining_fault_kinds: Vec::new(),
             has_random_faults: false,
+            aftermath_ends_at: Duration::ZERO,
             upgrade_percent: cluster.upgrade_percent,
             counts: FaultCounts::default(),
         };
@@ -207,7 +212,9 @@ impl FaultInjector {
                 self.resume_faults_at(now() + random_duration(FAULT_INTERVAL_MS));
             }
             Some(FaultRequest::HealAll) => {
-                self.has_random_faults = false;
+                if std::mem::take(&mut self.has_random_faults) {
+                    self.aftermath_ends_at = now() + STOP_DURATION_MAX;
+                }
                 self.run_all_actions(sim);
                 self.heal_partitions(sim);
                 self.machines.iter().for_each(|machine| machine.set_clock(0));
@@ -302,7 +309,7 @@ impl FaultInjector {
             );
 
             machine.is_down.set(true);
-            if self.has_random_faults {
+            if self.has_random_faults || now() < self.aftermath_ends_at {
                 self.scheduled_actions
                     .push((now() + Duration::from_millis(200), ScheduledAction::Start(number)));
             }
