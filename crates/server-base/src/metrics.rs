@@ -51,6 +51,9 @@ const UNKNOWN_REDIS_USER: (&str, &str) = (
      where other tenants' logouts miss them (correct its URL; the node's log has its address)",
 );
 
+const SAME_DISK: &str = "the folder of the backups is on the same disk as this node's data, and \
+    is lost with it (use a bucket, or copy the backups elsewhere)";
+
 const UNFINISHED_REKEY: (&str, &str) = (
     "rekey",
     "a rekey is unfinished, so the nodes still use the old CA (once all callers have the new one, \
@@ -175,6 +178,14 @@ impl Metrics {
     /// full or a continuous backup. Returns 0 if it has made none.
     pub fn backed_up_until_ms(&self) -> u64 {
         self.backup_ms.load(Ordering::Relaxed).max(self.backup_changes_ms.load(Ordering::Relaxed))
+    }
+
+    /// Describes the missing protections for the status. Backups on the data's disk are no cause
+    /// for an alert, because the operator may copy them elsewhere.
+    pub fn describe_risks(&self) -> Vec<String> {
+        let backups = self.has_backups_on_data_disk.load(Ordering::Relaxed).then_some(SAME_DISK);
+        let missing = self.missing_protections().into_iter().map(|(_, message)| message);
+        missing.chain(backups).map(str::to_owned).collect()
     }
 
     /// Returns the label and description of each missing protection.

@@ -158,6 +158,8 @@ impl Backups {
 
     /// Runs backup rounds whenever this node is the leader. Never returns.
     pub(crate) async fn run(&mut self, node: &Node) {
+        // The leader's round reports a folder that can't be used.
+        let _ = self.locate_folder().await;
         loop {
             if node.leader_term().is_none() {
                 // Only the leader reports backup problems.
@@ -168,6 +170,13 @@ impl Backups {
             }
             sleep(ROUND_PAUSE).await;
         }
+    }
+
+    /// Notes for the status whether the backups share the data's disk.
+    async fn locate_folder(&self) -> Result<(), BackupError> {
+        let is_on_data_disk = self.access.storage.is_on_data_disk().await?;
+        self.metrics.has_backups_on_data_disk.store(is_on_data_disk, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Runs one round, and waits until the next is due or this node's term has ended.
@@ -203,8 +212,7 @@ impl Backups {
     async fn run_round(&mut self, node: &Node) -> Result<BackupName, BackupError> {
         self.access.reload_credentials()?;
         self.update_inventory(node).await?;
-        let is_on_data_disk = self.access.storage.is_on_data_disk().await?;
-        self.metrics.has_backups_on_data_disk.store(is_on_data_disk, Ordering::Relaxed);
+        self.locate_folder().await?;
         if self.access.reload_passphrase().await? {
             self.inventory.forget_check_results();
             // The first backup with a new key must not wait.

@@ -236,10 +236,8 @@ def backups_on_the_same_disk() -> None:
     wait_for(lambda: member(first, first)["backup_at_unix_ms"])
     output(run("mount", "-t", "tmpfs", "-o", f"uid={USER_ID}", "tmpfs", folder))
     third.assert_prints(f"join {first.jeton('invite')}", "don't share that folder")
-
-    make_leader(first, third)
-    wait_for(lambda: member(first, third)["backup_at_unix_ms"])
-    assert not third.json("status")["backups_on_data_disk"]
+    assert "same disk" not in all_text(third.attempt("status"))
+    assert "same disk" in all_text(second.attempt("cluster check"))
 
 
 def messages() -> None:

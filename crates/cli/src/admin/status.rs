@@ -155,14 +155,7 @@ fn backup_note(overview: &Overview) -> String {
         return "No node knows of a backup, so a loss of all disks may lose everything.".to_owned();
     };
     let age = rounded_duration(Duration::from_secs(age_ms.div_ceil(1_000)));
-    let note = format!("The backups lack the writes of the last {age}.");
-    if !overview.backups_on_data_disk {
-        return note;
-    }
-    format!(
-        "{note} But their folder is on the same disk as the node's data, and is lost with it: use \
-         a bucket, or copy them elsewhere."
-    )
+    format!("The backups lack the writes of the last {age}.")
 }
 
 fn overview_output(status: &ClusterStatus, overview: &Overview) -> CliOutput {
@@ -209,7 +202,6 @@ fn overview_output(status: &ClusterStatus, overview: &Overview) -> CliOutput {
         .json("active_logins", overview.active_logins)
         .json("active_sessions", overview.active_sessions)
         .json("backup_age_ms", backup_age_ms(overview))
-        .json("backups_on_data_disk", overview.backups_on_data_disk)
         .json("calls_per_s", sample.map(|sample| sample.calls as f64 / SAMPLE_SECONDS as f64))
         .json("p99_us", sample.map(|sample| sample.p99_micros))
 }

@@ -59,7 +59,6 @@ async fn get_status(call: Call<pb::GetStatusRequest>) -> MethodResult<pb::GetSta
         digest: digest.to_string(),
     });
     let (base_index, base_bytes) = status.base.unwrap_or_default();
-    let missing_protections = call.services.metrics.missing_protections();
     let problem_to_pb = |problem| problems::to_pb(problem, call.services.has_keys_dir);
     let local_checks_setting = &status.local_checks.setting;
 
@@ -96,7 +95,7 @@ async fn get_status(call: Call<pb::GetStatusRequest>) -> MethodResult<pb::GetSta
         clock_jump_ms: status.clock_jump.0,
         failure_tolerance: status.failure_tolerance,
         problems: status.problems.iter().map(problem_to_pb).collect(),
-        unprotected: missing_protections.iter().map(|(_, message)| (*message).to_owned()).collect(),
+        unprotected: call.services.metrics.describe_risks(),
         local_checks: local_checks_setting
             .is_on
             .then(|| local_checks::to_pb(&local_checks_setting.kinds)),

@@ -1,6 +1,5 @@
 //! Console queries that work even during an outage: the caller's tenants and the cluster's health.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use jeton_core::ids::TenantId;
@@ -82,10 +81,8 @@ pub(super) async fn get_overview(
     for overview in member_responses.into_iter().filter_map(|(_, overview)| overview) {
         merged_overview.members.extend(overview.members);
         merged_overview.samples.extend(overview.samples);
-        if overview.backup_at_unix_ms > merged_overview.backup_at_unix_ms {
-            merged_overview.backup_at_unix_ms = overview.backup_at_unix_ms;
-            merged_overview.backups_on_data_disk = overview.backups_on_data_disk;
-        }
+        merged_overview.backup_at_unix_ms =
+            merged_overview.backup_at_unix_ms.max(overview.backup_at_unix_ms);
     }
 
     let status = services.status();
@@ -106,7 +103,6 @@ pub(super) async fn get_overview(
             .as_ref()
             .map(|tenants| tenants.values().map(|tenant| tenant.sessions).sum()),
         backup_at_unix_ms: merged_overview.backup_at_unix_ms,
-        backups_on_data_disk: merged_overview.backups_on_data_disk,
         at_unix_ms: now.0,
     })
 }
@@ -135,7 +131,6 @@ pub fn local_overview(services: &Services) -> pb::GetOverviewResponse {
         members: vec![pb::MemberState { node_id, severity, state: state.into(), counted: true }],
         samples: services.metrics.traffic.local_samples(),
         backup_at_unix_ms: services.metrics.backed_up_until_ms(),
-        backups_on_data_disk: services.metrics.has_backups_on_data_disk.load(Ordering::Relaxed),
         ..Default::default()
     }
 }
