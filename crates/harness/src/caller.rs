@@ -52,7 +52,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Call<S> {
     pub async fn respond(mut self, status: u16, body: &str) -> io::Result<()> {
         let length = body.len();
         // "so" is an arbitrary reason phrase.
-        let response = format!("HTTP/1.1 {status} so\r\nContent-Length: {length}\r\n\r\n{body}");
+        let head = format!("HTTP/1.1 {status} so\r\nContent-Length: {length}\r\n");
+        // Without this header, the caller may send its next request while the connection closes.
+        let response = format!("{head}Connection: close\r\n\r\n{body}");
         self.stream.write_all(response.as_bytes()).await
     }
 }
